@@ -1269,3 +1269,27 @@ def test_expired_parts_of_counters_make_room_before_values() -> None:
     assert not a.store.crowded()
     assert all(world.get("a", f"k{number}") for number in range(100))
     assert len(a.store.counted) == 100
+
+
+def test_it_reads_a_counter_that_was_begun_by_a_write_that_is_lost() -> None:
+    """Each increment had the lease of that write, and questions named it. So all members were behind, for good."""
+    world = World("ab", tuning=replace(QUIET, gc_hold_ms=1_000))
+    world.add("p", partial=True)
+    world.link("a", "b")
+    world.link("p", "a")
+    world.run(200)
+    world.cut("a", "b")
+    world["a"].add("hits", 1, 0, world.reading("a"))
+    world.run(20)
+    assert ask(world, "hits") == 1
+    world["p"].add("hits", 1, 0, world.reading("p"))
+    world.cut_off("a")
+    del world.nodes["a"]
+    world.link("p", "b")
+    world.run(3_000)
+    total = world["b"].add("hits", 1, 0, world.reading("b"))
+    world.run(100)
+    partial.forget(world["p"].map, "hits", world.reading("p"))
+    assert world["p"].bring("hits", world.reading("p"))
+    world.run(50)
+    assert world.get("p", "hits") == total

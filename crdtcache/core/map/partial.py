@@ -135,7 +135,8 @@ class Absent:
         recent.move_to_end(share)
         if names:
             _raise(recent[share], {entry[ORIGIN]: entry[STAMP]})
-        if entry[TOUCH:EXPIRES] != entry[:TOUCH]:
+        # Each increment keeps the lease of its counter. If that came by a lost write, no answer would ever be kept.
+        if entry[TOUCH:EXPIRES] != entry[:TOUCH] and entry[TOUCHER] not in self.lost:
             _raise(recent[share], {entry[TOUCHER]: entry[TOUCH]})
 
     def lose(self, origin: int) -> None:
