@@ -165,6 +165,24 @@ def test_who_waits_hears_from_a_member_although_their_link_is_lost() -> None:
     assert sorted(world["a"].acknowledged(version)) == sorted(world[name].origin for name in "bc")
 
 
+def test_who_loses_the_link_while_it_fetches_a_value_is_not_counted() -> None:
+    """`wait_replicated(to=1)` reported success, although only the writer had the value."""
+    world = World("abc")
+    world.link_all()
+    world.run(200)
+    version = world.put("a", "k", "x" * 50_000)
+    for name in "bc":
+        world.pump("a", name)
+        world.deliver("a", name)
+        world.carry((name, "a"))
+    world.cut("a", "c")
+    world.carry(("c", "b"), ("b", "a"))
+    assert not world["a"].acknowledged(version)
+    world.calm()
+    world.run(200)
+    assert sorted(world["a"].acknowledged(version)) == sorted(world[name].origin for name in "bc")
+
+
 def test_who_has_not_the_write_is_not_counted() -> None:
     world = regions(1, 5)
     first, second, *others = order(world, "r1", "r0n0")

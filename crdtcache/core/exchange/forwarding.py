@@ -185,7 +185,10 @@ class Forwarding:
         origin, links = member.row.origin, self._links.values()
         if links and origin in self._held.context.last and not member.claim.gone:
             link = max(links, key=lambda link: link.rows.get(origin, 0))  # most likely, it still has a link to it
-            link.say(encode(Receipt(self._held.origin, origin, self._held.context.frontier[origin])))
+            # The writer cannot see any more that a large value is still being fetched. So the receipt ends before it.
+            large = self._held.large
+            before = [at - 1 for key, (at, by) in large.awaited.items() if by == origin and large.is_awaited(key)]
+            link.say(encode(Receipt(self._held.origin, origin, min([self._held.context.frontier[origin], *before]))))
             self._ready[link.number] = None
 
     def receipt(self, receipt: Receipt, asker: int) -> None:
