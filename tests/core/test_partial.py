@@ -1293,3 +1293,22 @@ def test_it_reads_a_counter_that_was_begun_by_a_write_that_is_lost() -> None:
     assert world["p"].bring("hits", world.reading("p"))
     world.run(50)
     assert world.get("p", "hits") == total
+
+
+def test_it_asks_for_a_counter_of_which_a_touch_came_after_the_expiry() -> None:
+    """It forgot the dead part, and took the counter for a new one. So it had a sum of its own from then on."""
+    world = World("ap", tuning=QUIET)
+    world["p"].map.become_partial()
+    world["p"].map.absent.joined = True  # as one that was full before
+    world.link_all()
+    world.run(100)
+    world["a"].add("hits", 40, world.wall_ms("a") + 100, world.reading("a"))
+    world.run(50)
+    world.cut_off("p")
+    world.touch("a", "hits", 60_000)
+    world.run(150)
+    world.link_all()
+    world.run(100)
+    world["p"].add("hits", 1, 0, world.reading("p"))
+    world.run(100)
+    assert [world.get(name, "hits") for name in "ap"] == [41, 41]

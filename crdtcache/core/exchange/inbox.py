@@ -204,6 +204,7 @@ class Inbox:
         if self._held.partial:  # the full members may have heard of them in time, so the next lookup asks
             for key in dict.fromkeys(map(named, keys)):
                 evict(self._held, key, reading)
+                self._held.absent.uncount(self._held.forgotten.share_of(key))  # and so does the next increment
         else:  # a partial peer holds no sessions, and would hear of it in no other way
             link.better.update(dict.fromkeys(keys))
 

@@ -139,6 +139,11 @@ class Absent:
         if entry[TOUCH:EXPIRES] != entry[:TOUCH] and entry[TOUCHER] not in self.lost:
             _raise(recent[share], {entry[TOUCHER]: entry[TOUCH]})
 
+    def uncount(self, share: int) -> None:
+        """A key of this share may be a counter with parts that are not held."""
+        if self.uncounted is not None:
+            self.uncounted[share] = None
+
     def lose(self, origin: int) -> None:
         """The writes of `origin` that were forgotten here are lost. No other replica can know them any more."""
         self.lost[origin] = None
@@ -187,7 +192,7 @@ def note(held: LWWMap, key: Key, entry: Entry) -> None:
     share = held.forgotten.share_of(name)
     held.absent.note(share, entry, names=names)
     if held.absent.uncounted is not None and (entry[STATE] == COUNT or number_of(entry[VALUE]) is not None):
-        held.absent.uncounted[share] = None
+        held.absent.uncount(share)
     held.absent.asked.pop(name, None)
 
 
