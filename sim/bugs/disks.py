@@ -21,6 +21,16 @@ def context_without_its_entries() -> list[Patch]:
     return [Patch(checkpoint, "account", broken)]
 
 
+@bug("old-disk")
+def d2_an_old_disk_ends_touched_entries() -> list[Patch]:
+    """D2: expired entries of a disk die as soon as a member is heard, although others have touched them since."""
+
+    def broken(held: LWWMap, reading: Any) -> int:  # noqa: ARG001
+        return 0
+
+    return [Patch(LWWMap, "doubted_until_ms", broken)]
+
+
 @bug("evicted-to-disk")
 def evicted_value_of_an_earlier_version() -> list[Patch]:
     """D4: a value comes back from the disk although its key was written again since it was evicted."""

@@ -12,6 +12,7 @@ from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text
 from sim.checks.counters import Counted
 from sim.checks.refilled import Refilled
 from sim.checks.safety import shown
+from sim.checks.touches import Touched
 from sim.engine import MS, SECOND
 from sim.oracle import Write
 
@@ -351,7 +352,7 @@ class Arrived(Check):
                         raise self.fail("a value is on its way for ever", node=index, key=key)
 
 
-ENDING: tuple[type[Check], ...] = (Digests, NothingLost, Counted, Bounded, Quiet, Arrived, Refilled)
+ENDING: tuple[type[Check], ...] = (Digests, NothingLost, Counted, Bounded, Quiet, Arrived, Refilled, Touched)
 
 
 def is_full(node: Node) -> bool:

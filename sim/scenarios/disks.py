@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sim.disks import DISKS
-from sim.plan import Fault, Plan
+from sim.plan import Fault, Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of
 
@@ -47,4 +47,29 @@ def evicted_to_disk(seed: int, nodes: int | None) -> Plan:
         keys=30,
         mix={"put": 40, "delete": 10, "get": 30, "fetch": 30, "touch": 5, "ttl": 5, "clear": 1},
         machines={i: {"disk": rng.choice(DISKS), "maxsize": rng.choice((4, 12, None))} for i in every},
+    )
+
+
+@scenario
+def old_disk(seed: int, nodes: int | None) -> Plan:
+    """A region is off while sessions are touched in the other one. Its disks have them with their former expiry."""
+    rng, count = rng_of("old-disk", seed), nodes or 4
+    ops = []
+    for number in range(12):
+        key = f"session{number}"
+        ops.append(Op(rng.randrange(2_000_000, 2_500_000), 0, "put", key, "user", ttl_ms=4_000))
+        if number % 3:
+            ops.append(Op(rng.randrange(4_200_000, 4_800_000), 0, "touch", key, ttl_ms=3_600_000))
+    away, back_ms = tuple(range(1, count, 2)), rng.randrange(7_000, 10_000)
+    return make(
+        "old-disk",
+        seed,
+        nodes=count,
+        regions=2,
+        calm_ms=12_000,
+        faults=[Fault("crash", 4_000, back_ms + rng.randrange(20), nodes=(index,)) for index in away],
+        ops=ops,
+        count=200,
+        machines={index: {"disk": DISKS[0] if index == 1 else rng.choice(("", *DISKS))} for index in away},
+        tuning={"log_records": rng.choice((24, 2_000))},
     )

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+import pytest
+
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.replica import Replica
-from tests.core.world import World
+from tests.core.world import FAST, World
 
 
 class Disk:
@@ -319,3 +323,57 @@ def test_what_has_to_make_room_while_the_disk_is_read_stays_with_others() -> Non
     world.link_all()
     world.run(3_000)
     assert all(world.get("b", f"k{i}") for i in range(80))
+
+
+def back_with_an_old_session(log_records: int = 2_000) -> World:
+    """Node b has just started from a disk with two expired sessions. Node a had touched one of them in time."""
+    world = World("ab", tuning=replace(FAST, log_records=log_records))
+    world.link_all()
+    world.put("a", "in use", 1, ttl_ms=500)
+    world.put("a", "left", "x" * 1_000, ttl_ms=500)
+    world.run(100)
+    disk = Disk(world["b"])
+    disk.save()
+    world.cut_off("b")
+    del world.nodes["b"]
+    world.touch("a", "in use", 600_000)
+    for number in range(20):
+        world.put("a", number, number)
+    world.run(1_000)
+    restarted(world, "b", disk)
+    return world
+
+
+@pytest.mark.parametrize("log_records", [4, 2_000])
+@pytest.mark.parametrize("first", ["a", "worker"])
+def test_an_old_disk_ends_no_entry_that_was_touched_meanwhile(first, log_records):
+    """The entry died when the first member was heard, and the dead entry won everywhere. Users were logged out."""
+    world = back_with_an_old_session(log_records)
+    world.add("worker")
+    world.link("b", first)
+    world.run(500)
+    assert world.get("worker", "left") is world.get("b", "left") is None
+    world.calm()
+    assert [world.get(name, "in use") for name in ("a", "b", "worker")] == [1, 1, 1]
+    assert [world.get(name, "left") for name in ("a", "b", "worker")] == [None, None, None]
+
+
+def test_expired_entries_of_an_old_disk_die_if_no_member_knows_better():
+    world = back_with_an_old_session()
+    world.add("worker")
+    world.link("b", "worker")
+    world.run(FAST.min_dead_age_ms + 500)
+    assert not world["b"].map.overdue
+    assert not world["worker"].map.overdue
+
+
+def test_expired_entries_of_an_old_disk_take_no_room_from_values():
+    world = back_with_an_old_session()
+    world.add("worker")
+    world.link("b", "worker")
+    world.run(100)
+    world["b"].store.max_bytes = world["b"].store.bytes
+    world.put("b", "x", 1)
+    world.put("b", "y", 2)
+    world.run(100)
+    assert [world.get("b", key) for key in "xy"] == [1, 2]

@@ -100,6 +100,7 @@ class LWWMap:
         # lease that has expired, because the key may be written again meanwhile.
         self.overdue: OrderedDict[Key, int] = OrderedDict()
         self.valued: list[Key] = []  # of these, those that may still have a value, in the same order
+        self.joined_ns: int | None = None  # when this replica first met a member
         self.clearing: list[Key] = []  # keys that a running clear has not looked at yet
         self.clears_all = False  # these are all keys, whatever `clearing` holds
         self.changes: list[Change] = []
@@ -454,7 +455,19 @@ class LWWMap:
     def has_lapsed(self, entry: Entry, reading: Reading, slowest_ms: int | None) -> bool:
         """D2: whether `entry` has expired by the local clock and by the slowest one heard (None: none was heard)."""
         expires = entry[EXPIRES]
-        return bool(expires) and slowest_ms is not None and expires <= min(reading.wall_ms, slowest_ms)
+        lapsed = bool(expires) and slowest_ms is not None and expires <= min(reading.wall_ms, slowest_ms)
+        return lapsed and expires > self.doubted_until_ms(reading)
+
+    def doubted_until_ms(self, reading: Reading) -> int:
+        """D2: entries that expired until this time, in Unix ms, may not die yet. 0 if none has to wait.
+
+        They had expired before this replica met a member, so they come from an old disk. Other members may have touched
+        them in time. The members that are met first may not know that, because they have started beside this one.
+        """
+        if self.joined_ns is None:
+            return 0
+        since_ms = (reading.mono_ns - self.joined_ns) // 1_000_000
+        return reading.wall_ms - since_ms if since_ms < self.tuning.min_dead_age_ms else 0
 
     def forget(self, key: Key, entry: Entry, reading: Reading) -> bool:
         """Forget an entry, if its version and the one that it removed stay covered (O5). Returns whether it did."""

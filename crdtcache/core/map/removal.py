@@ -90,12 +90,14 @@ def expire(held: LWWMap, reading: Reading, slowest_ms: int | None, count: int) -
 def free_overdue(held: LWWMap, reading: Reading, slowest_ms: int | None, count: int) -> None:
     """Make room where entries have expired and may not die for long (D2): look at most at `count` of them.
 
-    The slowest clock may be far behind. Its member may have ended before this machine was suspended. Then the entries
-    stay, and their values go.
+    The slowest clock may be far behind. Its member may have ended before this machine was suspended. Or the entries
+    come from an old disk, and wait for touches. Then the entries stay, and their values go.
     """
     if slowest_ms is None:
         drop_overdue(held, reading, count)
-    if slowest_ms is None or held.partial or reading.wall_ms - slowest_ms < held.tuning.min_dead_age_ms:
+        return
+    behind = reading.wall_ms - slowest_ms >= held.tuning.min_dead_age_ms
+    if held.partial or not (behind or held.doubted_until_ms(reading)):
         return
     while held.store.crowded() and count and held.valued:
         count -= 1

@@ -1,0 +1,46 @@
+"""The check of D2 and D3 for restarts: a process that comes back ends no entry that was touched meanwhile."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+from crdtcache.core.clock import stamp_ms
+from sim.checks.base import Check, latest_ms
+from sim.oracle import Write
+
+__all__ = ["Touched"]
+
+_IN_TIME_MS = 1_000  # a touch that is made so long before the expiry reaches all running nodes
+
+
+class Touched(Check):
+    """D3: in the end, an entry is there if a process that still runs has touched it in time.
+
+    This holds only if crashes are the only faults. Behind a cut, a node may let the entry die.
+    """
+
+    name = "D3"
+
+    def final(self) -> None:
+        """Check the last write of each key on the full nodes."""
+        world = self.world
+        if world.oracle.spaces or any(fault.kind != "crash" for fault in world.plan.faults):
+            return
+        full = [(node, node.replica) for node in world.nodes if node.replica is not None and not node.replica.partial]
+        origins = [replica.origin for _, replica in full]
+        for key, writes in world.oracle.writes.items():
+            write = writes[-1]
+            if not self._lives(write, origins) or write.version in world.oracle.waived or world.cleared(write.version):
+                continue
+            for node, replica in full:
+                if replica.entry(key, node.reading()) is None:
+                    raise self.fail("lacks an entry that was touched in time", node=node.index, key=key)
+
+    def _lives(self, write: Write, origins: list[int]) -> bool:
+        """Whether these processes have touched `write`, each in time, and its last expiry is still to come."""
+        leases = sorted(write.leases)
+        in_time = all(
+            toucher in origins and not 0 < expires < stamp_ms(touch) + _IN_TIME_MS
+            for (_, _, expires), (touch, toucher, _) in pairwise(leases)
+        )
+        return len(leases) > 1 and in_time and not 0 < write.expires_ms() <= latest_ms(self.world)
