@@ -27,7 +27,7 @@ class Sieve(Store):
 
     def __init__(self, maxsize: int | None, max_bytes: int | None) -> None:
         super().__init__(maxsize, max_bytes)
-        self.young = {}
+        self.young = {}  # never `InOrder`: the order of use does not count here
         self._ahead: OrderedDict[Key, None] = OrderedDict()  # from the hand on to the newest key
         self._passed: OrderedDict[Key, None] = OrderedDict()  # older keys, which the hand has spared
 
