@@ -40,7 +40,8 @@ _LOWEST: Final = 128  # tags below are this package's own
 class Codec(Protocol):
     """The interface of `Node(codec=)`. `tag`: 128 to 255, one for each format, the same in every process.
 
-    Both methods may raise any exception: `set` then raises `EncodeError`, and a lookup is a miss.
+    Both methods may raise any exception: `set` then raises `EncodeError`, and a lookup is a miss. For Redis clients and
+    web clients, `decode` runs under the lock of the node. So it must not wait for a thread that uses the cache.
     """
 
     tag: int

@@ -16,6 +16,7 @@ import typing
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
 import msgpack
@@ -26,7 +27,17 @@ from crdtcache.values.records import classes_in, codec_of, field_classes, is_rec
 from crdtcache.values.subclasses import adds, scalar_of
 from crdtcache.values.value_types import ATOM_WRITERS, write_path
 
-__all__ = ["BUILT_IN", "WRITERS", "home", "read_like", "read_named", "register", "register_result", "writer_of"]
+__all__ = [
+    "BUILT_IN",
+    "WRITERS",
+    "home",
+    "read_data",
+    "read_like",
+    "read_named",
+    "register",
+    "register_result",
+    "writer_of",
+]
 
 T = TypeVar("T")
 
@@ -43,6 +54,7 @@ _named: Final[dict[str, tuple[type, Callable[[Any], Any]]]] = {}  # the class, a
 # Text that templates do not escape. It must come back as such, and as plain text where its library is not in use.
 _MARKUP: Final = ("markupsafe.Markup", "django.utils.safestring.SafeString")
 _NAMED_END, _LIKE_END = msgpack.ExtType(4, b""), msgpack.ExtType(5, b"")  # the marks of `format`
+_data_only: Final = ContextVar("data_only", default=False)  # no argument, because a codec may stand in between
 
 
 def register(
@@ -154,10 +166,24 @@ def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
     return write_path if is_path and not adds(kind, known[0]) else None  # `trio.Path` would lose its methods
 
 
+def read_data(read: Callable[[object], object], stored: object) -> object:
+    """Returns `read(stored)`, and calls no code of a registered class. So the caller may hold the lock of a node.
+
+    Named tuples become tuples, and enum members that are text or numbers become these. Other objects become `object()`.
+    """
+    before = _data_only.set(True)
+    try:
+        return read(stored)
+    finally:
+        _data_only.reset(before)
+
+
 def read_named(items: list[Any]) -> object:
     """The object of a registered class that `[name, state]` stands for."""
     name, plain = items
     known = _known(name)
+    if _data_only.get() and (known is None or known[0] not in BUILT_IN):
+        return object()
     if known is None:
         raise EncodeError(f"an object of the class {name!r}, which is not registered in this process")
     return _rebuilt(name, known, plain)
@@ -166,6 +192,8 @@ def read_named(items: list[Any]) -> object:
 def read_like(items: list[Any]) -> object:
     """An enum member that is text or a number, or a named tuple: readable without its class, too."""
     name, plain = items
+    if _data_only.get():
+        return tuple(plain.values()) if plain.__class__ is dict else plain
     known = _known(name)
     if known is not None:
         return _rebuilt(name, known, plain)

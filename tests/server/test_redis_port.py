@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 import tracemalloc
+from collections import Counter, namedtuple
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -18,7 +19,7 @@ import hiredis
 import pytest
 import redis
 
-from crdtcache import ConfigError, Node
+from crdtcache import ConfigError, Node, register
 from crdtcache.config.ports import read_redis
 from crdtcache.testing import LocalCluster
 from tests.hosts.stage import free_port
@@ -48,6 +49,21 @@ class TestValues:
             assert client.ask("TYPE", "date") == b"python"
             assert client.ask("SET", "date", "today") == b"OK"
             assert cache["date"] == "today"
+
+    def test_no_registered_decode_runs_under_the_lock_of_the_node(self):
+        """If it took a lock that a thread held around a write, the whole process stopped."""
+
+        class Order:
+            pass
+
+        decoded = []
+        register(Order, encode=lambda _: 1, decode=decoded.append)
+        with door() as (cache, port), Peer(port) as client:
+            cache.update(orders=[Order()], data=[Counter("aa"), namedtuple("Point", "x y")(1, 2)])
+            assert str(client.ask("GET", "orders")).startswith("WRONGTYPE ")
+            assert client.ask("GET", "data") == b'[{"a":2},[1,2]]'
+            assert client.ask("DEL", "orders") == 1
+        assert not decoded
 
     def test_what_redis_clients_wrote_is_text_if_it_is_utf8(self):
         with door() as (cache, port), Peer(port) as client:

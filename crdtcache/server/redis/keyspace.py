@@ -17,6 +17,7 @@ from __future__ import annotations
 import json
 import random
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -31,6 +32,7 @@ from crdtcache.errors import CounterError
 from crdtcache.server.redis.protocol import whole_number
 from crdtcache.server.redis.replies import CommandError
 from crdtcache.values.format import PLAIN
+from crdtcache.values.registry import read_data
 
 __all__ = ["Keyspace", "name_of", "text_of"]
 
@@ -69,7 +71,7 @@ class Keyspace:
         self.heard = False  # someone listens to changes
         self._young = replica.store.young
         self._as_key = as_key
-        self._read = read
+        self._read = partial(read_data, read)  # a registered `decode` may wait for a thread that waits for the lock
         self._usual_expiry = usual_expiry
 
     def begin(self, reading: Reading) -> None:
