@@ -316,7 +316,7 @@ class Node(LocalMap[K, V]):
         from crdtcache.server.redis.keyspace import Keyspace
 
         usual_expiry = partial(self._expiry, DEFAULT, None)
-        return Keyspace(self._replica, self._as_key, self._open, usual_expiry, self._settings.max_value_bytes)
+        return Keyspace(self._replica, self._as_keys, self._open, usual_expiry, self._settings.max_value_bytes)
 
     def _web_app(self, token: bytes, *, local: bool) -> Any:
         from crdtcache.cluster.requests import answer

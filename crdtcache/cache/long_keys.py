@@ -10,6 +10,7 @@ of their visitors: a search, a path, a file name. Such a key must not raise, or 
 
 Decision: the short key begins as the long one does. So events with a `prefix` and namespaces still cover it. The digest
 is keyed with a seed of the cluster, or a visitor could write a text that has the short key of another visitor's text.
+The seed comes from the first secret. While the secret is changed, a delete removes the short key of each secret.
 """
 
 from __future__ import annotations

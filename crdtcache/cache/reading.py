@@ -21,7 +21,7 @@ from crdtcache.cache.hot_keys import Sample
 from crdtcache.cache.long_keys import short_key
 from crdtcache.cache.state import LocalState
 from crdtcache.cache.views import Items, Values
-from crdtcache.config.settings import Settings
+from crdtcache.config.settings import Settings, digest_seed
 from crdtcache.config.units import MISSING, milliseconds, moment
 from crdtcache.core.entry import (
     COUNT,
@@ -78,6 +78,7 @@ class Lookup(LocalState, Mapping[K, V]):
         "_inline",
         "_misses",
         "_noted",
+        "_other_seeds",
         "_refused",
         "_ttl_jitter",
         "_ttl_ms",
@@ -90,6 +91,7 @@ class Lookup(LocalState, Mapping[K, V]):
         super().__init__(replica, clock, settings)
         self._ttl_ms = milliseconds(settings.ttl or 0, "ttl")
         self._ttl_jitter = settings.ttl_jitter
+        self._other_seeds = [digest_seed(settings.cluster, secret) for secret in settings.secret[1:]]
         self._noted: dict[str, None] = {}  # cases that are logged once
         self._unstored = 0
         # The last results that could not be stored: key, Unix ms, why.
@@ -359,3 +361,11 @@ class Lookup(LocalState, Mapping[K, V]):
         if key.__class__ is tuple and counter_of(cast("Key", key)) is not None:
             raise KeyTypeError(f"key {key!r} stands for a part of a counter; use incr({key[1]!r})")
         return short_key(cast("Key", key), LONGEST_KEY, self._replica.map.digest.seed)
+
+    def _as_keys(self, key: object) -> list[Key]:
+        """The keys to delete for `key`. The first is `_as_key`. A long key has one for each secret of this node."""
+        own = self._as_key(key)
+        if own is key:
+            return [own]
+        others = (short_key(cast("Key", key), LONGEST_KEY, seed) for seed in self._other_seeds)
+        return [own, *(other for other in others if other != own)]

@@ -201,15 +201,21 @@ class LocalMap(Lookup[K, V], MutableMapping[K, V]):
         >>> cache.delete("a"), cache.delete("a")
         (True, False)
         """
-        visible = self._delete(self._as_key(key))
+        visible = self._delete(self._as_keys(key))
         self._save()
         return visible
 
     remove = delete
 
-    def _delete(self, own: Key) -> bool:
-        recalled = self._recall(own) is not None
-        return self._change_now(lambda reading: self._replica.delete(own, reading)[1] or recalled, False)
+    def _delete(self, keys: list[Key]) -> bool:
+        recalled = self._recall(keys[0]) is not None
+        return self._change_now(lambda reading: self._delete_all(keys, reading) or recalled, False)
+
+    def _delete_all(self, keys: list[Key], reading: Reading) -> bool:
+        """Delete the result of `_as_keys`. Returns whether the first key was visible."""
+        for other in keys[1:]:
+            self._replica.delete(other, reading)
+        return self._replica.delete(keys[0], reading)[1]
 
     def __delitem__(self, key: K) -> None:
         if not self.delete(key):
@@ -222,7 +228,7 @@ class LocalMap(Lookup[K, V], MutableMapping[K, V]):
         >>> cache.delete_many(["a", "b", "c"])
         2
         """
-        checked = [self._as_key(key) for key in several(keys)]
+        checked = [self._as_keys(key) for key in several(keys)]
         visible = sum(map(self._delete, checked))
         if checked:
             self._save()
@@ -270,14 +276,15 @@ class LocalMap(Lookup[K, V], MutableMapping[K, V]):
         >>> cache.pop("a"), cache.pop("a", "gone")
         (1, 'gone')
         """
-        own = self._as_key(key)  # refuses a key that is only equal to a stored one (True, 1.0)
+        keys = self._as_keys(key)  # refuses a key that is only equal to a stored one (True, 1.0)
+        own = keys[0]
         recalled = self._recall(own)
 
         def take(reading: Reading) -> object:
             entry = self._replica.entry(own, reading) or recalled
             if entry is not None and entry[STATE] != LIVE:
                 entry = self._store.former.get(own)  # shown while a large value is on its way
-            self._replica.delete(own, reading)  # other nodes may have a value that this one has evicted
+            self._delete_all(keys, reading)  # other nodes may have a value that this one has evicted
             return MISSING if entry is None else entry[VALUE]
 
         seen: object = self.peek(key, MISSING) if self._interrupts() else MISSING  # it is deleted a moment later

@@ -48,14 +48,14 @@ class Keyspace:
     """The entries of one node, for commands. The caller holds the lock of the node, and calls `begin` before and `end`
     after them.
 
-    `as_key` returns the key to use for a long one, `read` the value in a `Packed` or MISSING, and `usual_expiry` when
-    an entry without an expiry of its own expires. `largest`: bytes of a value.
+    `as_keys` returns the keys that stand for a long one, the one to use first. `read` returns the value in a `Packed`
+    or MISSING, and `usual_expiry` when an entry without an expiry of its own expires. `largest`: bytes of a value.
     """
 
     def __init__(
         self,
         replica: Replica,
-        as_key: Callable[[object], Key],
+        as_keys: Callable[[object], list[Key]],
         read: Callable[[object], object],
         usual_expiry: Callable[[int], int],
         largest: int,
@@ -70,7 +70,7 @@ class Keyspace:
         self._lasting = False  # entries have no ttl unless a command gives one, and `heard` is False
         self.heard = False  # someone listens to changes
         self._young = replica.store.young
-        self._as_key = as_key
+        self._as_keys = as_keys
         self._read = partial(read_data, read)  # a registered `decode` may wait for a thread that waits for the lock
         self._usual_expiry = usual_expiry
 
@@ -109,11 +109,8 @@ class Keyspace:
 
     def key(self, name: bytes) -> Key:
         """The key that Python uses for `name`."""
-        try:
-            key = name.decode()
-        except UnicodeDecodeError:
-            return self._as_key(name)
-        return key if len(name) <= _SHORT else self._as_key(key)
+        key = _text_or_bytes(name)
+        return key if len(name) <= _SHORT else self._as_keys(key)[0]
 
     def event_name(self, name: bytes) -> bytes:
         """The name that events have for `name`: another one if it is very long."""
@@ -196,10 +193,7 @@ class Keyspace:
         """Store `text`. `expires` in Unix ms, 0 for never, None for the time to live of the node."""
         if len(text) > self.largest:
             raise CommandError(_TOO_LARGE)
-        try:
-            value: str | bytes = text.decode()
-        except UnicodeDecodeError:
-            value = text
+        value = _text_or_bytes(text)
         if expires is None and self._lasting:  # the most common write
             key = self.key(name)
             self._later.pop(key, None)
@@ -284,7 +278,8 @@ class Keyspace:
     def delete(self, name: bytes) -> bool:
         """Delete `name` on every node. Returns whether it was here."""
         here = name in self
-        self._replica.delete(self.key(name), self._reading)
+        for key in self._as_keys(_text_or_bytes(name)):
+            self._replica.delete(key, self._reading)
         return here
 
     def clear(self) -> None:
@@ -362,6 +357,13 @@ class Keyspace:
             most -= len(keys)
             cursor += 1
         return (cursor if cursor < _GROUPS else 0), found
+
+
+def _text_or_bytes(given: bytes) -> str | bytes:
+    try:
+        return given.decode()
+    except UnicodeDecodeError:
+        return given
 
 
 def _names(keys: Iterable[Key]) -> Iterator[bytes]:
