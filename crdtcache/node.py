@@ -298,11 +298,13 @@ class Node(LocalMap[K, V]):
         def waits() -> bool:  # Redis clients are answered under the lock, so that process must hold all keys
             return sharing is not None and bool(sharing.asks)
 
+        def is_filling() -> bool:  # a new full node of the host reads the disk while its port is open
+            return self._readiness.is_filling() or (sharing is not None and not sharing.is_settled())
+
         if settings.resp is not None:
             from crdtcache.server.redis.listener import RedisPort
 
-            filled = self._readiness.can_serve
-            ports["resp"] = RedisPort(settings.resp, self._keyspace(), self._change_now, self.on, waits, filled)
+            ports["resp"] = RedisPort(settings.resp, self._keyspace(), self._change_now, self.on, waits, is_filling)
         if settings.http is not None:
             app = self._web_app(settings.http.password, local=settings.http.address.loopback)
             try:

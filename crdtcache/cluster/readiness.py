@@ -20,6 +20,7 @@ from crdtcache.network.lifecycle import Life
 __all__ = ["Readiness"]
 
 _IN_VAIN_S = 30.0
+_FILL_S = 10.0  # the longest that Redis clients are refused because peers fill the node
 
 
 class Readiness:
@@ -89,6 +90,10 @@ class Readiness:
         """
         driver = self._life.driver
         return self.is_ready() or (self._was_ready and driver is not None and driver.running)
+
+    def is_filling(self) -> bool:
+        """Whether the node cannot serve yet, and clients should wait. It ends after 10 s in any case."""
+        return time.monotonic() - self._started < _FILL_S and not self.can_serve()
 
     def passes_probe(self) -> bool:
         """Whether a probe may send requests to this node: it can serve, or no peer can be reached to fill it."""

@@ -233,6 +233,17 @@ def test_a_new_full_node_calls_no_key_missing_before_other_hosts_have_filled_it(
                 assert client.ask("GET", "key 4999") == b"x" * 1_000
 
 
+def test_redis_clients_wait_while_a_new_full_node_reads_the_disk(host):
+    """They were told that their keys are missing."""
+    port = free_port()
+    with Worker(host, resp=f"127.0.0.1:{port}") as first:
+        first("setattr(cache._sharing, '_taking_over', True)")
+        with Peer(port) as client:
+            assert str(client.ask("GET", "a")).startswith("LOADING ")
+            first("setattr(cache._sharing, '_taking_over', False)")
+            assert client.ask("GET", "a") is None
+
+
 def test_a_child_that_was_forked_during_a_takeover_does_not_wait_for_its_end(host):
     """Nothing ended it there. So each fetch of a missing key took all of its time."""
     with Worker(host) as first:

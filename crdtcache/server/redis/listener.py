@@ -67,7 +67,7 @@ class _Connection:
 class RedisPort:
     """The port of one node. `change` calls a function of the clocks under the lock of the node (`LocalState`).
 
-    `waits`: as in `SharedPort`. `is_filled`: as in `Server`.
+    `waits`: as in `SharedPort`. `is_filling`: as in `Server`.
     """
 
     def __init__(
@@ -77,11 +77,11 @@ class RedisPort:
         change: Callable[[Callable[[Reading], int], int], int],
         subscribe: Callable[..., Subscription],
         waits: Callable[[], bool],
-        is_filled: Callable[[], bool],
+        is_filling: Callable[[], bool],
     ) -> None:
         self._port = SharedPort("resp", given, "Redis clients", waits)
         self._change = change
-        self._server = Server(space, subscribe, self._wake, given.password, is_filled)
+        self._server = Server(space, subscribe, self._wake, given.password, is_filling)
         self._connections: dict[Client, _Connection] = {}
         self._busy: dict[_Connection, None] = {}  # with commands that can run now
         self._selector = selectors.DefaultSelector()

@@ -26,7 +26,6 @@ from crdtcache.server.redis.tracking import Readers
 
 __all__ = ["Server"]
 
-_LONGEST_S = 10.0  # the longest that clients are refused because the node is being filled
 _MOST_EVENTS = 10_000  # that wait to be sent
 _TURN_NS = 5_000_000  # of the thread of the network, for messages about changes
 _NAMES = {"set": b"set", "deleted": b"del", "expired": b"expired", "evicted": b"evicted"}
@@ -35,7 +34,7 @@ _NAMES = {"set": b"set", "deleted": b"del", "expired": b"expired", "evicted": b"
 class Server:
     """The shared state of all clients. All methods belong to the thread of the network, except `_note`.
 
-    `is_filled`: whether the node has what its peers hold. Before, a counter would begin anew, and a session be missing.
+    `is_filling`: whether the node is still being filled. A counter would begin anew then, and a session be missing.
     `subscribe` returns a subscription to changes of keys. `wake` lets the thread of the network call `deliver` soon. It
     may be called in any thread.
     """
@@ -46,7 +45,7 @@ class Server:
         subscribe: Callable[..., Subscription],
         wake: Callable[[], object],
         password: bytes,
-        is_filled: Callable[[], bool],
+        is_filling: Callable[[], bool],
     ) -> None:
         self.space = space
         self.password = password
@@ -60,7 +59,7 @@ class Server:
         self.writer: Client | None = None  # the client that is served now
         self.began_s = time.monotonic()
         self.connections = self.commands = self.refused = 0
-        self._is_filled = is_filled
+        self._is_filling = is_filling
         self._loading = True
         self._subscribe = subscribe
         self._wake = wake
@@ -72,9 +71,9 @@ class Server:
         self._last = 0
 
     def is_loading(self) -> bool:
-        """Whether clients have to wait, because the node is being filled. It ends after 10 s in any case."""
+        """Whether clients have to wait, because the node is being filled."""
         if self._loading:
-            self._loading = time.monotonic() - self.began_s < _LONGEST_S and not self._is_filled()
+            self._loading = self._is_filling()
         return self._loading
 
     def connect(self, address: str) -> Client:
