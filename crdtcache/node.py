@@ -133,6 +133,7 @@ class Node(LocalMap[K, V]):
     __slots__ = (
         "__dict__",
         "_flights",
+        "_keyspaces",
         "_life",
         "_names",
         "_pace",
@@ -205,6 +206,7 @@ class Node(LocalMap[K, V]):
         super().__init__(replica, CorrectedClock(source, replica.correction), settings)
         self._settings = settings
         self._flights = Flights()
+        self._keyspaces: list[Any] = []  # of the ports for Redis clients and web clients
         self._names = Names()
         self._pace = Pace()
         self._usual_fill = self._make_fill(DEFAULT, DEFAULT, single_flight=True)
@@ -317,8 +319,10 @@ class Node(LocalMap[K, V]):
     def _keyspace(self) -> Any:
         from crdtcache.server.redis.keyspace import Keyspace
 
-        usual_expiry = partial(self._expiry, DEFAULT, None)
-        return Keyspace(self._replica, self._as_keys, self._open, usual_expiry, self._settings.max_value_bytes)
+        usual_expiry, largest = partial(self._expiry, DEFAULT, None), self._settings.max_value_bytes
+        space = Keyspace(self._replica, self._as_keys, self._open, usual_expiry, largest, self._hot_keys)
+        self._keyspaces.append(space)
+        return space
 
     def _web_app(self, token: bytes, *, local: bool) -> Any:
         from crdtcache.cluster.requests import answer
@@ -1080,6 +1084,7 @@ class Node(LocalMap[K, V]):
             seen,
             peers,
             own=self._replica.origin,
+            region=self.region,
             evicted=evicted,
             here=here,
             largest=self._inline,
@@ -1102,6 +1107,8 @@ class Node(LocalMap[K, V]):
         with self._lock:
             counts = self._replica.stats()
         own = {"hits": self._hits, "misses": self._misses, "writes": self._writes, "unreadable": self._unreadable}
+        for name in "hits", "misses", "writes":
+            own[name] += sum(getattr(space, name) for space in self._keyspaces)
         own |= {"unstored": self._unstored, "handlers_failed": self._subscriptions.failed}
         return {**own, **counts}
 
@@ -1119,7 +1126,8 @@ class Node(LocalMap[K, V]):
     def conflicts(self) -> list[Conflict]:
         """The latest concurrent writes of which one was lost, the latest first: at most 20.
 
-        Each conflict is noted by one of the two nodes that wrote. `stats()["overwritten"]` counts them.
+        One of the two nodes that wrote notes a conflict, and `stats()["overwritten"]` counts them. After a split, the
+        winning write may replace the other one before that was sent again. Then the conflict is not noted.
 
         >>> cache.conflicts()
         []

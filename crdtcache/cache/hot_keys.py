@@ -14,10 +14,10 @@ from typing import Any
 
 from crdtcache.core.entry import Entry
 
-__all__ = ["HotKeys", "Sample"]
+__all__ = ["AT_ONCE", "PAUSE_NS", "HotKeys", "Sample"]
 
-_AT_ONCE = 16  # lookups in one sample
-_PAUSE_NS = 100_000_000  # between the beginnings of two samples
+AT_ONCE = 16  # lookups in one sample
+PAUSE_NS = 100_000_000  # between the beginnings of two samples
 _HALVED_NS = 30_000_000_000  # after this time, a count is half as much
 
 
@@ -34,7 +34,7 @@ class HotKeys:
 
     def is_due(self, now_ns: int) -> bool:
         """Whether the next sample may begin now, in monotonic nanoseconds. Also lets the old counts fade."""
-        if now_ns - self._begun_ns < _PAUSE_NS:
+        if now_ns - self._begun_ns < PAUSE_NS:
             return False
         self._begun_ns = now_ns
         if now_ns - self._halved_ns >= _HALVED_NS:
@@ -59,7 +59,7 @@ class Sample(dict[Any, Entry]):
         self._young = young
         self._note = note
         self._end = end
-        self._left = _AT_ONCE
+        self._left = AT_ONCE
 
     def __getitem__(self, key: object) -> Entry:
         self._note(key)

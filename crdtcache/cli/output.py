@@ -40,9 +40,10 @@ def _count(number: int, what: str) -> str:
 
 
 def _size(status: dict[str, Any]) -> str:
-    """The size of a node. Some of its keys may have no value here."""
-    here, evicted = status["keys"], status["stats"]["visible"] - status["keys"]
-    keys = f"{_count(here, 'key')} and {evicted} without a value here" if evicted > 0 else _count(here, "key")
+    """The size of a node. Some of its entries may have no value here."""
+    keys, more = _count(status["keys"], "key"), status["stats"]["visible"] - status["keys"]
+    if more > 0:
+        keys += f" (and {more} evicted, expired or parts of counters)"
     return f"{keys}, {status['bytes'] / 1e6:.1f} MB"
 
 

@@ -164,6 +164,7 @@ def sentence(
     peers: list[Peer],
     *,
     own: int,
+    region: str,
     evicted: int,
     here: int | None = None,
     largest: int = 0,
@@ -175,11 +176,11 @@ def sentence(
 ) -> str:
     """One sentence that explains why `key` is here, or is missing.
 
-    `mark`: the version of the last clear. `seen`: how many of `peers` have the entry. `own`: the origin of this node.
-    `evicted`: how many values were evicted here. `here`: how many bytes have come of a value that is on its way, or
-    None. `largest`: the limit of this node in bytes. `unreadable`: why this value cannot be read, or "". `filling`: its
-    peers may have entries that are not here yet. `partial`: this node holds only some keys. `refused`: when and why
-    this node could not store the last result.
+    `mark`: the version of the last clear. `seen`: how many of `peers` have the entry. `own`, `region`: the origin and
+    the region of this node. `evicted`: how many values were evicted here. `here`: how many bytes have come of a value
+    that is on its way, or None. `largest`: the limit of this node in bytes. `unreadable`: why this value cannot be
+    read, or "". `filling`: its peers may have entries that are not here yet. `partial`: this node holds only some keys.
+    `refused`: when and why this node could not store the last result.
     """
 
     def written(version: tuple[int, int]) -> str:
@@ -189,6 +190,7 @@ def sentence(
 
     up = sum(peer.connected for peer in peers)
     away = sum(peer.standing in ("alive", "suspect") for peer in peers if not peer.connected and not peer.indirect)
+    apart = f"{away} not connected" if away else _cut_off(region, peers)
     if text := _without_result(entry, refused, now_ms, written):
         return f"{key!r} is not here{text}"
     if entry is None and (filling or partial):
@@ -199,13 +201,13 @@ def sentence(
         causes = ["never written", "deleted so long ago that it is forgotten"]
         causes += [f"cleared with all else {written(mark)}"] if mark[0] else []
         causes += ["evicted here before anybody else had it"] if evicted else []
-        where = f"{away} not" if up else "no peer is"
-        causes += [f"written where it is not heard of ({where} connected)"] if away or (peers and not up) else []
+        where = apart if up else "no peer is connected"
+        causes += [f"written where it is not heard of ({where})"] if peers and where else []
         return f"{key!r} is not here: nothing is known of it; {', or '.join(causes)}"
     version = version_of(entry)
     others = f"seen by {seen} of {up + away} peers" if up else "no peer is connected"
-    if up and away:
-        others += f" ({away} not connected)"
+    if up and apart:
+        others += f" ({apart})"
     ago = now_ms - entry[EXPIRES]
     if version <= mark:
         return f"{key!r} is not here: all was cleared {written(mark)}"
@@ -224,6 +226,13 @@ def sentence(
         elif here is not None:
             where = f"is on its way ({here} of {size or 'its'} bytes are here)"
     return f"{key!r} {where}: written {written(version)}, {expires}, {others}, version {version}"
+
+
+def _cut_off(own: str, peers: list[Peer]) -> str:
+    """Words for the other regions in which all peers are down; "" if there is none."""
+    alive = {peer.region for peer in peers if peer.connected or peer.standing in ("alive", "suspect")}
+    names = sorted({peer.region for peer in peers if peer.standing == "down"} - alive - {own})
+    return f"no node in {' or '.join(names)} can be reached" if names else ""
 
 
 def _without_result(

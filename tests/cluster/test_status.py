@@ -195,6 +195,17 @@ def test_a_node_that_is_being_filled_does_not_call_a_key_unknown():
             assert "nothing is known of it; never written" in new.inspect("a")
 
 
+def test_inspect_names_a_region_that_cannot_be_reached():
+    """Once its nodes were down, a key that was written there counted as never written."""
+    hasty = Tuning(suspect_ms=200)
+    with LocalCluster(3, regions=["eu", "us"], tuning=hasty) as cluster:
+        eu, us, _ = cluster
+        cluster.cut("eu", "us")
+        eu["here"] = us["there"] = 1
+        assert wait_until(lambda: "1 of 1 peers (no node in us can be reached)" in eu.inspect("here"), 20)
+        assert "written where it is not heard of (no node in us can be reached)" in eu.inspect("there")
+
+
 def test_who_has_seen_a_key_and_who_cannot_be_asked():
     with LocalCluster(3) as cluster:
         one, other, cut_off = cluster

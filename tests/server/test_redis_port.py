@@ -178,6 +178,18 @@ class TestValues:
 
 
 class TestConnections:
+    def test_lookups_and_writes_of_clients_are_in_the_numbers_of_the_node(self):
+        """A node that served only Redis clients had no hit ratio in Prometheus, and no hot keys."""
+        with door() as (cache, port), Peer(port) as client:
+            client.ask("SET", "a", "1")
+            client.ask("MSET", "b", "2", "c", "3")
+            client.ask("INCR", "n")
+            assert client.ask("MGET", "a", "a", "missing") == [b"1", b"1", None]
+            client.ask("CONFIG", "RESETSTAT")
+            assert b"keyspace_hits:0\r\n" in client.ask("INFO", "stats")
+            assert [cache.stats()[name] for name in ("hits", "misses", "writes")] == [2, 1, 4]
+            assert [key for key, _ in cache.hot_keys()] == ["a", "missing"]
+
     def test_a_long_pipeline_is_answered_in_order_while_others_are_served(self):
         with door() as (_, port), Peer(port) as client, Peer(port) as other:
             count = 20_000

@@ -92,6 +92,11 @@ def ask(shared):
 
 
 class TestKeys:
+    def test_lookups_and_writes_are_in_the_numbers_of_the_node(self, cache, ask):
+        before = cache.stats()
+        assert [ask("/keys/a").status, ask("/keys/a", "PUT", b"1").status, ask("/keys/a").status] == [404, 201, 200]
+        assert [cache.stats()[name] - before[name] for name in ("hits", "misses", "writes")] == [1, 1, 1]
+
     def test_values_are_those_of_redis_clients(self, cache, ask):
         cache.update(text="Grüße", raw=b"\xff\x00", number=42, user={"name": "Ada"}, date=dt.date(2026, 1, 1))
         assert ask("/keys/text")[:2] == (200, "Grüße".encode())

@@ -24,7 +24,8 @@ from starlette.responses import PlainTextResponse, Response
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Key, Version
-from crdtcache.server.redis.keyspace import Keyspace, text_of
+from crdtcache.server.redis.conversion import text_of
+from crdtcache.server.redis.keyspace import Keyspace
 from crdtcache.server.redis.replies import CommandError
 
 __all__ = ["KeyResource"]
@@ -88,6 +89,7 @@ class KeyResource:
             self._space.delete(name)
             return Response(status_code=204)
         found = self._space.find(name)
+        self._space.count(self._space.key(name), hit=found is not None)
         if found is None:
             return _said(404, "not here; inspect?key=... says why")
         value, expires = found

@@ -22,9 +22,9 @@ class Metric(NamedTuple):
 
 
 _COUNTERS: Final = {
-    "hits": "Lookups of this process that found a value",
-    "misses": "Lookups of this process that found none",
-    "writes": "Writes of this process",
+    "hits": "Lookups of this process and its clients that found a value",
+    "misses": "Lookups of this process and its clients that found none",
+    "writes": "Writes of this process and its clients",
     "evicted": "Values dropped for want of room",
     "expired": "Entries whose time was over",
     "overwritten": "Writes that lost to a concurrent one",
@@ -62,7 +62,7 @@ _COUNTERS: Final = {
 }
 _GAUGES: Final = {
     "live": ("values", "Values in memory"),
-    "visible": ("keys", "Keys, including evicted and just expired ones"),
+    "visible": ("keys", "Keys, including evicted and just expired ones; a counter counts once for each writer"),
     "dead": ("tombstones", "Deleted entries that are still remembered"),
     "bytes": ("memory_bytes", "Memory of values and index"),
     "members": ("members", "Members of the cluster that are known"),

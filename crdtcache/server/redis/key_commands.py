@@ -8,8 +8,8 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING, Final
 
 from crdtcache.server.redis.commands import ONE_KEY, command, container
+from crdtcache.server.redis.conversion import text_of
 from crdtcache.server.redis.glob import matcher
-from crdtcache.server.redis.keyspace import text_of
 from crdtcache.server.redis.replies import OK, ONE, ZERO, CommandError, array, bulk, bulks, number, simple
 from crdtcache.server.redis.string_commands import integer
 

@@ -1,26 +1,17 @@
-r"""The keys and values of a node as Redis clients see them: both are bytes.
-
-    Python                          Redis
-    "user:42", a key or a value     its UTF-8
-    b"\xff\x00"                     the same bytes
-    42                              42
-    {"name": "Ada"}, [1, 2]         {"name":"Ada"}, [1,2], as JSON
-    anything else                   WRONGTYPE, until it is overwritten
-
-In the other direction, bytes that are valid UTF-8 become a `str`. All other bytes stay `bytes`.
+"""The entries of a node as the commands of Redis clients read and change them.
 
 Decision: clients see only values that this node has in memory. An evicted value is missing for them, as in Redis.
 """
 
 from __future__ import annotations
 
-import json
 import random
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, islice
-from typing import Any, Final
+from typing import Final
 
+from crdtcache.cache.hot_keys import AT_ONCE, PAUSE_NS, HotKeys
 from crdtcache.config.units import MAX_MS, MISSING
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, TOUCH, VALUE, Entry, Key, Packed, Value
@@ -29,14 +20,14 @@ from crdtcache.core.map.digest import GROUP_BITS
 from crdtcache.core.map.store import INDEX_BYTES, Store, weight
 from crdtcache.core.replica import Replica
 from crdtcache.errors import CounterError
+from crdtcache.server.redis.conversion import name_of, text_of, text_or_bytes
 from crdtcache.server.redis.protocol import whole_number
 from crdtcache.server.redis.replies import CommandError
 from crdtcache.values.format import PLAIN
 from crdtcache.values.registry import read_data
 
-__all__ = ["Keyspace", "name_of", "text_of"]
+__all__ = ["Keyspace"]
 
-_WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _TOO_LARGE: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 _NO_NUMBER: Final = "ERR value is not an integer or out of range"
 _SHORT: Final = 256  # bytes of a key that is certainly within the limit
@@ -50,6 +41,7 @@ class Keyspace:
 
     `as_keys` returns the keys that stand for a long one, the one to use first. `read` returns the value in a `Packed`
     or MISSING, and `usual_expiry` when an entry without an expiry of its own expires. `largest`: bytes of a value.
+    `hot_keys` gets a sample of the lookups. `hits`, `misses` and `writes` are added to those of `Node.stats`.
     """
 
     def __init__(
@@ -59,8 +51,12 @@ class Keyspace:
         read: Callable[[object], object],
         usual_expiry: Callable[[int], int],
         largest: int,
+        hot_keys: HotKeys,
     ) -> None:
-        self.hits = self.misses = 0
+        self.hits = self.misses = self.writes = 0
+        self._hot_keys = hot_keys
+        self._to_note = 0  # lookups that the current sample still takes
+        self._sample_ns = 0  # when the next sample begins
         self.largest = largest
         self.now_ms = 0
         self._reading = Reading(0, 0)
@@ -78,6 +74,8 @@ class Keyspace:
         """Commands until the next call happen at this moment."""
         self._reading = reading
         self.now_ms = reading.wall_ms
+        if reading.mono_ns >= self._sample_ns:
+            self._sample_ns, self._to_note = reading.mono_ns + PAUSE_NS, AT_ONCE
         self.heard = self._own.map.listening
         self._lasting = not self.heard and not self._usual_expiry(self.now_ms)
 
@@ -109,7 +107,7 @@ class Keyspace:
 
     def key(self, name: bytes) -> Key:
         """The key that Python uses for `name`."""
-        key = _text_or_bytes(name)
+        key = text_or_bytes(name)
         return key if len(name) <= _SHORT else self._as_keys(key)[0]
 
     def event_name(self, name: bytes) -> bytes:
@@ -143,11 +141,21 @@ class Keyspace:
         else:
             found = self.find(name)
             if found is None:
-                self.misses += 1
+                self.count(key, hit=False)
                 return None
             value = found[0]
-        self.hits += 1
+        self.count(key, hit=True)
         return text_of(value)
+
+    def count(self, key: Key, *, hit: bool) -> None:
+        """Count a lookup of a client."""
+        if hit:
+            self.hits += 1
+        else:
+            self.misses += 1
+        if self._to_note:
+            self._to_note -= 1
+            self._hot_keys.note(key)
 
     def __contains__(self, name: bytes) -> bool:
         return self.expires(name) is not None
@@ -193,7 +201,8 @@ class Keyspace:
         """Store `text`. `expires` in Unix ms, 0 for never, None for the time to live of the node."""
         if len(text) > self.largest:
             raise CommandError(_TOO_LARGE)
-        value = _text_or_bytes(text)
+        self.writes += 1
+        value = text_or_bytes(text)
         if expires is None and self._lasting:  # the most common write
             key = self.key(name)
             self._later.pop(key, None)
@@ -214,6 +223,7 @@ class Keyspace:
                 else:  # as in `put`, without its calls
                     later.pop(key, None)
                     later[key] = value, 0
+                    self.writes += 1
             else:
                 self.put(name, text)
 
@@ -241,6 +251,7 @@ class Keyspace:
 
         Raises `CommandError` for a value that is no whole number, and with the text `overflow` beyond 64 bits.
         """
+        self.writes += 1
         key = self.key(name)
         total, rest = self._later.get(key, ("", 0))
         if total.__class__ is int and fits(total + delta) and fits(rest + delta):
@@ -273,12 +284,13 @@ class Keyspace:
         """Store the value of `source`, of any Python type, under `target`, with its expiry."""
         entry = self._shown(source)
         assert entry is not None, "the caller has found it"
+        self.writes += 1
         self._replica.put(self.key(target), entry[VALUE], entry[EXPIRES], self._reading)
 
     def delete(self, name: bytes) -> bool:
         """Delete `name` on every node. Returns whether it was here."""
         here = name in self
-        for key in self._as_keys(_text_or_bytes(name)):
+        for key in self._as_keys(text_or_bytes(name)):
             self._replica.delete(key, self._reading)
         return here
 
@@ -359,42 +371,5 @@ class Keyspace:
         return (cursor if cursor < _GROUPS else 0), found
 
 
-def _text_or_bytes(given: bytes) -> str | bytes:
-    try:
-        return given.decode()
-    except UnicodeDecodeError:
-        return given
-
-
 def _names(keys: Iterable[Key]) -> Iterator[bytes]:
     return (name for key in keys if (name := name_of(key)) is not None)
-
-
-def name_of(key: Key | None) -> bytes | None:
-    """The name of `key` for Redis clients; None if they cannot name it."""
-    if key.__class__ is str:
-        return key.encode()
-    if key.__class__ is bytes:
-        try:
-            key.decode()
-        except UnicodeDecodeError:
-            return key
-    return None
-
-
-def text_of(value: Any) -> bytes:
-    """The bytes that stand for a Python value. Raises `CommandError` if there are none."""
-    kind = value.__class__
-    found: bytes | None = value if kind is bytes else None
-    try:
-        if kind is int:
-            found = b"%d" % value
-        elif kind is str:
-            found = value.encode()
-        elif kind is dict or kind is list:
-            found = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
-    except (TypeError, ValueError, RecursionError):
-        found = None
-    if found is None:
-        raise CommandError(_WRONG_TYPE)
-    return found

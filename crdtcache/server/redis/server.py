@@ -20,7 +20,8 @@ from crdtcache.server.redis import (  # noqa: F401 - they add their commands to 
     tracking_commands,
 )
 from crdtcache.server.redis.client import Client
-from crdtcache.server.redis.keyspace import Keyspace, name_of
+from crdtcache.server.redis.conversion import name_of
+from crdtcache.server.redis.keyspace import Keyspace
 from crdtcache.server.redis.replies import bulk, push
 from crdtcache.server.redis.tracking import Readers
 
@@ -59,6 +60,7 @@ class Server:
         self.writer: Client | None = None  # the client that is served now
         self.began_s = time.monotonic()
         self.connections = self.commands = self.refused = 0
+        self.before_reset = 0, 0  # hits and misses until CONFIG RESETSTAT; the metrics of the node go on counting
         self._is_filling = is_filling
         self._loading = True
         self._subscribe = subscribe

@@ -71,8 +71,8 @@ def _facts(client: Client, section: str) -> dict[str, object]:
             return {
                 "total_connections_received": server.connections,
                 "total_commands_processed": server.commands,
-                "keyspace_hits": space.hits,
-                "keyspace_misses": space.misses,
+                "keyspace_hits": space.hits - server.before_reset[0],
+                "keyspace_misses": space.misses - server.before_reset[1],
                 "evicted_keys": space.evicted,
                 "expired_keys": space.expired,
                 "tracking_total_keys": len(server.readers),
@@ -151,7 +151,7 @@ def config_set(client: Client, args: list[bytes]) -> bytes:
 @command("config|resetstat", 2, since="2.0.0")
 def config_resetstat(client: Client, _args: list[bytes]) -> bytes:
     """Sets the counters of INFO to zero."""
-    client.space.hits = client.space.misses = 0
+    client.server.before_reset = client.space.hits, client.space.misses
     client.server.connections = client.server.commands = client.server.refused = 0
     return OK
 
