@@ -81,6 +81,20 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         cache.set("a", [1])
         assert cache.get("a") == [1] and cache.node.maxsize == 50_000 and cache.node.cluster == "shop"
     """,
+    ("crdtcache/README.md", "# Django and Celery"): """
+        from django.conf import settings
+        default = {"BACKEND": "crdtcache.contrib.django.CrdtCache"}
+        settings.configure(CACHES={"default": default, "pages": {**default, "KEY_PREFIX": "pages"}}, ALLOWED_HOSTS="*")
+        from django.http import HttpResponse
+        from django.test import RequestFactory
+        from django.views.decorators.cache import cache_page
+        prices = iter("78")
+        view = cache_page(600, cache="pages")(lambda request: HttpResponse(next(prices)))
+        cache.set("session", 1)
+        assert [view(RequestFactory().get("/")).content for _ in range(2)] == [b"7", b"7"]
+        forget_pages()
+        assert view(RequestFactory().get("/")).content == b"8" and cache.get("session") == 1
+    """,
 }
 FOUND = [
     (page, example) for page in PAGES for example in examples(page) if needs_a_host(example) and "dask" not in example
