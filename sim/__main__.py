@@ -199,6 +199,7 @@ def _sweep(options: argparse.Namespace) -> int:
     bar, began = _Bar(options.seeds), monotonic()
     failed: list[Outcome] = []
     coverages: list[dict[str, int]] = []
+    mild: list[dict[str, int]] = []
     events, seconds, done = 0, 0.0, 0
     before = kept(options.into, options.name, seeds) if options.into else {}
     left = [seed for seed in seeds if seed not in before]
@@ -214,8 +215,7 @@ def _sweep(options: argparse.Namespace) -> int:
             done += 1
             bar.show(done, f"{len(failed)} violations")
             events, seconds = events + outcome.events, seconds + outcome.seconds
-            if outcome.counted:
-                coverages.append(outcome.coverage)
+            (coverages if outcome.counted else mild).append(outcome.coverage)
             if outcome.violation:
                 failed.append(outcome)
                 bar.clear()
@@ -224,10 +224,11 @@ def _sweep(options: argparse.Namespace) -> int:
             if options.time and monotonic() - began > options.time:
                 break
     bar.clear()
-    _say(f"{done} runs from seed {first}, {len(failed)} violations, {done - len(coverages)} too mild to count")
+    _say(f"{done} runs from seed {first}, {len(failed)} violations, {len(mild)} too mild to count")
     _say(f"{events} events, {events / max(seconds, 1e-9):,.0f} a second and process")
-    _say(f"events in the {len(coverages)} runs that count:")
-    for line in table(coverages):
+    # A directed scenario may have no long cut at all.
+    _say(f"events in the {len(coverages)} runs that count:" if coverages else "events in all runs:")
+    for line in table(coverages or mild):
         _say(line)
     return 1 if failed else 0
 

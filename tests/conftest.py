@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import os
+import signal
 import sys
 from concurrent.futures import Executor
 from contextlib import suppress
@@ -42,6 +43,10 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # real ones that bear a busy machine. A service's own rule for such processes (`crdtcache.config.xdist`) is not wanted.
 _SIDE_BY_SIDE = os.environ.pop("PYTEST_XDIST_WORKER", None) is not None
 _USUAL = os.nice(0)
+
+# A shell lets its background jobs ignore Ctrl-C, and their children inherit that. Tests that send it would hang.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
