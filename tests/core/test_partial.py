@@ -1312,3 +1312,24 @@ def test_it_asks_for_a_counter_of_which_a_touch_came_after_the_expiry() -> None:
     world["p"].add("hits", 1, 0, world.reading("p"))
     world.run(100)
     assert [world.get(name, "hits") for name in "ap"] == [41, 41]
+
+
+def test_a_full_node_gets_a_write_of_an_ended_process_for_which_it_had_no_dot() -> None:
+    """The slice counted as offered, so only the partial node ever had the value (kitchen-sink seed 3300235)."""
+    world = World("a", tuning=replace(QUIET, log_records=2, dots_per_origin=1))
+    for name in "pq":
+        world.add(name)
+        world[name].map.become_partial()
+        world[name].map.absent.joined = True
+    world.link("p", "q")
+    world.run(100)
+    for value in "old", "new":
+        for number in range(6):
+            world.put("q", number, value)
+            world.run(20)
+        world.link("a", "p")  # so a hears of q only through p, whose log is short
+        world.run(100)
+    world.cut_off("q")
+    del world.nodes["q"]
+    world.run(2_000)
+    assert [world.get("a", number) for number in range(6)] == ["new"] * 6

@@ -176,7 +176,7 @@ class Inbox:
             self._pass_on(link, part, before, asked=asked)
         elif part.items and applied.contiguous:
             self._counts["duplicates"] += 1
-        link.brought(part.origin, part.lo, part.hi)
+        link.brought(part.origin, part.lo, part.hi, whole=applied.whole)
         if self._gaps:
             self._gaps.answered(part.origin, link.number, reading.mono_ns)
             self._gaps.reached(part.origin, frontier)

@@ -125,13 +125,16 @@ class Link(Connection):
         since_ms = self.their_ms - _GIVEN_UP_MS
         return any(asked_ms > since_ms and by == origin and at <= upto for (at, by), asked_ms in self.takes.values())
 
-    def brought(self, origin: int, lo: int, hi: int) -> None:
-        """Note that the peer has sent the slice `(lo, hi]` of an origin."""
+    def brought(self, origin: int, lo: int, hi: int, *, whole: bool) -> None:
+        """Note that the peer has sent the slice `(lo, hi]` of an origin. `whole`: no item of it was left out here."""
         if hi > self.rows.get(origin, 0):
             self.rows[origin] = hi
         offered = self.offered(origin)
         if offered and lo <= offered < hi:
-            self.too_old[origin] = hi
+            if whole:
+                self.too_old[origin] = hi
+            else:  # the next pull begins at the own frontier again, so the peer offers all that it holds
+                del self.too_old[origin]
 
     def offered(self, origin: int) -> int:
         """The stamp up to which a partial peer has offered what it still holds of `origin`; 0: it has not."""
