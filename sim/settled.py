@@ -19,6 +19,9 @@ def unsettled(nodes: Sequence[Node]) -> str:
         assert replica is not None
         if replica.map.clearing:
             return f"n{node.index} is still clearing"
+        doubted_ms = replica.map.doubted_until_ms(node.reading())
+        if any(0 < replica.map.expiry_of(key) <= doubted_ms for key in replica.map.overdue):
+            return f"n{node.index} has expired entries of an old disk, which wait for touches"  # seed 3300880
         up = {m.row.origin for m in replica.members.known.values() if m.link is not None}
         apart = [origins[o] for o in origins if o not in up | {replica.origin} and replica.members.worth(o)]
         if apart:

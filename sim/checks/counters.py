@@ -48,7 +48,10 @@ class Counted(Check):
         waived = world.oracle.waived
         now_ms = latest_ms(world)
         for key, increments in self._increments.items():
-            known = [write for write in world.oracle.removals.get(key, ()) if _known(replicas, write.version)]
+            # A delete may be held beyond a gap in the writes of its process (kitchen-sink seed 3300776).
+            held = [replica.store.entries.get(key, ())[:2] for replica in replicas]
+            removals = world.oracle.removals.get(key, ())
+            known = [write for write in removals if write.version in held or _known(replicas, write.version)]
             clears = [version for version, _, _ in world.oracle.clears]
             clears += [clear.version for name, clear in world.oracle.spaces if key.startswith(f"{name}:")]
             clears = [version for version in clears if _known(replicas, version)]
@@ -61,7 +64,7 @@ class Counted(Check):
             most = expected + sum(each.cleared_by(ended) and each.key in back for each in left)
             # A register may come back from a disk after its process was pruned. All nodes then drop that register.
             pruned = {each.key for each in increments if each.version in waived}
-            rejected = map(self._ahead, world.oracle.removals.get(key, ()))
+            rejected = map(self._ahead, removals)
             ended = max([ended, *(delete.version for delete in known), *rejected])
             lapsed = {each.key for each in left if each.may_lapse_by(now_ms)}
             ends = lapsed | {each.key for each in left if not each.may_lapse} if lapsed else lapsed
