@@ -6,10 +6,12 @@ from dataclasses import replace
 
 import pytest
 
+from crdtcache.core.clock import Reading
 from crdtcache.core.codec import decode, encode, frame
-from crdtcache.core.entry import DEAD, EXPIRES, STATE, VALUE, Entry, Key
+from crdtcache.core.entry import DEAD, EXPIRES, STATE, VALUE, Entry, Key, live_entry
 from crdtcache.core.map import partial
 from crdtcache.core.map.recovery import recover
+from crdtcache.core.map.slices import make_slice
 from crdtcache.core.map.spaces import space_key
 from crdtcache.core.messages import Answer, Gone, Question
 from crdtcache.tuning import Tuning
@@ -1333,3 +1335,13 @@ def test_a_full_node_gets_a_write_of_an_ended_process_for_which_it_had_no_dot() 
     del world.nodes["q"]
     world.run(2_000)
     assert [world.get("a", number) for number in range(6)] == ["new"] * 6
+
+
+def test_it_sends_no_tombstone_for_a_load_that_it_did_not_store() -> None:
+    """Its own load was as of the same time, and counted as a delete of the other one (kitchen-sink seed 3301207)."""
+    held = beside()["p"].map
+    as_of, origin = held.clock.last, held.origin - 1
+    held.replace("k", live_entry(as_of + 64, held.origin, 0, "own", as_of), None, Reading(0, 0), remote=False)
+    held.log.column(origin, 0)
+    held.log.append(origin, as_of + 128, "k", (as_of, as_of + 128, origin))
+    assert make_slice(held, origin, 0, 1_000) is None

@@ -148,16 +148,17 @@ def _collect(held: LWWMap, origin: int, lo: int, budget: int | None, upto: int |
             odd[len(keys)] = max(since, lo + 1), stamp, base
         keys.append(key)
         entries.append(entry)
-    for place, span in list(odd.items()):
-        _, latest, base = span
+    for place, (first, latest, base) in list(odd.items()):
         order = base if base is not None else (latest, latest, origin)
         if order_of(entries[place]) < order:
             # The entry was removed here since, so it is sent as a tombstone. The same holds if an older write is held
             # now. It came after the removal was forgotten, and does not tell which version was removed.
             entries[place] = dead_entry(*order[1:], as_of=order[0])
-            if held.partial and not cleared(entries[place], last_removal(held, named(keys[place]))):
+            name = named(keys[place])
+            removal = held.mark_of(name) if name is keys[place] else last_removal(held, name)
+            if held.partial and not cleared(entries[place], removal):
                 part.lost = max(part.lost, latest)
-        if span == span_of(entries[place]):
+        if (first, latest, base) == span_of(entries[place]):
             del odd[place]
     return part
 
