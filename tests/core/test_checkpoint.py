@@ -377,3 +377,20 @@ def test_expired_entries_of_an_old_disk_take_no_room_from_values():
     world.put("b", "y", 2)
     world.run(100)
     assert [world.get("b", key) for key in "xy"] == [1, 2]
+
+
+def test_expired_entries_of_an_old_disk_hold_up_no_later_ones():
+    """Nothing died for two minutes, so keys with a short life filled the memory and pushed out the other values."""
+    world = World("b", tuning=replace(FAST, log_records=2_000, min_dead_age_ms=60_000), seeded=True)
+    for number in range(3 * FAST.step_entries):
+        world.put("b", number, number, ttl_ms=100)
+    disk = Disk(world["b"])
+    disk.save()
+    world.run(200)
+    restarted(world, "b", disk)
+    world.add("worker")
+    world.link_all()
+    world.run(200)
+    world.put("b", "later", 1, ttl_ms=100)
+    world.run(300)
+    assert set(world["b"].map.overdue) == set(disk.entries)

@@ -79,9 +79,12 @@ def expire(held: LWWMap, reading: Reading, slowest_ms: int | None, count: int) -
     if len(held.valued) > 2 * len(held.overdue) + 1_000:  # most of them are dead
         held.valued = list(held.overdue)
     # In the order in which they were hidden: the others wait for their turn, or for the slowest clock.
+    doubted_ms = held.doubted_until_ms(reading)
     for key in list(islice(held.overdue, 2 * count)):
         if _settles(held, key, reading, slowest_ms):
             del held.overdue[key]
+        elif entries[key][EXPIRES] <= doubted_ms:  # it waits for minutes, and must not hold up the others
+            held.overdue.move_to_end(key)
     if store.crowded():
         free_overdue(held, reading, slowest_ms, count)
     return hidden, len(due) >= count
