@@ -394,3 +394,18 @@ def test_expired_entries_of_an_old_disk_hold_up_no_later_ones():
     world.put("b", "later", 1, ttl_ms=100)
     world.run(300)
     assert set(world["b"].map.overdue) == set(disk.entries)
+
+
+def test_an_old_disk_ends_no_touched_entry_if_its_node_is_only_called_by_others():
+    """A node without `peers=` let the entry die before the first call came."""
+    world = back_with_an_old_session()
+    assert not world["b"].seeded
+    world.run(100)
+    world.calm()
+    assert [world.get(name, "in use") for name in "ab"] == [1, 1]
+
+
+def test_expired_entries_of_an_old_disk_die_if_no_node_calls():
+    world = back_with_an_old_session()
+    world.run(FAST.min_dead_age_ms + 100)
+    assert not world["b"].map.overdue

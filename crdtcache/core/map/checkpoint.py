@@ -77,6 +77,8 @@ def restore(
     """
     if mark > held.context.clear_mark:
         held.raise_clear_mark(mark)
+    if not held.isolated:
+        held.restored_ns = now.mono_ns
     reading = Reading(max(now.wall_ms, stamp_ms(stamp)), now.mono_ns)
     unsaved, listening = held.unsaved, held.listening
     held.unsaved, held.listening = None, False  # the disk has these entries, and for the application nothing changes

@@ -101,6 +101,7 @@ class LWWMap:
         self.overdue: OrderedDict[Key, int] = OrderedDict()
         self.valued: list[Key] = []  # of these, those that may still have a value, in the same order
         self.joined_ns: int | None = None  # when this replica first met a member
+        self.restored_ns: int | None = None  # when it read a disk, unless it is isolated
         self.clearing: list[Key] = []  # keys that a running clear has not looked at yet
         self.clears_all = False  # these are all keys, whatever `clearing` holds
         self.changes: list[Change] = []
@@ -463,10 +464,12 @@ class LWWMap:
 
         They had expired before this replica met a member, so they come from an old disk. Other members may have touched
         them in time. The members that are met first may not know that, because they have started beside this one.
+        A replica without peers of its own waits as long for the first member to call it.
         """
-        if self.joined_ns is None:
+        begun_ns = self.joined_ns if self.joined_ns is not None else self.restored_ns
+        if begun_ns is None:
             return 0
-        since_ms = (reading.mono_ns - self.joined_ns) // 1_000_000
+        since_ms = (reading.mono_ns - begun_ns) // 1_000_000
         return reading.wall_ms - since_ms if since_ms < self.tuning.min_dead_age_ms else 0
 
     def forget(self, key: Key, entry: Entry, reading: Reading) -> bool:
