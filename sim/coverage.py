@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from threading import Lock
 from typing import Any, get_args
 
 from crdtcache.core.entry import EXPIRES
@@ -136,6 +137,8 @@ _CALLS: tuple[tuple[Any, str, Callable[[tuple[Any, ...], Any], str], tuple[str, 
 
 RULES = (*(name for *_, names in _CALLS for name in names), *_COUNTED.values())
 
+_ONE_RUN = Lock()  # the calls are wrapped for the whole process, so runs in threads would count each other's branches
+
 
 @contextmanager
 def branches() -> Iterator[Counter[str]]:
@@ -163,7 +166,7 @@ def _wrapped(call: Any, tell: Callable[[tuple[Any, ...], Any], str], fired: Coun
 
 def counted(play: Callable[[], Result]) -> Result:
     """The result of `play()`, with one kind of name in its coverage: "fault cut", "shape ring", "rule O4 taken"."""
-    with branches() as fired:
+    with _ONE_RUN, branches() as fired:
         result = play()
     plan, seen = result.plan, Counter({f"rule {name}": count for name, count in fired.items()})
     seen.update({f"rule {name}": result.counts.get(counter, 0) for counter, name in _COUNTED.items()})

@@ -33,14 +33,14 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.enviro
 _FIRST = ("style", "values", "config", "laws", "core", "transcripts", "cache", "loading", "cluster")
 _LAST = ("conformance", "hosts", "chaos", "demo", "sim")
 _PURE = ("style", "values", "laws", "core", "transcripts", "sim")
-_PATIENT = ("conformance", "hosts", "demo", "cli")
+_PATIENT = ("conformance", "hosts", "chaos", "demo")
 
 # Hundreds of processes are started, and with compiled files each takes half the time for that.
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-# Of two test processes, one runs most tests with sockets and processes. The other one runs the pure tests, and then the
-# real ones that bear a busy machine. A service's own rule for such processes (`crdtcache.config.xdist`) is not wanted.
+# Of three test processes, two run the tests with sockets and processes, which wait for half of their time. The third
+# one runs the pure tests meanwhile. A service's own rule for such processes (`crdtcache.config.xdist`) is not wanted.
 _SIDE_BY_SIDE = os.environ.pop("PYTEST_XDIST_WORKER", None) is not None
 _USUAL = os.nice(0)
 

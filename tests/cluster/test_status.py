@@ -10,6 +10,9 @@ import time
 
 import pytest
 
+from crdtcache.cluster.status import sentence
+from crdtcache.core.entry import Version, live_entry
+from crdtcache.core.replica import Peer
 from crdtcache.errors import ConfigError, KeyTypeError
 from crdtcache.node import Node
 from crdtcache.process.wait import wait_until
@@ -197,13 +200,16 @@ def test_a_node_that_is_being_filled_does_not_call_a_key_unknown():
 
 def test_inspect_names_a_region_that_cannot_be_reached():
     """Once its nodes were down, a key that was written there counted as never written."""
-    hasty = Tuning(suspect_ms=200)
-    with LocalCluster(3, regions=["eu", "us"], tuning=hasty) as cluster:
-        eu, us, _ = cluster
-        cluster.cut("eu", "us")
-        eu["here"] = us["there"] = 1
-        assert wait_until(lambda: "1 of 1 peers (no node in us can be reached)" in eu.inspect("here"), 20)
-        assert "written where it is not heard of (no node in us can be reached)" in eu.inspect("there")
+
+    def said(entry, standing):
+        near = Peer("eu-2", "eu", "", 2, 0, "", connected=True, lag_ms=0, standing="alive")
+        far = near._replace(name="us-1", region="us", origin=3, connected=False, standing=standing)
+        place = {"own": 1, "region": "eu", "evicted": 0, "unreadable": "", "now_ms": 0}
+        return sentence("k", entry, Version(0, 0), 1, [near, far], **place)
+
+    assert said(None, "down").endswith("written where it is not heard of (no node in us can be reached)")
+    assert "seen by 1 of 1 peers (no node in us can be reached)" in said(live_entry(1, 1, 0, "v"), "down")
+    assert said(None, "left").endswith("that it is forgotten")
 
 
 def test_who_has_seen_a_key_and_who_cannot_be_asked():

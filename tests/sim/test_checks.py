@@ -27,6 +27,7 @@ from sim.checks.safety import (
     NoThinAir,
     Stamps,
 )
+from sim.checks.touches import Touched
 from sim.checks.upkeep import FrameAge, Readable, Stalled, StaysForgotten
 from sim.checks.verdicts import Verdicts, bound_ms
 from sim.engine import MS
@@ -370,6 +371,14 @@ def test_a_value_that_came_without_its_write_and_is_never_fetched(world):
     expect("E9", refilled.final)
     refilled.changed(world.nodes[0], Change("evicted", "k", held, held, remote=False))
     refilled.final()
+
+
+def test_an_entry_that_was_touched_in_time_and_is_gone(world):
+    replica = world.nodes[0].replica
+    world.nodes[0].operate("touch", "k", "", 60_000)
+    check(world, Touched).final()
+    forge(world, 1, "k", dead_entry(*replica.store.entries["k"][:2]))
+    expect("D3", check(world, Touched).final)
 
 
 def test_not_converged(world):

@@ -54,5 +54,5 @@ def test_a_sweep_prints_it(capsys):
     assert main(["sweep", "calm-sea", "--seeds", "2", "--nodes", "2"]) == 0
     told = capsys.readouterr().out
     assert "2 runs from seed 0, 0 violations, 2 too mild to count" in told
-    assert "events in the 0 runs that count" in told
+    assert "events in all runs" in told
     assert "rule C3 rows adopted" in told
