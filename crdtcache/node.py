@@ -83,7 +83,7 @@ class Node(LocalMap[K, V]):
     that returns them. A host name stands for all its addresses. The node's own address may be among them. `cluster`:
     nodes with another cluster name are refused. `region`, `zone`: where this node is. `name`: the node's name in logs
     and in `status()`. A later process of the same name takes its place. By default it says the host, the program and
-    the pid, such as "web1-gunicorn-3f2a-4711".
+    the pid, such as "web1-gunicorn-3f2a9c-4711".
 
     `listen`: "auto" (port 2738 on all addresses, or on loopback if all peers are there), "host:port" (port 0: any free
     one), or None to accept no connections. If another worker of this service has the port, this one takes a free port,

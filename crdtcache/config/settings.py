@@ -181,7 +181,7 @@ class Settings:
 
 
 def _default_name() -> str:
-    """A name of its own for each node, such as "web1-gunicorn-3f2a-4711": host, program, and last the pid."""
+    """A name of its own for each node, such as "web1-gunicorn-3f2a9c-4711": host, program, and last the pid."""
     return f"{socket.gethostname()[:150]}-{program_name()[:50]}-{secrets.token_hex(3)}-{os.getpid()}"
 
 
