@@ -248,6 +248,7 @@ class Bounded(Check):
             # A partial replica may also hold one own write that others lack.
             room = (500 + self.world.tuning.inline_bytes) * replica.partial
             crowded = most is not None and replica.store.bytes > most + room
+            crowded = crowded and not (replica.partial and replica.map.clearing)  # until the clear ends (seed 3700526)
             if crowded and not fresh and (replica.store.live > 64 or replica.partial):
                 raise self.fail(f"{replica.store.bytes} bytes, the limit is {most}", node=node.index)
             if not fresh:
@@ -293,7 +294,7 @@ class Quiet(Check):
         super().__init__(world)
         self._before: dict[tuple[int, str], int] = {}
         self._dead: dict[int, set[tuple[int, int]]] = {}
-        self._rows: list[tuple[int, set[int]]] = []
+        self._rows: list[tuple[tuple[int, int], set[int]]] = []
         self._digests: dict[int, int] = {}
 
     def converged(self) -> None:
@@ -328,10 +329,13 @@ class Quiet(Check):
                 if same and more > allowed + (collected if name in ("entries_sent", "sessions") else 0):
                     raise self.fail(f"{more} {name} in the quiet phase, when all had agreed", node=node.index)
 
-    def _rows_now(self) -> list[tuple[int, set[int]]]:
-        """For each node, its number and the origins of its rows."""
+    def _rows_now(self) -> list[tuple[tuple[int, int], set[int]]]:
+        """For each node, its origin and prune mark, and the origins of its rows.
+
+        The mark shows a row that came back and was pruned again (seed 3700449).
+        """
         running = [node.replica for node in self.world.nodes if node.replica is not None]
-        return [(replica.origin, set(replica.map.context.frontier)) for replica in running]
+        return [((r.origin, r.map.context.prune_mark), set(r.map.context.frontier)) for r in running]
 
 
 class Arrived(Check):

@@ -143,7 +143,9 @@ class Accounted(Check):
                 # Two wrong clocks may let it die early anywhere, and so may one that misleads another (see I10).
                 lied = node.index in world.rogues or len(world.rogues) > 1 or misled(world)
                 above = [w for w in writes + world.oracle.former(key) if w.order > covered.order]
-                if covered.may_lapse_by(latest_ms) or (lied and any(w.may_lapse for w in [covered, *above])):
+                # An expired entry of its disk may have replaced it, and have made room since (D2, seed 3700252).
+                expired = any(w.may_lapse_by(latest_ms) for w in [covered, *(above if context.uncovered else ())])
+                if expired or (lied and any(w.may_lapse for w in [covered, *above])):
                     continue
                 if covered.node == node.index and world.untold(covered):
                     continue
