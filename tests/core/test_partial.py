@@ -1345,3 +1345,26 @@ def test_it_sends_no_tombstone_for_a_load_that_it_did_not_store() -> None:
     held.log.column(origin, 0)
     held.log.append(origin, as_of + 128, "k", (as_of, as_of + 128, origin))
     assert make_slice(held, origin, 0, 1_000) is None
+
+
+def test_it_counts_no_register_that_a_forgotten_clear_of_its_namespace_removes() -> None:
+    """The register came from the other side of a split, and the sum stayed too high (kitchen-sink seed 3701098)."""
+    world = World("ab", tuning=QUIET)
+    world.add("p").map.become_partial()
+    world["p"].map.absent.joined = True
+    world.link("a", "p")
+    world["b"].add("page:hits", 40, 0, world.reading("b"))
+    world.run(100)
+    world["a"].clear_space("page", world.reading("a"))
+    world.run(100)
+    world["p"].add("page:hits", 1, 0, world.reading("p"))
+    world.run(100)
+    partial.forget(world["p"].map, space_key("page"), world.reading("p"))
+    world.link("b", "p")
+    world.run(200)
+    assert world.get("p", "page:hits") != 41
+    world.link_all()
+    world.run(200)
+    world["p"].bring("page:hits", world.reading("p"))
+    world.run(100)
+    assert [world.get(name, "page:hits") for name in "abp"] == [1, 1, 1]

@@ -37,13 +37,13 @@ class Forgotten:
     `needed`: a load has begun in this process. Before that, only the latest change of all is noted.
     """
 
-    __slots__ = ("_clear", "_digest", "_early", "_latest", "_loaded", "needed")
+    __slots__ = ("_digest", "_early", "_latest", "_loaded", "needed", "of_all")
 
     def __init__(self, digest: Digest) -> None:
         self._digest = digest
         self._latest: dict[int, int] = {}
         self._loaded: dict[Key, int] = {}
-        self._clear = 0
+        self.of_all = 0  # the latest forgotten change that may concern any key
         self._early = 0  # the latest change that was forgotten before it was needed
         self.needed = False
 
@@ -69,7 +69,7 @@ class Forgotten:
 
     def add_all(self, as_of: int) -> None:
         """Note that changes of any keys up to this time may be forgotten."""
-        self._clear = max(self._clear, as_of)
+        self.of_all = max(self.of_all, as_of)
 
     def need_all(self) -> None:
         """From now on, absent keys may have been forgotten at any time, also before a load had begun."""
@@ -80,7 +80,7 @@ class Forgotten:
         """The clock was set back to `last`. All changes that are forgotten count as made until then."""
         self._latest.clear()
         self._loaded.clear()
-        self._early = self._clear = last
+        self._early = self.of_all = last
 
     def share_of(self, key: Key) -> int:
         """The share of the keys to which `key` belongs."""
@@ -91,7 +91,7 @@ class Forgotten:
         own = self._loaded.get(key)
         if own is None:
             own = self._latest.get(self.share_of(key), 0) if self._latest else 0
-        return max(own, self._clear)
+        return max(own, self.of_all)
 
 
 def latest(held: LWWMap, key: Key) -> int:

@@ -211,9 +211,14 @@ def takes(held: LWWMap, key: Key, entry: Entry, mine: Entry | None) -> bool:
     """Whether a partial replica considers an offer for `key`, of which it holds `mine`. If not, it notes the time.
 
     A register is taken only if its counter is held or new: without the other registers, the sum would be wrong.
+    A new part may be older than a clear of its namespace that was forgotten here. Then the next lookup asks.
     """
     name, absent = named(key), held.absent
     counted = name is not key or key in held.registers
+    early = counted and mine is None and entry[STATE] != DEAD and entry[AS_OF] <= held.forgotten.of_all
+    if early and (holds(held, name) or counts(held, name)):
+        absent.doubt(name)
+        held.store.conceal(name)
     if counted and not absent.near and (name in absent.doubtful or counts(held, name)):
         if mine is None:
             absent.has_come(name, key)
