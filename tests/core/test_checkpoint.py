@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
+from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.replica import Replica
 from tests.core.world import FAST, World
@@ -377,6 +377,7 @@ def test_expired_entries_of_an_old_disk_take_no_room_from_values():
     world.put("b", "y", 2)
     world.run(100)
     assert [world.get("b", key) for key in "xy"] == [1, 2]
+    assert world.held("b", "left")[STATE] == GHOST
 
 
 def test_expired_entries_of_an_old_disk_hold_up_no_later_ones():

@@ -1329,7 +1329,7 @@ def test_a_full_node_gets_a_write_of_an_ended_process_for_which_it_had_no_dot() 
         for number in range(6):
             world.put("q", number, value)
             world.run(20)
-        world.link("a", "p")  # so a hears of q only through p, whose log is short
+        world.link("a", "p")  # node a hears of q only through p, and the log of p is short
         world.run(100)
     world.cut_off("q")
     del world.nodes["q"]

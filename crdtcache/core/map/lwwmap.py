@@ -462,7 +462,7 @@ class LWWMap:
     def doubted_until_ms(self, reading: Reading) -> int:
         """D2: entries that expired until this time, in Unix ms, may not die yet. 0 if none has to wait.
 
-        They had expired before this replica met a member, so they come from an old disk. Other members may have touched
+        They had expired before this replica met a member, as those of an old disk have. Other members may have touched
         them in time. The members that are met first may not know that, because they have started beside this one.
         A replica without peers of its own waits as long for the first member to call it.
         """
