@@ -64,7 +64,7 @@ class EncodeError(CrdtCacheError, TypeError):
 
     State: the cache is unchanged; the old value, if any, is still there.
 
-    Do: convert the value to one of the built-in types, or `register` its class.
+    Do: convert the value to one of the built-in types, or `register` its class, or give the node a `pickle_key=`.
 
     >>> cache["a"] = object()
     Traceback (most recent call last):
@@ -86,10 +86,11 @@ class ValueTooLarge(CrdtCacheError, ValueError):
     """
 
     @classmethod
-    def of_value(cls, length: int, limit: int) -> ValueTooLarge:
-        """The error for a value of `length` bytes."""
+    def of_value(cls, length: int, limit: int, *, at_least: bool = False) -> ValueTooLarge:
+        """The error for a value of `length` bytes. `at_least`: it was not measured to its end."""
+        size = f"at least {length}" if at_least else length
         return cls(
-            f"a value of {length} bytes is above the limit of {limit} bytes: store it in parts or keep a reference to "
+            f"a value of {size} bytes is above the limit of {limit} bytes: store it in parts or keep a reference to "
             "it, or raise max_value_bytes= (and max_bytes= if that is smaller) on the nodes that use it"
         )
 

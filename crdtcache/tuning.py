@@ -6,7 +6,8 @@ checked here, once. The error names the rule that would be broken.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+import warnings
+from dataclasses import InitVar, dataclass, fields
 
 from crdtcache.errors import ConfigError
 
@@ -17,6 +18,12 @@ LARGEST_FRAME = 262_144
 
 LONGEST_KEY = 1_024
 """The encoded bytes of a key. Longer keys are replaced by short ones, which have to be the same on every node."""
+
+
+class _Fixed(int):
+    """The default of a deprecated argument. It reads as the limit in force, and passing it on causes no warning."""
+
+    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,8 +84,17 @@ class Tuning:
     # housekeeping
     sweep_ms: int = 100  # how late an expiry event may be
     step_entries: int = 512  # entries handled per step of clearing, collecting and evicting
+    # deprecated and ignored
+    key_bytes: InitVar[int] = _Fixed(LONGEST_KEY)  # noqa: RUF009 - an int is immutable
+    max_frame_bytes: InitVar[int] = _Fixed(LARGEST_FRAME)  # noqa: RUF009
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, key_bytes: int, max_frame_bytes: int) -> None:
+        for name, given, why in (
+            ("key_bytes", key_bytes, "keys may have any length"),
+            ("max_frame_bytes", max_frame_bytes, f"every node accepts frames of {LARGEST_FRAME} bytes"),
+        ):
+            if not isinstance(given, _Fixed):
+                warnings.warn(f"Tuning({name}=) is deprecated and ignored: {why}", DeprecationWarning, stacklevel=3)
         for field in fields(self):
             number = getattr(self, field.name)
             if number <= 0:

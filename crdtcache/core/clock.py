@@ -18,10 +18,11 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import NamedTuple
 
-__all__ = ["COUNTER_BITS", "NEVER", "STEP", "Clock", "Guard", "Reading", "stamp_ms"]
+__all__ = ["COUNTER_BITS", "MS", "NEVER", "STEP", "Clock", "Guard", "Reading", "stamp_ms"]
 
 COUNTER_BITS = 16
 STEP = 64
+MS = 1_000_000  # a millisecond of monotonic time, which is in ns
 NEVER = 1 << 63
 """A monotonic time, in ns, that is never reached."""
 

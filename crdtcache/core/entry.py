@@ -17,7 +17,9 @@ full collection takes 5 ms with plain tuples, and 235 to 320 ms with slotted obj
 
 from __future__ import annotations
 
+import reprlib
 from collections.abc import Callable
+from itertools import repeat
 from typing import Final, NamedTuple, TypeAlias
 
 import msgpack
@@ -33,6 +35,7 @@ __all__ = [
     "GHOST",
     "LIVE",
     "LOADING",
+    "MAX_KEY_DEPTH",
     "ORIGIN",
     "STAMP",
     "STATE",
@@ -54,6 +57,7 @@ __all__ = [
     "live_entry",
     "merge",
     "order_of",
+    "pack",
     "version_of",
 ]
 
@@ -241,7 +245,10 @@ def value_hash(value: Value) -> tuple[int, int]:
     return xxhash.xxh3_64_intdigest(packed), len(packed)
 
 
-_pack: Callable[[object], bytes] = msgpack.Packer(autoreset=True).pack
+pack: Callable[[object], bytes] = (
+    msgpack.packb if msgpack.Packer.__module__ == "msgpack.fallback" else msgpack.Packer(autoreset=True).pack
+)
+"""`msgpack.packb`, but faster. All threads share the packer in C; the one in pure Python would mix their bytes."""
 
 
 def key_bytes(key: Key) -> bytes:
@@ -256,22 +263,22 @@ def key_bytes(key: Key) -> bytes:
     if kind is not str and kind is not bytes and kind is not int:
         _check_tuple(key)
     try:
-        return _pack(key)
+        return pack(key)
     except OverflowError:
         raise KeyTypeError(f"key {key!r} does not fit 64 bits; use str(key)") from None
     except (UnicodeEncodeError, ValueError) as error:
         raise EncodeError(f"key {key!r} cannot be encoded: {error}") from None
 
 
-def is_key(key: object) -> bool:
-    """Whether `key` has exactly the types of keys. A subclass may equal a key, but may not be stored.
+def is_key(key: object, depth: int = 0) -> bool:
+    """Whether `key` has exactly the types and the depth of keys. A subclass may equal a key, but may not be stored.
 
     >>> is_key(("user", 7)), is_key(True)
     (True, False)
     """
     kind = key.__class__
     if kind is tuple:
-        return all(map(is_key, key))  # type: ignore[call-overload]
+        return depth < MAX_KEY_DEPTH and all(map(is_key, key, repeat(depth + 1)))  # type: ignore[call-overload]
     return kind is str or kind is bytes or kind is int
 
 
@@ -280,7 +287,8 @@ def _check_tuple(key: object, depth: int = 0) -> None:
     if kind is str or kind is bytes or kind is int:
         return
     if kind is not tuple:
-        raise KeyTypeError(f"key {key!r} holds a {kind.__name__}; keys are str, bytes, int and tuples of these")
+        shown = reprlib.repr(key)  # `repr` fails for a list that nests 1,000 deep
+        raise KeyTypeError(f"key {shown} holds a {kind.__name__}; keys are str, bytes, int and tuples of these")
     if depth == MAX_KEY_DEPTH:  # the key is not shown, because `repr` may fail: a frame can have 1,000 levels
         raise KeyTypeError(f"a key nests more than {MAX_KEY_DEPTH} tuples; use a flat tuple")
     for part in key:  # type: ignore[attr-defined]

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from crdtcache.core.entry import Entry, Key
-from crdtcache.core.messages import Hello, MemberRow
+from crdtcache.core.wire.messages import Hello, MemberRow
 
 __all__ = ["Anew", "Change", "Dial", "Event", "LinkBroken", "Moved", "PeerDown", "PeerGone", "PeerUp"]
 
@@ -52,13 +52,13 @@ class PeerUp(NamedTuple):
     """The first link to a member is up."""
 
     link: int
-    hello: Hello
+    hello: Hello | MemberRow
 
 
 class PeerDown(NamedTuple):
     """The last link to a member is gone."""
 
-    hello: Hello
+    hello: Hello | MemberRow
     reason: str
 
 

@@ -13,7 +13,7 @@ from collections import deque
 from crdtcache.core.content import wire_size
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, cleared
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.messages import Answered, Gone, Message, Offer
+from crdtcache.core.wire.messages import Answered, Gone, Message, Offer
 
 __all__ = ["Answers", "offer_of"]
 
@@ -51,9 +51,9 @@ class Answers:
     def collected(self, keys: list[Key], known: dict[Key, tuple[int, int] | None], held: LWWMap) -> None:
         """Say GONE for what the peer holds of `keys`, if the deletes that were to be offered were collected since.
 
-        (`collected-amid-a-session`, seed 24.) `known`: as in `offer_of`.
+        The scenario `collected-amid-a-session` shows this. `known`: as in `offer_of`.
         """
-        theirs = {key: known.get(key) for key in keys if key not in held.store.entries}
+        theirs = {key: known.get(key) for key in keys if key not in held.table.entries} if known else {}
         gone = [(key, *version) for key, version in theirs.items() if version and held.context.covers(*version)]
         if gone:
             self.say(Gone(gone))
@@ -83,12 +83,12 @@ def offer_of(
     `known` has the versions that the peer holds. An entry with such a version is sent without its value.
     """
     entries: list[tuple[Key, Entry]] = []
-    get, inline, most = held.store.entries.get, held.tuning.inline_bytes, held.tuning.window_entries
-    clears = held.spaces.marks or held.context.clear_mark > (0, 0)
+    get, inline, most = held.table.entries.get, held.tuning.inline_bytes, held.tuning.window_entries
+    clears = held.clears.marks or held.context.clear_mark > (0, 0)
     size = 0
     for i, key in enumerate(keys):
         entry = get(key)
-        if entry is None or (clears and cleared(entry, held.mark_of(key))):
+        if entry is None or (clears and cleared(entry, held.clears.mark_of(key))):
             continue
         if known and entry[:2] == known.get(key) and entry[STATE] != DEAD:
             entry = (*entry[:STATE], GHOST, None)

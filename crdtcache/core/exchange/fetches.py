@@ -1,18 +1,12 @@
-"""Fetches the values of ghosts from other members, part by part.
-
-A write travels without its value if that is large. Each receiver then fetches it. So small writes never wait for a
-large value, and a lost link costs only the parts that were on their way.
+"""Fetches the values of ghosts from other members, part by part (L1, L3, L6).
 
     receiver -> source   FETCH FETCH FETCH     as many parts as the `pace` of the link allows
     source -> receiver   PART                  when there is nothing else to send
     receiver -> source   FETCH(length 0)       the receiver has the value now
 
-A receiver first asks the member that told it of the write. That member may be fetching the value itself. Then it
-answers with each part as soon as it has it. So a value takes the way of its write: it crosses once to each other
-region, and goes down the tree of a large one. If that member does not have the value, the nearest other one is asked.
-
-A caller may also want the value of a ghost that was evicted (`bring`). Then the nearest member is asked. If it is slow,
-the next one is asked. If no other one has the value, the slow ones are asked again, with more patience.
+If the member that told of the write does not have the value, the nearest other one is asked. A caller may also want
+the value of a ghost that was evicted (`bring`). Then the nearest member is asked, and the next one if that is slow. If
+no other one has the value, the slow ones are asked again, with more patience.
 
 Decision: the receiver decides which parts it needs, and from which member. A source keeps no state but the requests
 that it has not answered. So a transfer goes on with another source after a link is lost.
@@ -20,23 +14,23 @@ that it has not answered. So a transfer goes on with another source after a link
 
 from __future__ import annotations
 
-from crdtcache.core.clock import NEVER, Reading
-from crdtcache.core.codec import encode
+from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.content import part_of, value_of, wire_size
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Key
-from crdtcache.core.exchange.links import Link
+from crdtcache.core.exchange.link import Link
 from crdtcache.core.exchange.transfer import Transfer
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.connection import PeerFault
 from crdtcache.core.members.members import Members
-from crdtcache.core.messages import Fetch, Part
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Fetch, Part
 
 __all__ = ["Fetches"]
 
-_MS = 1_000_000
 _UNREAD = Reading(0, 0)  # for changes that need no clock
 _ABSENT = 255  # the kind of a part that says: the value is not here
 _MOST_REQUESTS = 1_024  # of one peer that are not answered yet; it loses its link if it has more
+_MOST_LOST = 4_096
 _SMALL = 4_096
 _ROUNDS = 3  # of asking all members, after which an awaited value counts as lost
 _MOST_ROUNDS = 8
@@ -45,19 +39,6 @@ _SLOWEST = 3  # the pause between two rounds is doubled so often
 
 class Fetches:
     """The transfers of one replica, and its answers to those of others."""
-
-    __slots__ = (
-        "_begun",
-        "_due_ns",
-        "_held",
-        "_links",
-        "_lost",
-        "_members",
-        "_ready",
-        "_region",
-        "_transfers",
-        "answers",
-    )
 
     def __init__(
         self, held: LWWMap, members: Members, links: dict[int, Link], ready: dict[int, None], region: str
@@ -71,7 +52,7 @@ class Fetches:
         self._transfers: dict[Key, Transfer] = {}
         self._begun: dict[Key, Transfer] = {}  # those of which parts were requested
         self._lost: dict[Key, tuple[int, int]] = {}  # versions that no member had; one may come back with them on disk
-        self._due_ns = NEVER
+        self.due_ns = NEVER  # when `look` has something to do
 
     def bytes_here(self, key: Key) -> int | None:
         """How many bytes have come of the value of `key`; None if it is not on its way."""
@@ -86,12 +67,13 @@ class Fetches:
         for key in filter(self._held.large.is_awaited, keys):
             self._begin(key, link.number, now_ns)
 
-    def bring(self, key: Key, now_ns: int) -> bool:
+    def bring(self, key: Key, now_ns: int, teller: int = 0) -> bool:
         """A caller wants the value of a ghost. Returns whether a member is being asked for it.
 
         A value that is nearer than any member, such as one on disk, is to be looked up before this call.
+        `teller`: the link to a member that is known to have it.
         """
-        entry = self._held.store.entries.get(key)
+        entry = self._held.table.entries.get(key)
         if entry is None or entry[STATE] != GHOST or not self._links:
             return False
         value = entry[VALUE]
@@ -99,7 +81,7 @@ class Fetches:
             return False
         transfer = self._transfers.get(key)
         if transfer is None or transfer.version != entry[:2]:
-            self._begin(key, 0, now_ns)
+            self._begin(key, teller, now_ns)
         return self.asks(key, now_ns)
 
     def asks(self, key: Key, now_ns: int) -> bool:
@@ -109,7 +91,7 @@ class Fetches:
         return transfer is not None and transfer.source is not None
 
     def _begin(self, key: Key, teller: int, now_ns: int) -> None:
-        entry = self._held.store.entries[key]
+        entry = self._held.table.entries[key]
         if key in self._transfers:
             self._end(key, now_ns)
         value = entry[VALUE]
@@ -129,11 +111,11 @@ class Fetches:
 
         link = min(left, key=distance)
         transfer.source, transfer.heard_ns = link.number, now_ns
-        link.fetches[key] = None
-        if not transfer.teller and not transfer.upto and not link.pace.owes_many:
+        link.values.fetches[key] = None
+        if not transfer.teller and not transfer.upto and not link.values.pace.owes_many:
             self._request(key, transfer, link, now_ns)  # a caller waits: before the parts of other values
         self._ask(link, now_ns)
-        self._due_ns = min(self._due_ns, self._next_ns(transfer))
+        self.due_ns = min(self.due_ns, self._next_ns(transfer))
 
     def _next_ns(self, transfer: Transfer) -> int:
         """When another member is to be asked for a value."""
@@ -141,7 +123,8 @@ class Fetches:
             return transfer.due_ns
         link = self._links[transfer.source]
         if transfer.teller:
-            return link.pace.heard_ns + self._held.tuning.session_idle_ms * _MS if link.pace.owed else NEVER
+            pace = link.values.pace
+            return pace.heard_ns + self._held.tuning.session_idle_ms * MS if pace.owed else NEVER
         last = bool(transfer.got) or transfer.patient or len(self._links) <= len(transfer.refused) + 1
         return transfer.heard_ns + self._members.patience_ns(link.hello.origin, last=last)
 
@@ -149,9 +132,9 @@ class Fetches:
         """No connected member has the value. Ask again later, or when another one is connected."""
         transfer.source = None
         transfer.refused.clear()
-        transfer.due_ns = now_ns + (self._held.tuning.busy_ms << min(transfer.rounds, _SLOWEST)) * _MS
+        transfer.due_ns = now_ns + (self._held.tuning.busy_ms << min(transfer.rounds, _SLOWEST)) * MS
         transfer.rounds += 1
-        self._due_ns = min(self._due_ns, transfer.due_ns)
+        self.due_ns = min(self.due_ns, transfer.due_ns)
         self._follow(transfer, ends=True)
         if not transfer.got:
             self._restart(key, transfer)
@@ -161,10 +144,12 @@ class Fetches:
         if transfer.rounds < _ROUNDS or self._may_return(transfer.version[1]):
             return
         if self._held.large.is_awaited(key):
-            self._held.end_wait(key, self._held.store.entries[key], _UNREAD)
+            self._held.end_wait(key, self._held.table.entries[key], _UNREAD)
         if transfer.rounds > _MOST_ROUNDS:
             self._end(key, now_ns)
             self._lost[key] = transfer.version
+            if len(self._lost) > _MOST_LOST:
+                del self._lost[next(iter(self._lost))]
 
     def _may_return(self, writer: int) -> bool:
         """Whether the writer of a value is cut off, and may be back."""
@@ -175,42 +160,43 @@ class Fetches:
 
     def _ask(self, link: Link, now_ns: int) -> None:
         """Request as many parts as the link should carry."""
-        while link.fetches and link.pace.may_ask(self._members.round_trip_ms(link.hello.origin)):
-            key = next(iter(link.fetches))
+        while link.values.fetches and link.values.pace.may_ask(self._members.round_trip_ms(link.hello.origin)):
+            key = next(iter(link.values.fetches))
             transfer = self._transfers.get(key)
-            if transfer is not None and not self._is_wanted(key, transfer):
+            if transfer is not None and not self._is_wanted(key, transfer.version):
                 self._end(key, now_ns)
                 continue
             if transfer is None or transfer.source != link.number:
-                del link.fetches[key]
+                del link.values.fetches[key]
                 continue
             if key not in self._begun:
                 if not self._has_room(transfer):
-                    begun = [each for each in link.fetches if each in self._begun]
+                    begun = [each for each in link.values.fetches if each in self._begun]
                     if not begun:
                         return
-                    link.fetches = dict.fromkeys([*begun, *link.fetches])  # they go first: their end makes room
+                    # They go first: their end makes room.
+                    link.values.fetches = dict.fromkeys([*begun, *link.values.fetches])
                     continue
                 self._begun[key] = transfer
             if not self._request(key, transfer, link, now_ns):
-                del link.fetches[key]
+                del link.values.fetches[key]
 
     def _request(self, key: Key, transfer: Transfer, link: Link, now_ns: int) -> bool:
         """Request the next part of a value on this link. False if all were requested."""
-        part = transfer.next_part(link.pace.part_bytes(self._held.tuning.inline_bytes))
+        part = transfer.next_part(link.values.pace.part_bytes(self._held.tuning.inline_bytes))
         if part is None:
             return False
         offset, length = part
         transfer.asked[offset] = length, link.number, now_ns
-        link.pace.asked(length, now_ns)
+        link.values.pace.asked(length, now_ns)
         link.say(encode(Fetch(key, *transfer.version, offset, length)))
         self._ready[link.number] = None
         return True
 
-    def _is_wanted(self, key: Key, transfer: Transfer) -> bool:
+    def _is_wanted(self, key: Key, version: tuple[int, int]) -> bool:
         """Whether the value is still missing."""
-        entry = self._held.store.entries.get(key)
-        return entry is not None and entry[:2] == transfer.version and entry[STATE] == GHOST
+        entry = self._held.table.entries.get(key)
+        return entry is not None and entry[:2] == version and entry[STATE] == GHOST
 
     def _has_room(self, new: Transfer) -> bool:
         """Whether a transfer may begin. All that have begun together are at most as large as the largest value.
@@ -233,20 +219,20 @@ class Fetches:
     def part(self, link: Link, part: Part, reading: Reading) -> None:
         """A part has come, or the answer that the value is not there."""
         key, now_ns = part.key, reading.mono_ns
-        link.pace.owed -= 1
+        link.values.pace.owed -= 1
         transfer = self._transfers.get(key)
         asked = transfer.asked.get(part.offset) if transfer is not None else None
         if transfer is None or asked is None or transfer.version != part[1:3]:
             self._ask(link, now_ns)  # another member was quicker, or the value is not wanted any more
             return
         if asked[1] == link.number:
-            link.pace.answered(asked[0], asked[2], now_ns)
+            link.values.pace.answered(asked[0], asked[2], now_ns)
         elif part.kind == _ABSENT:
             transfer.refused[link.number] = None
             return
         else:  # it was requested here first, and then from another member
             link = self._links[asked[1]]  # which is asked for the rest
-            link.pace.waiting -= asked[0]
+            link.values.pace.waiting -= asked[0]
         del transfer.asked[part.offset]
         transfer.heard_ns = now_ns
         length = len(part.data)
@@ -263,7 +249,7 @@ class Fetches:
             if transfer.got == part.size:
                 self._finish(key, transfer, link, reading)
             else:
-                link.fetches[key] = None
+                link.values.fetches[key] = None
         self._ask(link, now_ns)
 
     def _refused(self, key: Key, transfer: Transfer, link: Link, now_ns: int) -> None:
@@ -280,8 +266,8 @@ class Fetches:
             self._restart(key, transfer)
             self._refused(key, transfer, link, reading.mono_ns)
             return
-        if self._is_wanted(key, transfer):
-            self._held.large.remember(self._held.store.entries[key])
+        if self._is_wanted(key, transfer.version):
+            self._held.large.remember(self._held.table.entries[key])
             self._held.fill(key, value, reading)
             self._lost.pop(key, None)
             link.say(encode(Fetch(key, *transfer.version, 0, 0)))
@@ -293,7 +279,7 @@ class Fetches:
             self._held.large.settle(key)
         for link in self._links.values():
             transfer.take_back(link)
-            link.fetches.pop(key, None)
+            link.values.fetches.pop(key, None)
         self._follow(transfer, ends=True)
         if self._begun.pop(key, None) is not None:  # it has made room for others
             for link in self._links.values():
@@ -303,12 +289,12 @@ class Fetches:
 
     def request(self, link: Link, fetch: Fetch) -> None:
         """A peer requests a part. Answer when the link has nothing else to send."""
-        link.note_request(fetch)
+        link.values.note_request(fetch)
         if not fetch.length:
             self._held.large.arrived(fetch.key, fetch[1:3])
             return
-        link.requested += 1
-        if link.requested > _MOST_REQUESTS:
+        link.values.requested += 1
+        if link.values.requested > _MOST_REQUESTS:
             raise PeerFault(f"it waits for more than {_MOST_REQUESTS} parts of values")
         transfer = self._transfers.get(fetch.key)
         if (
@@ -324,9 +310,9 @@ class Fetches:
             self._answer_soon(link, fetch)
 
     def _answer_soon(self, link: Link, fetch: Fetch) -> None:
-        entry = self._held.store.entries.get(fetch.key)
+        entry = self._held.table.entries.get(fetch.key)
         small = entry is not None and entry[STATE] == LIVE and wire_size(entry[VALUE]) <= _SMALL
-        link.requests.append(self._part(fetch) if small else fetch)  # it may be evicted before the link is free
+        link.values.requests.append(self._part(fetch) if small else fetch)  # it may be evicted before the link is free
         self._ready[link.number] = None
 
     def _follow(self, transfer: Transfer, *, ends: bool = False) -> None:
@@ -339,14 +325,14 @@ class Fetches:
 
     def answer(self, link: Link) -> Part:
         """The answer to the first request of a link. There must be one."""
-        link.requested -= 1
+        link.values.requested -= 1
         self.answers += 1
-        first = link.requests.popleft()
+        first = link.values.requests.popleft()
         return first if isinstance(first, Part) else self._part(first)
 
     def _part(self, fetch: Fetch) -> Part:
         key, stamp, origin, offset, length = fetch
-        entry, transfer = self._held.store.entries.get(key), self._transfers.get(key)
+        entry, transfer = self._held.table.entries.get(key), self._transfers.get(key)
         if entry is not None and entry[:2] == (stamp, origin) and entry[STATE] == LIVE:
             length = min(length, self._held.tuning.inline_bytes)
             kind, size, data = part_of(entry[VALUE], offset, length)
@@ -365,8 +351,7 @@ class Fetches:
                 self._choose(key, transfer, now_ns)
         lost, self._lost = self._lost, {}
         for key, version in lost.items():
-            entry = self._held.store.entries.get(key)
-            if entry is not None and entry[:2] == version and entry[STATE] == GHOST and key not in self._transfers:
+            if self._is_wanted(key, version) and key not in self._transfers:
                 self._begin(key, link.number, now_ns)
 
     def dropped(self, link: Link, now_ns: int) -> None:
@@ -376,19 +361,15 @@ class Fetches:
             if transfer.source == link.number and key in self._transfers:
                 self._choose(key, transfer, now_ns)
 
-    def due_ns(self) -> int:
-        """When `look` is due."""
-        return self._due_ns
-
     def look(self, now_ns: int) -> None:
         """Ask again for what no member had, and leave sources that do not answer."""
-        if now_ns < self._due_ns:
+        if now_ns < self.due_ns:
             return
         for key, transfer in list(self._transfers.items()):
             if key not in self._transfers:
                 continue
             due = self._next_ns(transfer) <= now_ns
-            if not self._is_wanted(key, transfer):
+            if not self._is_wanted(key, transfer.version):
                 self._end(key, now_ns)
             elif due and transfer.source is None:
                 self._choose(key, transfer, now_ns)
@@ -397,4 +378,4 @@ class Fetches:
                 self._refused(key, transfer, self._links[transfer.source], now_ns)
         for link in self._links.values():  # those that have ended may have made room
             self._ask(link, now_ns)
-        self._due_ns = max(min(map(self._next_ns, self._transfers.values()), default=NEVER), now_ns + _MS)
+        self.due_ns = max(min(map(self._next_ns, self._transfers.values()), default=NEVER), now_ns + MS)

@@ -11,44 +11,40 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
 
-from crdtcache.core.clock import NEVER, Reading
-from crdtcache.core.exchange.links import Link
+from crdtcache.core.clock import MS, NEVER, Reading
+from crdtcache.core.exchange import compat
+from crdtcache.core.exchange.link import Link
 from crdtcache.core.exchange.topology import Role
-from crdtcache.core.messages import Pull
+from crdtcache.core.wire.messages import Pull
 from crdtcache.tuning import Tuning
 
 __all__ = ["Gaps"]
 
-_MS = 1_000_000
 
-
+@dataclass(slots=True)
 class _Gap:
     """A gap in the writes of one origin."""
 
-    __slots__ = ("asked", "asked_ns", "due_ns", "lo", "source", "target", "whole")
-
-    def __init__(self, target: int, due_ns: int) -> None:
-        self.target = target
-        self.due_ns = due_ns
-        self.asked: int | None = None  # the link of the pull that is under way
-        self.asked_ns = 0
-        self.source = 0  # the link of the last pull
-        self.lo: int | None = None  # the frontier at the last check; None: no further slices are expected
-        self.whole = False  # the pull asked for all writes of the origin
+    target: int
+    due_ns: int
+    asked: int | None = None  # the link of the pull that is under way
+    asked_ns: int = 0
+    source: int = 0  # the link of the last pull
+    lo: int | None = None  # the frontier at the last check; None: no further slices are expected
+    whole: bool = False  # the pull asked for all writes of the origin
 
 
 class Gaps:
-    """The gaps of one replica, by origin."""
+    """The gaps of one replica, by origin. `unfilled` is called with the target of each gap that no peer can fill."""
 
-    __slots__ = ("_rng", "_tuning", "_unfilled", "_wanted")
-
-    def __init__(self, tuning: Tuning, rng: random.Random) -> None:
+    def __init__(self, tuning: Tuning, rng: random.Random, unfilled: Callable[[list[tuple[int, int]]], None]) -> None:
         self._tuning = tuning
         self._rng = rng
         self._wanted: dict[int, _Gap] = {}
-        # Origin -> its last write that is known. No connected peer had all writes until then.
-        self._unfilled: dict[int, int] = {}
+        self._open: dict[int, tuple[int, int]] = {}  # gaps that no connected peer can fill: target, and since when
+        self._unfilled = unfilled
 
     def __bool__(self) -> bool:
         return bool(self._wanted)
@@ -60,6 +56,18 @@ class Gaps:
             self._wanted[origin] = _Gap(target, due_ns)
         else:
             gap.target = max(gap.target, target)
+
+    def target(self, origin: int) -> int:
+        """The stamp of the last write of `origin` that is known to be missing; 0 if none is."""
+        gap = self._wanted.get(origin)
+        return gap.target if gap is not None else 0
+
+    def origins(self, reach: Callable[[int], int], now_ns: int) -> list[int]:
+        """The origins with writes that are known to be missing, also if their holder has gone for up to `gc_hold`."""
+        if self._open:
+            since = now_ns - self._tuning.gc_hold_ms * MS
+            self._open = {o: gap for o, gap in self._open.items() if reach(o) < gap[0] and gap[1] > since}
+        return [*self._wanted, *self._open]
 
     def role(self, origin: int, link: int) -> Role:
         """The role in which this replica receives writes of `origin` on this link. It depends on its own pull."""
@@ -86,25 +94,10 @@ class Gaps:
         if gap is not None and frontier >= gap.target:
             del self._wanted[origin]
 
-    def not_logged(self, versions: Iterable[tuple[int, int]]) -> None:
-        """The log here does not lead up to these versions.
-
-        They came in a session or from a disk, or this replica has a new origin since.
-        """
-        unfilled = self._unfilled
-        for stamp, origin in versions:
-            if stamp > unfilled.get(origin, 0):
-                unfilled[origin] = stamp
-
-    def beyond_logs(self, reach: Callable[[int], int]) -> dict[int, int]:
-        """Origin -> its last write that is known, for the gaps that no log has filled. `reach` is as in `pulls`."""
-        self._unfilled = {origin: last for origin, last in self._unfilled.items() if reach(origin) < last}
-        return self._unfilled
-
     def clear(self) -> None:
         """Drop all gaps: this replica begins again."""
         self._wanted.clear()
-        self._unfilled.clear()
+        self._open.clear()
 
     def dropped(self, link: int, now_ns: int) -> None:
         """A link is gone, and so are the answers that were expected on it."""
@@ -121,33 +114,32 @@ class Gaps:
             if lo >= gap.target:
                 del self._wanted[origin]
                 continue
-            if gap.asked is not None and now - gap.asked_ns > 2 * self._tuning.silent_ms * _MS:
+            if gap.asked is not None and now - gap.asked_ns > 2 * self._tuning.silent_ms * MS:
                 gap.asked, gap.due_ns = None, now
             if gap.asked is not None or gap.due_ns > now:
                 continue
-            if (
-                gap.lo is not None
-                and lo > gap.lo
-                and any(k.number == gap.source and _has(k, origin, lo) for k in links)
-            ):
+            moved = gap.lo is not None and lo > gap.lo
+            gap.due_ns = now + self._tuning.context_ms * MS
+            if moved and any(link.number == gap.source and _has(link, origin, lo) for link in links):
                 # The gap is being filled. One pull is answered by all slices up to the head. A second pull would have
                 # the peer repeat all slices that are still on their way.
-                gap.lo, gap.due_ns = lo, now + self._tuning.context_ms * _MS
+                gap.lo = lo
                 continue
-            gap.due_ns = now + self._tuning.context_ms * _MS
-            if gap.lo is not None and lo > gap.lo:
-                for each in links:
-                    if each.hello.partial:  # others brought some of the writes, and its log may have the rest
-                        each.too_old.pop(origin, None)
+            if moved:
+                compat.reopen(links, origin)
             link = self._who_has(origin, lo, links)
+            if link is not None and not lo and compat.awaits_fill(link, links, now - self._tuning.silent_ms * MS):
+                continue
             if link is not None:
                 gap.asked, gap.asked_ns, gap.source, gap.lo = link.number, now, link.number, lo
                 gap.whole = gap.whole or not lo
-                asked.append((link, Pull(origin, max(lo, link.offered(origin)))))
-            elif not any(link.rows.get(origin, 0) > lo and _may_help(link, origin) for link in links):
+                asked.append((link, Pull(origin, max(lo, compat.offered(link, origin)))))
+            elif not any(link.rows.get(origin, 0) > lo and compat.closes_gaps(link, origin) for link in links):
                 # No connected peer has these writes, and perhaps none ever will. A peer that gets them sends a row.
                 del self._wanted[origin]
-                self.not_logged([(gap.target, origin)])
+                if len(self._open) < self._tuning.origins:
+                    self._open[origin] = gap.target, now
+                self._unfilled([(gap.target, origin)])
         return asked
 
     def due_ns(self) -> int:
@@ -162,17 +154,11 @@ class Gaps:
             if link.hello.origin == origin:
                 return link
             able.append(link)
-        full = [link for link in able if not link.hello.partial]
-        return self._rng.choice(full or able) if able else None
-
-
-def _may_help(link: Link, origin: int) -> bool:
-    """Whether the peer can give the writes of `origin`, if not from its log, then in a session."""
-    return not link.hello.partial or link.hello.origin == origin
+        return self._rng.choice(compat.full_links(able) or able) if able else None
 
 
 def _has(link: Link, origin: int, beyond: int) -> bool:
     """Whether the peer can send the writes of `origin` after `beyond`, as far as it has told."""
-    if origin in link.too_old and _may_help(link, origin):
+    if origin in link.too_old and compat.closes_gaps(link, origin):
         return False  # a session with the peer, or its new origin, closes the gap
-    return link.rows.get(origin, 0) > max(beyond, link.offered(origin))
+    return link.rows.get(origin, 0) > max(beyond, compat.offered(link, origin))

@@ -12,35 +12,21 @@ Source: TCP Vegas (Brakmo and Peterson, 1995), which compares the same two times
 
 from __future__ import annotations
 
-__all__ = ["Pace"]
+from crdtcache.core.clock import MS
 
-_MS = 1_000_000
-_DELAY_NS = _MS // 2  # parts may wait for so long on their way, or for a quarter of the least time
+__all__ = ["FetchPace"]
+
+_DELAY_NS = MS // 2  # parts may wait for so long on their way, or for a quarter of the least time
 _BYTES_PER_MS = 12_500  # a link is taken to carry 100 Mbit/s, until it was measured
 _LEAST_PART = 4_096  # smaller ones cost more time than they save
 _FEWEST, _MOST = 2 * _LEAST_PART, 8_000_000  # bytes on their way
 _MOST_OWED = 512  # requests without an answer; a peer that has 1,024 closes the link
 _ROUND = 8  # parts in a round, at least
-_SPELL_NS = 30_000 * _MS  # the least time is measured again after this, as the route may change
+_SPELL_NS = 30_000 * MS  # the least time is measured again after this, as the route may change
 
 
-class Pace:
+class FetchPace:
     """The parts that were requested on one link."""
-
-    __slots__ = (
-        "_answers",
-        "_came",
-        "_former",
-        "_grows",
-        "_least_ns",
-        "_measured_ns",
-        "_quickest_ns",
-        "_since_ns",
-        "heard_ns",
-        "owed",
-        "waiting",
-        "window",
-    )
 
     def __init__(self) -> None:
         self.waiting = 0  # bytes that were requested and have not come
@@ -107,6 +93,5 @@ class Pace:
             self.window = max(_FEWEST, self.window * 3 // 4, self.window * allowed // self._quickest_ns)
             self._grows = False
         else:
-            self.window = min(
-                _MOST, self.window * 2 if self._grows else self.window + max(_LEAST_PART, self.window // 8)
-            )
+            more = self.window if self._grows else max(_LEAST_PART, self.window // 8)
+            self.window = min(_MOST, self.window + more)

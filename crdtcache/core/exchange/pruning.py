@@ -1,22 +1,19 @@
-"""Forgets the rows of processes that ended long ago, once all connected peers agree on them.
-
-A context has one row per process that ever wrote. The prune mark is a stamp that replaces the rows that were dropped:
-a process without a row counts as accounted for up to that stamp.
-"""
+"""C6: forgets the rows of processes that ended long ago, once all connected peers agree on them."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Container
 
 from crdtcache.core.clock import COUNTER_BITS, Reading
-from crdtcache.core.exchange.links import Link
+from crdtcache.core.exchange.compat import full_links
+from crdtcache.core.exchange.link import Link
 from crdtcache.core.map.lwwmap import LWWMap
 
 __all__ = ["adopt", "lasts", "prune", "to_prune", "youngest"]
 
 
 def to_prune(
-    held: LWWMap, used: Container[int], links: Collection[Link], wall_ms: int, *, only_full: bool = False
+    held: LWWMap, used: Container[int], links: Collection[Link], wall_ms: int, *, only: bool = False
 ) -> list[int]:
     """The origins with rows that may go: their processes ended long ago, and all connected peers agree on the rows.
 
@@ -24,15 +21,13 @@ def to_prune(
     without peers prunes nothing, because no peer could restore the rows. Nor does a replica prune before it has adopted
     a greater mark of a peer. It may lack writes of processes without a row, and would answer them with GONE.
 
-    Partial members need not agree, because nothing follows from what they account for (E4). So a full replica prunes
-    nothing while only partial ones are connected (kitchen-sink seed 1220000070), unless it is the `only_full` member:
-    all others that it knows have left. Otherwise the rows of a service on one host would grow with each worker that
-    ends.
+    `only`: all other replicas that it knows have left. Then it needs no peer that agrees. Otherwise the rows of a
+    service on one host would grow with each worker that ends.
     """
     frontier, ends, tuning = held.context.frontier, held.context.ends, held.tuning
     least, mark = youngest(held, wall_ms), held.context.prune_mark
-    full = [link for link in links if not (held.partial or link.hello.partial)]
-    if not (links if held.partial or only_full else full) or any(mark < link.prune_mark <= least for link in full):
+    full = full_links(links)
+    if not (full or only) or any(mark < link.prune_mark <= least for link in full):
         return []
     gone = sorted(
         (ends(origin), origin)
@@ -56,8 +51,7 @@ def youngest(held: LWWMap, wall_ms: int) -> int:
 def lasts(held: LWWMap, wall_ms: int) -> int:
     """A hash of the rows that no node may have pruned at `wall_ms`: two replicas compare it at a time that both know.
 
-    Other rows may be gone on one side only. Two equal replicas would compare their whole maps until both had pruned
-    (kitchen-sink seed 42528).
+    Other rows may be gone on one side only. Two equal replicas would compare their whole maps until both had pruned.
     """
     return held.context.lasts(youngest(held, wall_ms))
 
@@ -75,7 +69,7 @@ def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
     lives that joined after the others had pruned it.
     """
     told = link.rows.get(origin, 0)
-    # A peer that has told no rows yet agrees with nothing (kitchen-sink seed 1280100467).
+    # A peer that has told no rows yet agrees with nothing: on a new link, it may still lack these writes.
     return bool(link.rows) and (told == now or (pruned and not told))
 
 
@@ -90,10 +84,9 @@ def prune(held: LWWMap, origins: list[int], mark: int, links: Collection[Link]) 
     """
     held.context.prune(origins, mark)
     held.log.prune(origins, mark)
-    held.absent.prune(held.context)
     for link in links:
-        for of_origin in (link.rows, link.said, link.cursors, link.too_old):
+        for of_origin in (link.rows, link.gossip.said, link.feed.cursors, link.too_old):
             for origin in origins:
                 of_origin.pop(origin, None)
         for origin in origins:
-            link.asks.pop(origin, None)  # otherwise the link would wait for a frame for ever
+            link.feed.asks.pop(origin, None)  # otherwise the link would wait for a frame for ever

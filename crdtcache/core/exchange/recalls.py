@@ -10,9 +10,9 @@ from collections.abc import Callable
 
 from crdtcache.core.entry import GHOST, STATE, Key
 from crdtcache.core.exchange.fetches import Fetches
-from crdtcache.core.exchange.links import Link
+from crdtcache.core.exchange.link import Link
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.messages import Fetch
+from crdtcache.core.wire.messages import Fetch
 
 __all__ = ["Recalls"]
 
@@ -26,8 +26,6 @@ class Recalls:
     If the disk does not have it, the members are asked.
     """
 
-    __slots__ = ("_count", "_fetches", "_held", "_links", "_waiting", "ask")
-
     def __init__(self, held: LWWMap, links: dict[int, Link], fetches: Fetches) -> None:
         self.ask: Callable[[Key, bool], object] | None = None
         self._held = held
@@ -38,7 +36,7 @@ class Recalls:
 
     def request(self, link: Link, fetch: Fetch) -> None:
         """A peer requests a part of a value."""
-        entry = self._held.store.entries.get(fetch.key)
+        entry = self._held.table.entries.get(fetch.key)
         evicted = entry is not None and entry[STATE] == GHOST and entry[:2] == fetch[1:3]
         comes = self._fetches.bytes_here(fetch.key) is not None
         if self.ask is None or not evicted or comes or not fetch.length or self._count >= _MOST:

@@ -1,18 +1,12 @@
 """Opens sessions with peers, handles their messages, and adopts the peer's rows at the end (C3).
 
-    A -> B   OPEN                     A was answered TOO_OLD, or its turn has come to compare
-    B -> A   EQUAL | BUSY | READY     at most one incoming and one outgoing, two where joiners are filled
-    both     compare, then OFFER(n)... END      answered by GONE, better entries, ANSWERED(n)
-    both     C3                       once both ends are sent and every window is answered
-
 A node compares its map with a random member of its region every `compare_ms`, and with a remote one every
-`compare_remote_ms`. It also does so soon after a link came up, and at once after a session that reached its limits.
+`compare_remote_ms`. It also does so after TOO_OLD, soon after a link came up, and at once after a session that reached
+its limits. `wire.messages` shows the conversation.
 
 Before they compare, both let expired entries die by the later of the two slowest clocks that they know (D2). Each is a
 lower bound of the same clock. So replicas in which a thousand entries expire per second compare equal. Refused: the
 lesser of the two own clocks. It lets entries die that a third, slower member still shows.
-
-Above 400 lines because it shows in one place how the sessions of one node affect each other.
 
 Decision: rows are adopted only if a log could not answer a pull. A pull is cheaper, and leaves a log to pass on.
 """
@@ -21,59 +15,30 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from crdtcache.core.clock import NEVER, Reading
-from crdtcache.core.codec import encode
+from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, ORIGIN, STAMP, STATE, TOUCH, Entry, Key, beats
 from crdtcache.core.exchange import pruning
-from crdtcache.core.exchange.links import Link
+from crdtcache.core.exchange.compat import full_links, inherit
+from crdtcache.core.exchange.link import Link
 from crdtcache.core.exchange.outbox import Outbox
 from crdtcache.core.exchange.session import EXPECTED, Phase, Session
-from crdtcache.core.exchange.state import State
-from crdtcache.core.map import removal
+from crdtcache.core.exchange.state import ReplicaState
+from crdtcache.core.map import expiry
 from crdtcache.core.map.bulk import take_new
-from crdtcache.core.map.digest import ROOT
 from crdtcache.core.map.lwwmap import UNSETTLED, Verdict
-from crdtcache.core.messages import (
-    Answered,
-    Busy,
-    End,
-    Equal,
-    Gone,
-    InSession,
-    List,
-    Nodes,
-    Offer,
-    Open,
-    Ready,
-    Row,
-    Turn,
-    Want,
-)
+from crdtcache.core.table.digest import ROOT
+from crdtcache.core.wire import messages as wire
+from crdtcache.core.wire.frames import encode
 
 __all__ = ["Sessions"]
 
-_MS = 1_000_000
 _MOST_OPENS = 16  # of one peer in `busy_ms` that lead to nothing
 
 
 class Sessions:
     """The sessions of one replica: at most one on a link, one opened here and one opened by a peer."""
 
-    __slots__ = (
-        "_begun_ns",
-        "_counts",
-        "_due_ns",
-        "_gaps",
-        "_held",
-        "_links",
-        "_number",
-        "_outbox",
-        "_region",
-        "_rng",
-        "_state",
-    )
-
-    def __init__(self, state: State, outbox: Outbox) -> None:
+    def __init__(self, state: ReplicaState, outbox: Outbox) -> None:
         self._state = state
         self._held = state.map
         self._links = state.links
@@ -92,13 +57,14 @@ class Sessions:
     def joined(self, link: Link, reading: Reading) -> None:
         """A link is up: compare soon, after the first pushes and pulls."""
         remote, now = self._remote(link), reading.mono_ns
-        soon = now + round(self._held.tuning.compare_ms * self._rng.uniform(0.1, 0.2) * _MS)
+        soon = now + round(self._held.tuning.compare_ms * self._rng.uniform(0.1, 0.2) * MS)
         if not now < self._due_ns[remote] < soon:
             self._due_ns[remote] = soon
 
     def due_ns(self) -> int:
         """When the next comparison is due."""
-        return min([due or NEVER for due in self._due_ns])
+        near, remote = self._due_ns
+        return min(near or NEVER, remote or NEVER)
 
     def compare(self, reading: Reading) -> None:
         """Open the sessions that are due, each with a random member; first with those that have new links."""
@@ -106,30 +72,25 @@ class Sessions:
         for remote in (False, True):
             if not 0 < self._due_ns[remote] <= now:
                 continue
-            links = [k for k in self._links.values() if self._remote(k) is remote and not k.hello.partial]
+            links = [link for link in full_links(self._links.values()) if self._remote(link) is remote]
             fresh = [link for link in links if link.start_ns > self._begun_ns[remote]]
             self._put_off(remote, reading)
             if not links:
                 self._due_ns[remote] = 0
                 continue
             if self._gaps:
-                self._due_ns[remote] = now + self._held.tuning.context_ms * _MS  # writes on their way are no difference
+                self._due_ns[remote] = now + self._held.tuning.context_ms * MS  # writes on their way are no difference
             else:
                 self.open(self._rng.choice(fresh or links), reading, differs=True)
 
     def _put_off(self, remote: bool, reading: Reading) -> None:
         tuning = self._held.tuning
         interval_ms = tuning.compare_remote_ms if remote else tuning.compare_ms
-        self._due_ns[remote] = reading.mono_ns + round(interval_ms * self._rng.uniform(1.0, 1.4) * _MS)
+        self._due_ns[remote] = reading.mono_ns + round(interval_ms * self._rng.uniform(1.0, 1.4) * MS)
         self._begun_ns[remote] = reading.mono_ns
 
     def _remote(self, link: Link) -> bool:
         return link.hello.region != self._region
-
-    @property
-    def filling(self) -> bool:
-        """Whether a session fills this replica. Meanwhile it pulls no gaps, and fills no other replica."""
-        return any(link.session is not None and link.session.filling for link in self._links.values())
 
     # ---- the beginning --------------------------------------------------------------------------------------------
 
@@ -138,15 +99,15 @@ class Sessions:
 
         `rows`: the peer is to tell what it accounts for, even if the maps are equal.
         """
-        if link.session is not None or reading.mono_ns < link.retry_ns or self._held.clearing:
+        if link.session is not None or reading.mono_ns < link.repairs.retry_ns or self._is_removing():
             return
         reach = self._held.context.reach
         for origin, floor in list(link.too_old.items()):
             if reach(origin) >= floor:
                 del link.too_old[origin]  # another peer had the log
-        if self._held.partial or link.hello.partial:
+        if link.hello.partial:
             return
-        if not link.too_old and not (differs and link.hello.digest_version == self._held.digest.version):
+        if not link.too_old and not (differs and link.hello.digest_version == self._held.table.digest.version):
             return
         if any(other.session is not None and other.session.opener for other in self._links.values()):
             return  # one outgoing at a time; housekeeping comes back to it
@@ -157,23 +118,29 @@ class Sessions:
         self._number += 1
         number = 2 * self._number + (self._held.origin > link.hello.origin)
         own = self._ready(number, reading, slowest)
-        link.session = Session(number, own, opener=True, now_ns=reading.mono_ns)
+        link.session = Session(number, own, self._held, opener=True, now_ns=reading.mono_ns)
         # A node that needs the rows of the peer changes this number, so that the answer is not EQUAL.
-        root, lasts = self._held.digest.root(), pruning.lasts(self._held, own.slowest_ms) ^ bool(link.too_old or rows)
-        link.say(encode(Open(number, lasts, own.slowest_ms, own.clear_mark, root, own.size)))
+        lasts = pruning.lasts(self._held, own.slowest_ms) ^ bool(link.too_old or rows)
+        root = self._held.table.digest.root()
+        link.say(encode(wire.Open(number, lasts, own.slowest_ms, own.clear_mark, root, own.size)))
 
-    def _ready(self, number: int, reading: Reading, slowest: int | None) -> Ready:
+    def _is_removing(self) -> bool:
+        """Whether a clear or a round is removing entries. The digest is worth no comparison meanwhile."""
+        return bool(self._held.clears.pending) or self._held.horizon.forgetting
+
+    def _ready(self, number: int, reading: Reading, slowest: int | None) -> wire.Ready:
         rows, _, mark = self._outbox.position(reading, {})
         # Never beyond the own clock: the only clock heard may be a fast one.
         slowest_ms = min(slowest or 0, reading.wall_ms)
-        return Ready(number, rows, slowest_ms, mark, len(self._held.store.entries), (), self._held.context.prune_mark)
+        size, prune_mark = len(self._held.table.entries), self._held.context.prune_mark
+        return wire.Ready(number, rows, slowest_ms, mark, size, (), prune_mark)
 
     def _swept(self, reading: Reading, slowest: int | None) -> bool:
         """Let expired entries die; False if there are more than one step may take."""
-        _, more = removal.expire(self._held, reading, slowest, self._held.tuning.step_entries)
+        _, more = expiry.expire(self._held, reading, slowest, self._held.tuning.step_entries)
         return not more
 
-    def on_open(self, link: Link, message: Open, reading: Reading) -> None:
+    def on_open(self, link: Link, message: wire.Open, reading: Reading) -> None:
         """The peer asks for a session: EQUAL, BUSY, or READY and our turn."""
         session = link.session
         if session is not None and session.opener:
@@ -181,145 +148,150 @@ class Sessions:
                 return  # both asked at once: the smaller origin's session is held
             link.session = None  # so that this one is not answered
         held = self._held
-        busy = held.clearing or held.partial or self._too_many(link, reading) or self._taken(link, message)
+        busy = self._is_removing() or self._too_many(link, reading) or self._taken(link, message)
         slowest = None if busy else max(self._state.slowest_ms(reading) or 0, message.slowest_ms) or None
         if busy or not self._swept(reading, slowest):
-            link.say(encode(Busy(message.session, held.tuning.busy_ms)))
+            link.say(encode(wire.Busy(message.session, held.tuning.busy_ms)))
             return
         self._put_off(self._remote(link), reading)
-        same = message.root == held.digest.root() and message.lasts == pruning.lasts(held, message.slowest_ms)
+        same = message.root == held.table.digest.root() and message.lasts == pruning.lasts(held, message.slowest_ms)
         if same and not link.too_old:
             link.session = None
-            link.compared += 1
+            link.repairs.compared += 1
             self._counts["sessions_equal"] += 1
             pruning.adopt(held, link.prune_mark, reading)
-            link.say(encode(Equal(message.session)))
+            link.say(encode(wire.Equal(message.session)))
             return
         own = self._ready(message.session, reading, slowest)
-        session = link.session = Session(message.session, own, opener=False, now_ns=reading.mono_ns)
+        session = link.session = Session(message.session, own, self._held, opener=False, now_ns=reading.mono_ns)
         session.size = message.size
         session.agree(tuple(link.too_old))
-        if link.hello.digest_version == held.digest.version:
-            session.look(ROOT, message.root, message.size, held)
+        if link.hello.digest_version == held.table.digest.version:
+            session.comparison.look(ROOT, message.root, message.size)
         else:
-            session.stream_all()
+            session.comparison.stream_all()
 
     def _too_many(self, link: Link, reading: Reading) -> bool:
         """Whether the peer asks more often than an honest one, which waits for an answer: each question costs time."""
-        if reading.mono_ns - link.opens_ns >= self._held.tuning.busy_ms * _MS:
-            link.opens, link.opens_ns = 0, reading.mono_ns
-        link.opens += 1
-        return link.opens > _MOST_OPENS
+        if reading.mono_ns - link.repairs.opens_ns >= self._held.tuning.busy_ms * MS:
+            link.repairs.opens, link.repairs.opens_ns = 0, reading.mono_ns
+        link.repairs.opens += 1
+        return link.repairs.opens > _MOST_OPENS
 
-    def _taken(self, link: Link, message: Open) -> bool:
+    def _taken(self, link: Link, message: wire.Open) -> bool:
         """Whether enough sessions are running: one incoming, two to fill joiners, none while this node is filled."""
         incoming = sum(o.session is not None and not o.session.opener for o in self._links.values() if o is not link)
-        joins = 16 * message.size < len(self._held.store.entries)
-        return incoming > joins or (self.filling and not (link.session is not None and link.session.filling))
+        joins = 16 * message.size < len(self._held.table.entries)
+        return incoming > joins or (self._state.filling and not (link.session is not None and link.session.filling))
 
     def interrupt(self) -> None:
         """End all sessions, because a clear has begun: cleared entries are not offered, so no session is complete.
 
-        Found by a random schedule: until the clear reached it, a peer that had adopted the rows showed an old value.
+        Otherwise a peer that adopts the rows shows an old value until the clear reaches it.
         """
         for link in self._links.values():
             if link.session is not None:
-                link.say(encode(Busy(link.session.number, self._held.tuning.busy_ms)))
+                self._state.say(link, wire.Busy(link.session.number, self._held.tuning.busy_ms))
                 link.session = None
-                self._state.ready[link.number] = None
 
     # ---- its messages ---------------------------------------------------------------------------------------------
 
-    def receive(self, link: Link, message: Open | InSession, reading: Reading) -> None:
+    def receive(self, link: Link, message: wire.Open | wire.InSession, reading: Reading) -> None:
         """Handle one message of a session. Messages that its phase does not expect belong to an earlier session."""
         session, held = link.session, self._held
-        if isinstance(message, Open):
+        if isinstance(message, wire.Open):
             self.on_open(link, message, reading)
             return
-        if isinstance(message, Offer) and not message.window:
+        if isinstance(message, wire.Offer) and not message.window:
             self._on_better(link, message, reading)
             return
         if session is None or not isinstance(message, EXPECTED[session.phase]) or message.session != session.number:
             return
         session.active_ns = reading.mono_ns
         match message:
-            case Equal():
+            case wire.Equal():
                 self._on_equal(link, session, reading)
-            case Busy():
+            case wire.Busy():
                 # At random, so that a cluster does not ask as one. Not for long: this replica may lack entries.
                 link.session = None
                 wait = max(message.retry_ms, held.tuning.busy_ms) * self._rng.uniform(0.2, 2.0)
-                link.retry_ns = reading.mono_ns + round(wait * _MS)
-            case Ready():
+                link.repairs.retry_ns = reading.mono_ns + round(wait * MS)
+            case wire.Ready():
                 self._on_ready(link, session, message, reading)
-            case Nodes():
-                session.compare(message, held)
-            case List():
+            case wire.Nodes():
+                session.comparison.compare(message)
+            case wire.List():
                 self._on_list(session, message, reading)
-            case Want():
-                session.find([key for key in message.keys if key in held.store.entries], held)
-            case Turn():
-                session.turn(message, held)
-            case Offer():
-                self._counts["entries_received"] += len(message.entries)
-                gone, better = self._offers(session, message.entries, reading, self._state.slowest_ms(reading))
-                session.moved += len(message.entries)
-                session.answers.window(session.number, gone, better, message.window, session.complete)
-            case Answered():
+            case wire.Want():
+                session.comparison.find([key for key in message.keys if key in held.table.entries])
+            case wire.Turn():
+                session.turn(message)
+            case wire.Offer():
+                self._on_window(session, message, reading)
+            case wire.Answered():
                 session.answered(message.window, message.complete)
-            case End():
+            case wire.End():
                 session.their_end = True
-                session.limited = session.limited or message.limited
+                session.comparison.limited = session.comparison.limited or message.limited
                 session.answers.window(session.number, [], [], message.window, session.complete)  # with what it listed
         self.settle(link, reading)
 
     def _on_equal(self, link: Link, session: Session, reading: Reading) -> None:
         link.session = None
-        link.compared += 1
-        if not session.found:  # nothing came from other peers meanwhile
+        link.repairs.compared += 1
+        if not session.comparison.found:  # nothing came from other peers meanwhile
             pruning.adopt(self._held, link.prune_mark, reading)
 
-    def _on_better(self, link: Link, offer: Offer, reading: Reading) -> None:
+    def _on_window(self, session: Session, offer: wire.Offer, reading: Reading) -> None:
+        self._counts["entries_received"] += len(offer.entries)
+        gone, better = self._offers(session, offer.entries, reading, self._state.slowest_ms(reading))
+        if session.filling:
+            self._held.table.inherit([key for key, _ in offer.entries], used=offer.used)
+        session.moved += len(offer.entries)
+        session.answers.window(session.number, gone, better, offer.window, session.complete)
+
+    def _on_better(self, link: Link, offer: wire.Offer, reading: Reading) -> None:
         """Entries that answer something offered from here; in a session or outside of one."""
         session = link.session if link.session is not None and link.session.number == offer.session else None
         self._counts["entries_received"] += len(offer.entries)
         gone, _ = self._offers(session, offer.entries, reading, self._state.slowest_ms(reading))
+        inherit(link, self._held, (key for key, _ in offer.entries))
         if gone:
-            link.say(encode(Gone(gone)))
+            link.say(encode(wire.Gone(gone)))
 
-    def _on_ready(self, link: Link, session: Session, message: Ready, reading: Reading) -> None:
+    def _on_ready(self, link: Link, session: Session, message: wire.Ready, reading: Reading) -> None:
         if session.rows is not None:
             return
         if session.phase is Phase.ASKED:
             session.agree(tuple(link.too_old))
             self._swept(reading, max(self._state.slowest_ms(reading) or 0, message.slowest_ms) or None)
-        session.begin(message, self._held)
+        session.begin(message)
         reach, limit = self._held.context.reach, self._held.clock.limit(reading.wall_ms)
         for row in message.rows:
             link.heard(row._replace(now=max(row.now, link.rows.get(row.origin, 0))))
             if row.origin != self._held.origin and reach(row.origin) < row.last <= limit:
                 self._gaps.want(row.origin, row.last, reading.mono_ns)
 
-    def _on_list(self, session: Session, message: List, reading: Reading) -> None:
+    def _on_list(self, session: Session, message: wire.List, reading: Reading) -> None:
         """Treat listed entries as offers without values. An entry that would be taken is asked for instead."""
         held, slowest = self._held, self._state.slowest_ms(reading)  # once: it looks at all members
-        entries = held.store.entries
+        entries = held.table.entries
         lately = range(reading.wall_ms - held.tuning.max_drift_ms, reading.wall_ms + 1)
-        session.listed(message.nodes, dict(message.entries), held)
+        session.comparison.listed(message.nodes, dict(message.entries))
         for key, entry in message.entries:
             mine = entries.get(key)
             version = entry[:2]
             if entry[STATE] != DEAD:
                 if (mine is None or beats(entry, mine)) and not held.context.covers(*version):
-                    session.want(key, held)
+                    session.comparison.want(key)
                     continue
                 entry = (*entry[:STATE], GHOST, None)
             gone, better = self._offers(session, [(key, entry)], reading, slowest)
             session.answers.window(session.number, gone, [], 0, True)
-            session.find(better, held, version)
+            session.comparison.find(better, version)
             mine = entries.get(key)
             if mine is not None and mine[:2] == version and _is_news(mine, entry, lately):
-                session.find([key], held, version)
+                session.comparison.find([key], version)
 
     def _offers(
         self, session: Session | None, entries: Iterable[tuple[Key, Entry]], reading: Reading, slowest: int | None
@@ -331,7 +303,7 @@ class Sessions:
         died: list[tuple[Key, int, int]] = []
         taken, others = take_new(held, entries, reading)
         for key, entry in others:
-            before = held.store.entries.get(key) if entry[STATE] == DEAD else None
+            before = held.table.entries.get(key) if entry[STATE] == DEAD else None
             verdict = held.offer(key, entry, reading, slowest)
             if verdict is Verdict.MERGED:
                 if before is not None and before[STATE] != DEAD:
@@ -339,29 +311,27 @@ class Sessions:
             elif verdict is Verdict.TAKEN:
                 taken.append(key)
             elif verdict is Verdict.BEATEN:
-                better |= dict.fromkeys([key] if key in held.store.entries else held.removers(key))
+                better |= dict.fromkeys([key] if key in held.table.entries else held.clears.removers(key))
             elif verdict is Verdict.GONE:
                 gone.append((key, entry[0], entry[1]))
-                if key in held.store.entries:
+                if key in held.table.entries:
                     better[key] = None
             elif verdict in UNSETTLED:
                 if session is not None:
                     session.complete = False
                 self._counts["rejected" if verdict is Verdict.REJECTED else "parked"] += 1
-        if died:
-            self._outbox.tell_partial(died)
+        self._state.compat.tell_gone(died)
         self.brought(taken, session)
-        if taken and not self.filling:  # else the rows of the peer are adopted at the end
-            found, reach = map(held.store.entries.get, taken), held.context.reach
-            self._gaps.not_logged([new[:2] for new in found if new is not None and new[STAMP] > reach(new[ORIGIN])])
-        # A partial replica forgets for want of room, so it cannot tell that an entry was removed (E4).
-        return gone if not held.partial else [], list(better)
+        if taken and not self._state.filling:  # else the rows of the peer are adopted at the end
+            found, reach = map(held.table.entries.get, taken), held.context.reach
+            self._state.compat.not_logged([new[:2] for new in found if new and new[STAMP] > reach(new[ORIGIN])])
+        return gone, list(better)
 
     def brought(self, keys: list[Key], by: Session | None = None) -> None:
         """Tell all running sessions but one that new entries of these keys are here: their peers were not asked."""
         for link in self._links.values() if keys else ():
             if link.session is not None and link.session is not by:
-                link.session.brought(keys, self._held)
+                link.session.brought(keys)
 
     # ---- the end --------------------------------------------------------------------------------------------------
 
@@ -377,22 +347,22 @@ class Sessions:
             # Parked entries fall due within `reject_ms`, rejected ones perhaps never. Without a longer wait each time,
             # all members would send their whole maps again and again to one with a wrong clock.
             tuning = self._held.tuning
-            wait_ms = min(tuning.busy_ms << min(link.incomplete, 16), tuning.reject_ms)
-            link.incomplete += 1
-            link.retry_ns = reading.mono_ns + wait_ms * _MS
+            wait_ms = min(tuning.busy_ms << min(link.repairs.incomplete, 16), tuning.reject_ms)
+            link.repairs.incomplete += 1
+            link.repairs.retry_ns = reading.mono_ns + wait_ms * MS
             return
-        link.incomplete = 0
+        link.repairs.incomplete = 0
         if session.moved:
-            link.opens = 0
-        if not session.limited:
-            link.compared += 1
+            link.repairs.opens = 0
+        if not session.comparison.limited:
+            link.repairs.compared += 1
             self._adopt(link, session, session.rows, reading)
             return
         self._counts["sessions_limited"] += 1
         if session.opener and session.moved:
             self.open(link, reading, differs=True)
 
-    def _adopt(self, link: Link, session: Session, rows: list[Row], reading: Reading) -> None:
+    def _adopt(self, link: Link, session: Session, rows: list[wire.Row], reading: Reading) -> None:
         """Adopt the rows of the peer's first message (C3), and prune the origins that the peer has pruned."""
         own = self._held.context
         limit = self._held.clock.limit(reading.wall_ms)

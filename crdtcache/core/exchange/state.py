@@ -1,53 +1,72 @@
-"""The shared state of the parts of one replica: its map, its members, its links, and values computed from all of them.
-
-The outbox, the inbox, the sessions and the forwarding each take one `State`. So none of them needs a callback into the
-replica.
-"""
+"""What all parts of one replica share: its map, its members, its links, and values computed from all of them."""
 
 from __future__ import annotations
 
+import functools
 import random
+from collections.abc import Callable
+from typing import Concatenate, ParamSpec, Protocol, TypeVar
 
-from crdtcache.core.clock import COUNTER_BITS, Reading
+from crdtcache.core.clock import MS, Reading
+from crdtcache.core.exchange.compat import PartialMembers
 from crdtcache.core.exchange.fetches import Fetches
 from crdtcache.core.exchange.gaps import Gaps
-from crdtcache.core.exchange.links import Link
-from crdtcache.core.exchange.questions import Questions
+from crdtcache.core.exchange.link import Link
 from crdtcache.core.exchange.recalls import Recalls
 from crdtcache.core.exchange.refill import Refill
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.recovery import recover
 from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.detector import Detector
+from crdtcache.core.members.directory import Directory
 from crdtcache.core.members.members import Members
+from crdtcache.core.outcome import Event
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Message
+from crdtcache.errors import CounterError, KeyTypeError
 
-__all__ = ["State"]
-
-_MS = 1_000_000
+__all__ = ["COUNTS", "ReplicaState", "recovering"]
 
 
-class State:
+COUNTS = (
+    "begun_anew",
+    "compared_unequal",
+    "contexts_sent",
+    "duplicates",
+    "entries_received",
+    "entries_sent",
+    "frames_bad",
+    "frames_old",
+    "frames_received",
+    "frames_sent",
+    "gone",
+    "items_sent",
+    "links_broken",
+    "messages_skipped",
+    "parked",
+    "parts_sent",
+    "pruned",
+    "pulls",
+    "rejected",
+    "rounds",
+    "sessions",
+    "sessions_equal",
+    "sessions_incomplete",
+    "sessions_limited",
+    "sessions_stuck",
+    "slices_made",
+    "slices_received",
+    "too_old",
+)
+"""The events that a replica counts."""
+
+
+class ReplicaState:
     """The state of one replica.
 
-    `links` are by number. `ready` has the links that may have something to send, and `counts` the counters of
-    `stats()`. `seeded`: peers were configured, so no entry may expire before one of them was heard (D2).
+    `links` are by number. `ready` has the links that may have something to send. `seeded`: peers were configured, so no
+    entry may expire before one of them was heard (D2).
     """
-
-    __slots__ = (
-        "correction",
-        "counts",
-        "fetches",
-        "gaps",
-        "links",
-        "map",
-        "members",
-        "questions",
-        "ready",
-        "recalls",
-        "refill",
-        "region",
-        "rng",
-        "seeded",
-        "tuning",
-    )
 
     def __init__(
         self,
@@ -56,7 +75,7 @@ class State:
         correction: Correction,
         rng: random.Random,
         region: str,
-        counts: dict[str, int],
+        generation: int,
         *,
         seeded: bool,
     ) -> None:
@@ -65,16 +84,41 @@ class State:
         self.correction = correction
         self.rng = rng
         self.region = region
-        self.counts = counts
         self.seeded = seeded
         self.tuning = held.tuning
-        self.gaps = Gaps(held.tuning, rng)
+        self.counts = dict.fromkeys(COUNTS, 0)
+        self.events: list[Event] = []
         self.links: dict[int, Link] = {}
         self.ready: dict[int, None] = {}
+        self.shaken_ns: int | None = None  # when an exception interrupted a change
+        self.directory = Directory(members, rng)
+        self.detector = Detector(self.directory, self.links, rng, region, generation)
+        self.compat = PartialMembers(held, members, self.links, self.ready)
+        self.gaps = Gaps(held.tuning, rng, self.compat.not_logged)
         self.fetches = Fetches(held, members, self.links, self.ready, region)
         self.recalls = Recalls(held, self.links, self.fetches)
         self.refill = Refill(held, self.fetches, self.recalls)
-        self.questions = Questions(held, members, self.links, self.ready, self.gaps, self.fetches)
+
+    def mend(self) -> None:
+        """Repair a change that an exception has interrupted. If this is interrupted as well, the next call does it."""
+        if self.shaken_ns is not None:
+            recover(self.map, self.shaken_ns)
+            self.shaken_ns = None
+
+    def say(self, link: Link, message: Message) -> None:
+        """Queue a control message, and wake its link."""
+        link.say(encode(message))
+        self.ready[link.number] = None
+
+    def link_to(self, origin: int) -> Link | None:
+        """The link to a member, if it is connected."""
+        member = self.members.known.get(origin)
+        return self.links.get(member.link) if member is not None and member.link is not None else None
+
+    @property
+    def filling(self) -> bool:
+        """Whether a session fills this replica. Meanwhile it pulls no gaps, and fills no other replica."""
+        return any(link.session is not None and link.session.filling for link in self.links.values())
 
     def slowest_ms(self, reading: Reading) -> int | None:
         """The slowest clock (D2), in Unix ms: the least that a member in use has said, plus the time since then.
@@ -83,27 +127,40 @@ class State:
         left alone would otherwise expire the entries that others gave it, and tell them so when they are back.
         """
         for members in (self.members.in_use(reading.mono_ns), self.members.known.values()):
-            clocks = [m.clock_ms + (reading.mono_ns - m.heard_ns) // _MS for m in members if m.clock_ms]
+            clocks = [m.clock_ms + (reading.mono_ns - m.heard_ns) // MS for m in members if m.clock_ms]
             if clocks:
                 return min(clocks)
         return None if self.seeded else reading.wall_ms
 
-    def watermark(self, now_ns: int) -> int:
-        """The least frontier here over the origins in use: below it, no unknown write can still arrive.
 
-        With `now_ns` = 0, over all known members that may come back, however long they have been away.
-        """
-        context = self.map.context
-        used = [member.row.origin for member in self.members.in_use(now_ns)]
-        lows = [context.reach(origin) for origin in used]
-        for link in self.links.values():
-            if link.session is not None:  # its peer may adopt the rows that it was given, and no more than these
-                given = {row.origin: row.now for row in link.session.own.rows}
-                lows += [given.get(origin, link.session.own.prune_mark) for origin in used]
-        if not lows and self.seeded and not self.members.known:
-            return 0  # peers are configured and none was heard: anything may still arrive
-        if not lows:
-            return max(context.frontier[self.map.origin], self.map.clock.last)
-        # A value whose load began before a delete may have been written until `load_ms` after it. With `now_ns` = 0
-        # that does not count: a delete would wait for its own writer, which has crashed.
-        return min(lows) - (self.tuning.load_ms() << COUNTER_BITS if now_ns else 0)
+class _HasState(Protocol):
+    _state: ReplicaState
+
+
+F = TypeVar("F", bound=_HasState)
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def recovering(turn: Callable[Concatenate[F, P], T]) -> Callable[Concatenate[F, P], T]:
+    """Wraps a method that a signal handler may interrupt anywhere. After an exception, it repairs the map.
+
+    A refused increment has changed nothing. To repair a map of 100,000 keys takes a second.
+    """
+
+    @functools.wraps(turn)
+    def whole(face: F, /, *args: P.args, **rest: P.kwargs) -> T:
+        state = face._state  # noqa: SLF001 - this is part of its method
+        if state.shaken_ns is not None:
+            state.mend()
+        try:
+            return turn(face, *args, **rest)
+        except (CounterError, KeyTypeError):
+            raise
+        except BaseException:
+            state.shaken_ns = 0  # at once, because there may be no memory for more
+            state.shaken_ns = max((each.mono_ns for each in args if isinstance(each, Reading)), default=0)
+            state.mend()
+            raise
+
+    return whole

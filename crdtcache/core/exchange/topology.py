@@ -1,29 +1,25 @@
-"""Decides which member sends writes to which others: regions, entry nodes, the star and the tree.
+"""Decides which member sends writes to which others: regions, gateways, the star and the tree.
 
 Every node computes this from its own view of the members. There is no election and no agreement. If two views differ, a
 member gets a write twice (harmless, and counted), or not at all (a pull repairs it).
 
 Origins fall into 20 groups. Each region orders its members by a hash, in a different way for each group. The first
-member is the group's *entry node*. A write crosses to a region once, to its entry node. The second member gets only a
+member is the group's *gateway*. A write crosses to a region once, to its gateway. The second member gets only a
 row. If the first does not forward the write, the second notices it, pulls the write, and forwards it instead.
 
-    region of up to 24      The writer, or the entry node, sends to all (a star). The writer also sends to the others.
-    larger region           The writer sends to the entry node of its own region. That node sends to the other regions,
+    region of up to 24      The writer, or the gateway, sends to all (a star). The writer also sends to the others.
+    larger region           The writer sends to the gateway of its own region. That node sends to the other regions,
                             and to the first eight members. These send to the next 64, and so on. The parent of a member
                             is the one on the level above that hashes highest with it.
-
-Partial members hold only some keys, so they can forward nothing. They have no place in these orders. Each one gets all
-writes from one full member of its region, and sends its own to the entry node. So it needs three links. If a region has
-no full member, its partial ones are alone. Each gets every write as a region does, and sends its own to all regions.
 
 Decision: a member finds its parent by a hash of both. Refused: by position (`8p + 1 .. 8p + 8`). There one departure
 shifts all later positions, and on average a tenth of 200 members change their parent. With the hash, a seventieth do.
 For the same reason all writers of a group share one tree, and the writer keeps its place in it.
 
-Decision: a copy says whether its receiver is the entry node. So sender and receiver agree even if their views differ.
+Decision: a copy says whether its receiver is the gateway. So sender and receiver agree even if their views differ.
 
-Decision: 20 groups, and no member leads two. With 8 groups and any leaders, one of 200 members had 97 links. Now it has
-64.
+Decision: 20 groups, and no member leads two. The busiest of 200 members then has 64 links. Refused: 8 groups and any
+leaders, which gives it 97.
 
 Source: rendezvous hashing, Thaler and Ravishankar 1996.
 """
@@ -35,30 +31,31 @@ from enum import IntEnum
 from functools import lru_cache
 from typing import NamedTuple
 
-from crdtcache.core.map.digest import hash64
+from crdtcache.core.table.digest import hash64
 
-__all__ = ["GROUPS", "Place", "Role", "Spread", "Tell", "group_of"]
+__all__ = ["GROUPS", "Receiver", "Role", "Tell", "Topology", "group_of", "nearest"]
 
 GROUPS = 20
 _Tree = tuple[tuple[int, ...], dict[int, tuple[int, ...]]]
 
 
-class Place(NamedTuple):
+class Receiver(NamedTuple):
     """A member that can receive writes, and its region."""
 
     origin: int
     region: str
-    partial: bool = False
+    partial: bool = False  # see `compat`
 
 
 class Role(IntEnum):
     """How a replica has received writes of an origin."""
 
     MEMBER = 0  # from its parent
-    ENTRY = 1  # as the entry node
+    GATEWAY = 1  # as the gateway
     WRITER = 2  # it wrote them itself
     PULLED = 3  # by a pull: the member that should have sent them may have reached no others either
     JOINED = 4  # by a pull for all writes of the origin: others get a row, and pull if they lack them too
+    RELAYED = 5  # as the gateway, from a replica of this region that has them from a follower
 
 
 class Tell(IntEnum):
@@ -66,7 +63,7 @@ class Tell(IntEnum):
 
     ROW = 0  # only that there are new ones
     COPY = 1
-    ENTRY = 2  # a copy that makes the receiver the entry node
+    GATEWAY = 2  # a copy that makes the receiver the gateway
 
 
 def group_of(origin: int) -> int:
@@ -74,91 +71,67 @@ def group_of(origin: int) -> int:
     return origin % GROUPS
 
 
-class Spread:
+class Topology:
     """The receivers of one replica. `see` takes its view: the members that are alive or suspect."""
 
     def __init__(self, origin: int, region: str, star: int, fan_out: int) -> None:
         self.origin = origin
         self.region = region
-        self.partial = False
         self._star = star
         self._fan_out = fan_out
         self._regions: dict[str, tuple[int, ...]] = {}
         self._region_of: dict[int, str] = {}
-        self._alone: dict[int, None] = {}  # the partial members of regions without a full one
-        self._leaves: dict[int, int] = {}  # the partial members of this region -> the full one that sends to them
         self.see(())
 
-    def see(self, members: Iterable[Place]) -> None:
+    def see(self, members: Iterable[Receiver]) -> None:
         """Compute the regions again, because the view has changed."""
-        own = Place(self.origin, self.region, self.partial)
-        places = [own, *(place for place in members if place.origin != self.origin)]
-        full = dict.fromkeys(place.region for place in places if not place.partial)
+        places = [Receiver(self.origin, self.region), *(place for place in members if place.origin != self.origin)]
         regions: dict[str, list[int]] = {}
-        leaves = []
-        self._alone = {place.origin: None for place in places if place.region not in full}
-        for origin, region, partial in places:
-            if not partial:
-                regions.setdefault(region, []).append(origin)
-            elif region in full:
-                leaves.append(origin)
+        for place in places:
+            regions.setdefault(place.region, []).append(place.origin)
         self._regions = {region: tuple(sorted(origins)) for region, origins in sorted(regions.items())}
         self._region_of = {place.origin: place.region for place in places}
-        self._leaves = {
-            leaf: _nearest(self._regions[self.region], leaf) for leaf in leaves if self._region_of[leaf] == self.region
-        }
 
     def order(self, region: str, group: int) -> tuple[int, ...]:
-        """The members of `region` in the order of `group`. The first is its entry node."""
+        """The members of `region` in the order of `group`. The first is its gateway."""
         return _orders(self._regions[region])[group]
 
     def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Tell]:
         """The members of `linked` that this replica tells of writes of `origin`, and in which form."""
         group = group_of(origin)
         told: dict[int, Tell] = {}
-        if self.origin in self._leaves:
-            if role is Role.WRITER:
-                self._enter(self.order(self.region, group), linked, told)
-            return told
-        if self.origin in self._alone:
-            if role is Role.WRITER:
-                self._cross(group, linked, told)
-            return told
         order, below = self._tree(group)
         star = len(order) <= self._star
         if role is Role.WRITER and not star and order[0] != self.origin:
             self._enter(order, linked, told)
         elif role is not Role.MEMBER:
             told |= dict.fromkeys(order if star else (order[0], *below[order[0]]), Tell.COPY)
-            if self._region_of.get(origin) == self.region:  # the writes also go to other regions
-                self._cross(group, linked, told)
+        if self._crosses(origin, role):
+            for region in self._regions:
+                if region != self.region:
+                    self._enter(self.order(region, group), linked, told)
         if not star:
             told |= dict.fromkeys(below[self.origin], Tell.COPY)
-        told |= dict.fromkeys([leaf for leaf, above in self._leaves.items() if above == self.origin], Tell.COPY)
         told.pop(self.origin, None)
         told.pop(origin, None)
         return {member: tell for member, tell in told.items() if member in linked}
 
-    def _cross(self, group: int, linked: Container[int], told: dict[int, Tell]) -> None:
-        """Copies for the other regions, and for the members that are alone."""
-        for region in self._regions:
-            if region != self.region:
-                self._enter(self.order(region, group), linked, told)
-        told |= {member: Tell.COPY for member in self._alone if member in linked and member != self.origin}
+    def _crosses(self, origin: int, role: Role) -> bool:
+        """Whether this replica sends these writes to the other regions."""
+        order = self.order(self.region, group_of(origin))
+        if role is Role.WRITER and len(order) > self._star and order[0] != self.origin:
+            return False  # the gateway does
+        at_home = role in (Role.WRITER, Role.RELAYED) or self._region_of.get(origin) == self.region
+        return role is not Role.MEMBER and at_home
 
     def _enter(self, order: tuple[int, ...], linked: Container[int], told: dict[int, Tell]) -> None:
         """A copy for the first member of `order` that can be reached from here, a row for the second."""
         reached = [origin for origin in order if origin in linked and origin != self.origin]
-        told |= zip(reached[:2], (Tell.ENTRY, Tell.ROW), strict=False)
+        told |= zip(reached[:2], (Tell.GATEWAY, Tell.ROW), strict=False)
 
     def neighbours(self) -> dict[int, None]:
         """All members that exchange writes of any origin with this replica: links to them are useful. Symmetric."""
-        if self.origin in self._leaves:
-            return dict.fromkeys(self._above(self.origin))
-        if self.origin in self._alone:
-            crossing = [o for region in self._regions for group in range(GROUPS) for o in self._crossing(region, group)]
-            return {member: None for member in (*self._alone, *crossing) if member != self.origin}
-        found = dict.fromkeys([leaf for leaf in self._leaves if self.origin in self._above(leaf)])
+        found: dict[int, None] = {}
         for group in range(GROUPS):
             order, below = self._tree(group)
             star, first = len(order) <= self._star, order[:2]
@@ -172,7 +145,6 @@ class Spread:
                 if self.origin in first or self.origin in below[order[0]] or group == group_of(self.origin):
                     found |= dict.fromkeys(first)
             if self.origin in self._crossing(self.region, group):
-                found |= self._alone
                 for region in self._regions:
                     found |= dict.fromkeys(self.order(region, group)[:2])
             if self.origin in first:
@@ -180,10 +152,6 @@ class Spread:
                     found |= dict.fromkeys(self._crossing(region, group))
         found.pop(self.origin, None)
         return found
-
-    def _above(self, leaf: int) -> tuple[int, ...]:
-        """The full members with which a partial one exchanges writes."""
-        return (self._leaves[leaf], *self.order(self.region, group_of(leaf))[:2])
 
     def _crossing(self, region: str, group: int) -> Sequence[int]:
         """The members of `region` that send writes of `group` to other regions."""
@@ -197,7 +165,7 @@ class Spread:
         return order, _below(order, self._fan_out) if len(order) > self._star else {}
 
 
-def _nearest(origins: Sequence[int], origin: int) -> int:
+def nearest(origins: Sequence[int], origin: int) -> int:
     """The one of `origins` that hashes highest with `origin`."""
     hashes = [hash64((other ^ origin).to_bytes(8)) for other in origins]  # a `max` of pairs takes twice as long
     return origins[hashes.index(max(hashes))]
@@ -228,9 +196,9 @@ def _below(order: tuple[int, ...], fan_out: int) -> dict[int, tuple[int, ...]]:
     while start < len(order):
         level, free = order[start : start + width], list(above)
         for origin in level:
-            nearest = _nearest(free, origin)
-            below[nearest].append(origin)
-            if len(below[nearest]) >= most:
-                free.remove(nearest)
+            parent = nearest(free, origin)
+            below[parent].append(origin)
+            if len(below[parent]) >= most:
+                free.remove(parent)
         above, start, width = level, start + width, width * fan_out
     return {origin: tuple(children) for origin, children in below.items()}

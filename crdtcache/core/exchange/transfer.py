@@ -6,37 +6,14 @@ from collections import deque
 from collections.abc import Collection
 from io import BytesIO
 
-from crdtcache.core.exchange.links import Link
-from crdtcache.core.messages import Fetch
+from crdtcache.core.exchange.link import Link
+from crdtcache.core.wire.messages import Fetch
 
 __all__ = ["Transfer"]
 
 
 class Transfer:
     """One value that is fetched."""
-
-    __slots__ = (
-        "_content",
-        "ahead",
-        "asked",
-        "due_ns",
-        "followers",
-        "got",
-        "heard_ns",
-        "kind",
-        "missing",
-        "patient",
-        "proof",
-        "refused",
-        "rounds",
-        "size",
-        "slow",
-        "source",
-        "teller",
-        "upto",
-        "version",
-        "whole",
-    )
 
     def __init__(self, version: tuple[int, int], announced: tuple[int, int] | None, teller: int) -> None:
         self.version = version
@@ -56,8 +33,8 @@ class Transfer:
         self.asked: dict[int, tuple[int, int, int]] = {}  # offset -> length, link, when
         # Not joined at the end: for 8 MB, that held up all other work for 9 ms.
         self._content = BytesIO()
-        self.whole = 0  # all bytes before this offset are here
-        self.ahead: dict[int, int] = {}  # offset -> length, of parts after it
+        self._whole = 0  # all bytes before this offset are here
+        self._ahead: dict[int, int] = {}  # offset -> length, of parts after it
         self.got = 0  # the bytes that are here
         self.followers: deque[tuple[int, Fetch]] = deque()  # link and request, for parts that are not here yet
 
@@ -75,14 +52,14 @@ class Transfer:
             self._content = BytesIO(bytes(self.size or 0))  # which takes no memory until it is written
         self._content.seek(offset)
         self._content.write(data)
-        self.ahead[offset] = len(data)
+        self._ahead[offset] = len(data)
         self.got += len(data)
-        while self.whole in self.ahead:
-            self.whole += self.ahead.pop(self.whole)
+        while self._whole in self._ahead:
+            self._whole += self._ahead.pop(self._whole)
 
     def part(self, offset: int, length: int) -> bytes:
         """At most `length` of the bytes from `offset` on; none if they are not here."""
-        here = self.whole - offset if offset < self.whole else self.ahead.get(offset, 0)
+        here = self._whole - offset if offset < self._whole else self._ahead.get(offset, 0)
         self._content.seek(offset)
         return self._content.read(min(length, here))
 
@@ -92,9 +69,9 @@ class Transfer:
 
     def restart(self) -> None:
         """Drop all parts."""
-        self.ahead.clear()
+        self._ahead.clear()
         self.missing.clear()
-        self.got = self.whole = self.upto = 0
+        self.got = self._whole = self.upto = 0
 
     def next_part(self, length: int) -> tuple[int, int] | None:
         """(offset, length) of the next part to be requested. None if all were."""
@@ -112,4 +89,4 @@ class Transfer:
             if number == link.number:
                 del self.asked[offset]
                 self.missing.append((offset, length))
-                link.pace.waiting -= length
+                link.values.pace.waiting -= length

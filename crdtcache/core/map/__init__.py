@@ -1,1 +1,12 @@
-"""The replicated map of one node: entries, accounted writes, digest, log."""
+"""The replicated map of one node: the rules of the protocol, on a `table`.
+
+Each layer imports only those above it in this list:
+
+    pure         keys, counter_value
+    parts        own their state: context, log, journal, tombstones, clears, lapses, large, counters, loads, horizon
+    lwwmap       holds the parts, and is the only one to change an entry
+    procedures   take the map: slices, bulk, expiry, eviction, clearing, shedding, checkpoint, recovery, rewind
+
+Decision: whatever removes entries works in steps with a count, because the lock is held meanwhile. One sweep over
+everything would be a pause that grows with the cache.
+"""

@@ -1,8 +1,8 @@
-"""Takes many new entries in one step, when a node is filled or others write new keys.
+"""Takes plain entries without offering each: when a node is filled, and from the usual slice.
 
-Nearly all entries that arrive concern nothing here: no entry of their key is held, and nothing accounts for their
-version. For them, O1 to O5 come to one thing: store the entry. `LWWMap.offer` would do the same in three times the
-time.
+Nearly all entries that arrive are live, and nothing here accounts for their version. Their key is new, or has an older
+entry that is accounted for. For them, O1 to O5 come to one thing: store the entry. `LWWMap.offer` would do the same in
+three times the time.
 """
 
 from __future__ import annotations
@@ -10,21 +10,23 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import LIVE, STAMP, Entry, Key
+from crdtcache.core.entry import LIVE, ORIGIN, STAMP, Entry, Key
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.outcome import Change
+from crdtcache.core.wire.messages import ItemColumns, Slice
 
-__all__ = ["take_new"]
+__all__ = ["take_new", "take_slice"]
 
 
 def take_new(
     held: LWWMap, offered: Iterable[tuple[Key, Entry]], reading: Reading
 ) -> tuple[list[Key], list[tuple[Key, Entry]]]:
     """Store the plain live entries of new keys (O4). Returns their keys, and the others, which are to be offered."""
-    if held.spaces.marks or held.partial:
+    if held.clears.marks:
         return [], list(offered)
-    context, here, registers, own = held.context, held.store.entries, held.registers, held.origin
-    mark, limit, now_ms = context.clear_mark[0], held.clock.limit(reading.wall_ms), reading.wall_ms
+    context, here, registers, own = held.context, held.table.entries, held.counters.registers, held.origin
+    mark, now_ms = max(context.clear_mark[0], held.horizon.latest), reading.wall_ms
+    limit = held.clock.limit(now_ms)
     new: list[tuple[Key, Entry]] = []
     others: list[tuple[Key, Entry]] = []
     writer, reach = 0, 0
@@ -40,11 +42,54 @@ def take_new(
             others.append(pair)
     if new:
         held.clock.accept(max([entry[STAMP] for _, entry in new]))  # first, so that an exception leaves it right
-        held.replaced += len(new)
-        if held.unsaved is not None:
-            held.unsaved.update(new)
-        held.digest.add(new)
-        held.store.add(new)
-        if held.listening:
-            held.changes += [Change("set", key, entry, None, remote=True) for key, entry in new]
+        _add(held, new)
     return [key for key, _ in new], others
+
+
+def take_slice(held: LWWMap, part: Slice, reading: Reading) -> list[Key] | None:
+    """As `apply_slice`, if the slice is contiguous and all its items are plain. Returns their keys, the new ones first.
+
+    For any other slice it changes nothing, and returns None.
+    """
+    context, origin, items = held.context, part.origin, ItemColumns.of(part.items)
+    keys, frontier, registers = items.keys, context.frontier.get(origin, -1), held.counters.registers
+    if not keys or items.odd or part.clears or held.clears.marks or held.clears.pending or held.large.awaited:
+        return None
+    stamps, origins, touches, _, expires, begins, states, _ = zip(*items.entries, strict=True)
+    first = stamps[0]
+    if not (
+        part.lo <= frontier < first > context.clear_mark[0]
+        and held.horizon.latest < first <= stamps[-1] <= part.hi <= held.clock.limit(reading.wall_ms)
+        and stamps == touches == begins
+        and origins.count(origin) == states.count(LIVE) == len(keys)
+        and (len(keys) == 1 or list(stamps) == sorted({*stamps}))
+        and (not any(expires) or min(filter(None, expires)) > reading.wall_ms)
+        and not context.dots_of(origin)
+        and (not registers or registers.keys().isdisjoint(keys))
+    ):
+        return None
+    new: list[tuple[Key, Entry]] = []
+    replaced: list[tuple[Key, Entry, Entry]] = []
+    for key, entry, old in zip(keys, items.entries, map(held.table.entries.get, keys), strict=True):
+        if old is None:
+            new.append((key, entry))
+        elif entry[STAMP] > old[STAMP] <= (held.sent if old[ORIGIN] == held.origin else context.reach(old[ORIGIN])):
+            replaced.append((key, entry, old))
+        else:  # it needs a dot, is a conflict, or loses
+            return None
+    held.clock.accept(part.hi)
+    if new:
+        _add(held, new)
+    for key, entry, old in replaced:
+        held.replace(key, entry, old, reading, remote=True)
+    held.log.extend_plain(origin, stamps, keys)
+    context.frontier[origin] = part.hi
+    context.note_last(origin, max(part.last, stamps[-1]))
+    return [key for key, _ in new] + [key for key, _, _ in replaced] if new and replaced else keys
+
+
+def _add(held: LWWMap, new: list[tuple[Key, Entry]]) -> None:
+    held.journal.note_all(new)
+    held.table.add(new)
+    if held.journal.listening:
+        held.journal.changes += [Change("set", key, entry, None, remote=True) for key, entry in new]

@@ -1,11 +1,7 @@
-"""Checkpoints of the map for a disk, and how a new process continues from them.
+"""S1: checkpoints of the map for a disk, and how a new process continues from them (`restore`, then `account`).
 
-A checkpoint has the entries that changed since the last one, and everything that was accounted for at that moment. A
-disk must store both or neither. A context without its entries answers GONE for entries that are nowhere deleted, and
-other nodes would forget them.
-
-A new process continues like a replica that was cut off: it holds what it held, and has a new origin (`restore`, then
-`account`). So it exchanges only what has changed since.
+A checkpoint has the entries that changed since the last one, and the context of that moment. A disk must store both or
+neither. The new process is like a replica that was cut off: it exchanges only what has changed since.
 
 Decision: entries are offered by the usual rules, and the context is adopted last. So a file that proves damaged at its
 last byte has done no harm: its entries were offers like those of any peer, and an empty context is always safe.
@@ -20,9 +16,9 @@ from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import Entry, Key
 from crdtcache.core.map.bulk import take_new
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.messages import Row
+from crdtcache.core.wire.messages import Row
 
-__all__ = ["Accounted", "Checkpoint", "account", "restore", "take", "track", "untrack"]
+__all__ = ["Accounted", "Checkpoint", "account", "restore", "take"]
 
 
 class Accounted(NamedTuple):
@@ -40,30 +36,17 @@ class Accounted(NamedTuple):
 
 
 class Checkpoint(NamedTuple):
-    """The entries that changed (None: forgotten), and the context that belongs to them.
-
-    That of a partial replica has no rows and no dots (E4).
-    """
+    """The entries that changed (None: forgotten), and the context that belongs to them."""
 
     entries: dict[Key, Entry | None]
     accounted: Accounted
 
 
-def track(held: LWWMap) -> None:
-    """Note each change from now on, for `take`. The first checkpoint has all entries that are held now."""
-    held.unsaved = dict(held.store.entries)
-
-
-def untrack(held: LWWMap) -> None:
-    """Note no changes any more. There is no disk, or it must be written anew."""
-    held.unsaved = None
-
-
 def take(held: LWWMap) -> Checkpoint:
     """The checkpoint of this moment. It copies no entries, so it takes microseconds."""
-    changed, held.unsaved = held.unsaved or {}, {}
+    changed, held.journal.unsaved = held.journal.unsaved or {}, {}
     context = held.context
-    known = (0, [], []) if held.partial else (context.prune_mark, context.rows(), context.dots())
+    known = context.prune_mark, context.rows(), context.dots()
     return Checkpoint(changed, Accounted(held.clock.last, context.clear_mark, *known, held.isolated))
 
 
@@ -78,22 +61,23 @@ def restore(
     if mark > held.context.clear_mark:
         held.raise_clear_mark(mark)
     if not held.isolated:
-        held.restored_ns = now.mono_ns
+        held.lapses.begin(now.mono_ns, met=False)
     reading = Reading(max(now.wall_ms, stamp_ms(stamp)), now.mono_ns)
-    unsaved, listening = held.unsaved, held.listening
-    held.unsaved, held.listening = None, False  # the disk has these entries, and for the application nothing changes
+    journal = held.journal
+    unsaved, listening = journal.unsaved, journal.listening
+    journal.unsaved, journal.listening = None, False  # the disk has them, and for the application nothing changes
     try:
         for key, entry in take_new(held, entries, reading)[1]:
             held.offer(key, entry, reading, None)
         coming, held.large.news = held.large.news, []
         for key in coming:  # no peer is about to send these evicted values, so `refill` looks for them
-            held.end_wait(key, held.store.entries[key], reading)
-            held.lack(key)
+            held.end_wait(key, held.table.entries[key], reading)
+            held.journal.lack(key)
     finally:
-        held.unsaved, held.listening = unsaved, listening
+        journal.unsaved, journal.listening = unsaved, listening
         if unsaved is not None:  # the disk may have had newer entries than those that were noted
-            here = held.store.entries
-            unsaved |= {key: here.get(key) for key, entry in entries if key in unsaved or here.get(key) is not entry}
+            here = held.table.entries
+            unsaved |= {key: here.get(key) for key, entry in entries if key in unsaved or here.get(key) != entry}
 
 
 def account(held: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:

@@ -1,16 +1,10 @@
 """The writes that this replica has accounted for: a frontier per origin, and dots for single versions beyond it.
 
-`frontier[o] = s` says that every write of `o` up to `s` is accounted for: this replica holds it, holds a greater entry,
-or knows that it was removed. This one structure serves four purposes. It shows exactly whether two replicas are in
-sync. It repairs a gap in one round trip. It knows a removed version without a tombstone. It tells when a tombstone can
-go.
+This one structure serves four purposes. It shows exactly whether two replicas are in sync. It repairs a gap in one
+round trip. It knows a removed version without a tombstone (O3). It tells when a tombstone can go (G1).
 
-The rows of processes that ended long ago are pruned (`pruning.prune`). An origin without a row counts as accounted for
-up to the prune mark. So a replica that missed the pruned writes does not take old copies of them for new.
-
-Decision: only C1 to C4 move a frontier (see `crdtcache.core`), even if single versions happen to fill a gap. Refused: a
-version vector that absorbs its dots. It lost a write in a model of this protocol: a frontier without a complete log
-promises slices that the replica cannot make.
+Decision: only C1 to C4 move a frontier, even if single versions happen to fill a gap. Refused: a version vector that
+absorbs its dots. It loses writes: a frontier without a complete log promises slices that the replica cannot make.
 """
 
 from __future__ import annotations
@@ -21,7 +15,7 @@ from types import MappingProxyType
 
 from xxhash import xxh3_64_intdigest
 
-from crdtcache.core.messages import Row
+from crdtcache.core.wire.messages import Row
 
 __all__ = ["MOST_TOLD", "Context"]
 
@@ -65,12 +59,8 @@ class Context:
             self.know(origin)
 
     def reach(self, origin: int) -> int:
-        """The stamp up to which `origin` is accounted for."""
+        """The stamp up to which `origin` is accounted for. The prune mark keeps old copies from passing for new."""
         return self.frontier.get(origin, self.prune_mark)
-
-    def is_pruned(self, stamp: int, origin: int) -> bool:
-        """Whether the version belongs to a process without a row, which is accounted for up to the prune mark."""
-        return stamp <= self.prune_mark and origin not in self.frontier
 
     def is_full(self, origin: int) -> bool:
         """Whether there is no room for `origin`, unless it comes with a write."""
@@ -139,7 +129,7 @@ class Context:
     def apply_row(self, row: Row, limit: int) -> bool:
         """C4: raise the frontier to `row.now` if it has reached `row.last`. Returns whether it has.
 
-        If it has, the last write is known already. That of the row may be a guess of a partial peer.
+        If it has, the last write is known already. That of the row may be a guess of a partial member of 0.2.0.
 
         `limit` is the greatest stamp that the drift guard accepts. No frontier passes it.
         """

@@ -1,101 +1,137 @@
-"""The keys in the order of their expiry, so that no sweep looks at keys that are not due."""
+"""D2: expiry by TTL. An entry is hidden when the own clock says so, and dies when the slowest clock agrees.
+
+So a fast clock hides entries on its own node only, and they are shown again once the clock is set right.
+"""
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import Callable
 from itertools import islice
+from typing import Final
 
-from crdtcache.core.entry import Key
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import (
+    DEAD,
+    EXPIRES,
+    LIVE,
+    ORIGIN,
+    STATE,
+    TOUCH,
+    Entry,
+    Key,
+    cleared,
+    expired_entry,
+)
+from crdtcache.core.map import eviction
+from crdtcache.core.map.keys import named
+from crdtcache.core.map.lwwmap import LWWMap
 
-__all__ = ["Wheel"]
+__all__ = ["expire", "free_overdue"]
+
+_MOST_WAITING: Final = 8  # entries that one write looks at in vain
 
 
-class Wheel:
-    """The keys by expiry time, in slots: of 64 ms for the next minute, of 65 s for later.
+def expire(held: LWWMap, reading: Reading, slowest_ms: int | None, count: int) -> tuple[list[Key], bool]:
+    """Hide the entries that are due by the own clock, and let those die that are due by the slowest one as well.
 
-    Decision: slots instead of a heap of keys. To add a key is one append. A key with a new expiry leaves at most one
-    stale reference per slot, not one per write. So each key is looked up again when its slot is due.
+    At most about `count` of each. Returns the keys that were hidden, and whether more may be due.
     """
+    table, entries, lapses, overdue = held.table, held.table.entries, held.lapses, held.lapses.overdue
+    hidden: list[Key] = []
+    due = table.due(reading.wall_ms, count)
+    for key in due:
+        told, overdue[key] = overdue.get(key), entries[key][TOUCH]
+        whole = named(key)
+        if whole in held.counters.registers and held.counters.refresh(whole, None, reading):
+            if table.shown(whole) is None:  # the whole counter expires with one of its parts
+                hidden.append(whole)
+                held.journal.expired += 1
+            continue
+        # A clear may have hidden the key a moment ago, and has told nothing yet.
+        if table.hide(key) or (entries[key][STATE] == LIVE and entries[key][TOUCH] != told):
+            hidden.append(key)
+            held.journal.expired += 1
+            held.journal.tell("expired", key, entries[key])
+    lapses.valued += due
+    if len(lapses.valued) > 2 * len(overdue) + 1_000:  # most of them are dead
+        lapses.valued = list(overdue)
+    # In the order in which they were hidden: the others wait for their turn, or for the slowest clock.
+    doubted_ms = lapses.doubted_until_ms(reading)
+    for key in list(islice(overdue, 2 * count)):
+        if _settles(held, key, reading, slowest_ms):
+            del overdue[key]
+        elif entries[key][EXPIRES] <= doubted_ms:  # it waits for minutes, and must not hold up the others
+            overdue.move_to_end(key)
+    if table.budget.crowded():
+        free_overdue(held, reading, slowest_ms, count)
+    return hidden, len(due) >= count
 
-    __slots__ = ("_far", "_far_ids", "_moved", "_near", "_near_ids")
-    _NEAR, _FAR = 6, 16
 
-    def __init__(self) -> None:
-        self._near: dict[int, dict[Key, None]] = {}
-        self._far: dict[int, dict[Key, None]] = {}
-        self._near_ids: list[int] = []
-        self._far_ids: list[int] = []
-        self._moved = 0  # far slots below this number have been moved to near ones, and are never made again
+def free_overdue(held: LWWMap, reading: Reading, slowest_ms: int | None, count: int) -> None:
+    """Make room where entries have expired and may not die for long (D2): look at most at `count` of them.
 
-    def __len__(self) -> int:
-        """About how many keys expire. A key may count twice if its expiry has changed."""
-        return sum(map(len, self._near.values())) + sum(map(len, self._far.values()))
+    The slowest clock may be far behind. Its member may have ended before this machine was suspended. Or the entries
+    come from an old disk, and wait for touches. Then the entries stay, and their values go.
+    """
+    if slowest_ms is None:
+        _drop_overdue(held, reading, count)
+        return
+    behind = reading.wall_ms - slowest_ms >= held.tuning.min_dead_age_ms
+    if not (behind or held.lapses.doubted_until_ms(reading)):
+        return
+    while held.table.budget.crowded() and count and held.lapses.valued:
+        count -= 1
+        key = held.lapses.valued.pop()
+        waits = key in held.lapses.overdue and key not in held.counters.registers
+        entry = held.table.entries.get(key) if waits else None
+        if entry is not None and entry[STATE] == LIVE and 0 < entry[EXPIRES] <= reading.wall_ms:
+            held.replace(key, held.large.ghost_of(entry), entry, reading, remote=False, silent=True)
 
-    def add(self, key: Key, expires_ms: int, was_ms: int = 0) -> None:
-        """Note that `key` expires. `was_ms` is its previous expiry; it can save a second reference."""
-        far = expires_ms >> self._FAR
-        if far < self._moved:
-            self._near_add(key, expires_ms)
-        elif was_ms >> self._FAR != far:
-            slot = self._far.get(far)
-            if slot is None:
-                slot = self._far[far] = {}
-                heapq.heappush(self._far_ids, far)
-            slot[key] = None
 
-    def _near_add(self, key: Key, expires_ms: int) -> None:
-        near = expires_ms >> self._NEAR
-        slot = self._near.get(near)
-        if slot is None:
-            slot = self._near[near] = {}
-            heapq.heappush(self._near_ids, near)
-        slot[key] = None
+def _drop_overdue(held: LWWMap, reading: Reading, count: int) -> None:
+    """Drop entries that expired before any member was heard, if they take room from values: at most `count`.
 
-    def due(self, now_ms: int, expires_of: Callable[[Key], int], most: int | None = None) -> list[Key]:
-        """Take out the keys that have expired at `now_ms`. `expires_of` gives the current expiry of a key; 0 for none.
+    They may not die (D2), so they are forgotten without a trace. If others may hold them too, their origin is not
+    accounted for any more. That is impossible for own entries that a fork holds, so these go on waiting. A few of them
+    end the step, because each write takes one while the memory is full.
+    """
+    waiting = 0
+    for _ in range(min(count, len(held.lapses.overdue))):
+        if not held.table.budget.crowded() or not reading.wall_ms or waiting == _MOST_WAITING:
+            return
+        key, told = held.lapses.overdue.popitem(last=False)
+        if _settles(held, key, reading, None):
+            continue  # written anew or touched meanwhile: the new value must not be dropped
+        entry = held.table.entries[key]
+        nowhere_else = eviction.only_here(held, entry)
+        if not nowhere_else and entry[ORIGIN] == held.origin:
+            held.lapses.overdue[key] = told
+            waiting += 1
+            continue
+        eviction.drop(held, key, entry, reading)
+        if not nowhere_else:
+            held.context.uncover(entry[ORIGIN])
+            held.log.prune([entry[ORIGIN]], 0)
 
-        Returns at most about `most` keys. If there are more, the next call continues.
-        """
-        while self._far_ids and self._far_ids[0] << self._FAR <= now_ms + (1 << self._FAR):
-            far = self._far_ids[0]
-            self._moved = far + 1
-            keys = self._far[far]
-            # There is a minute until the slot begins, so other threads get the lock between two steps.
-            count = 4 * most if most is not None and now_ms < far << self._FAR else None
-            for key in list(islice(keys, count)):
-                del keys[key]
-                expires = expires_of(key)
-                if expires >> self._FAR == far:
-                    self._near_add(key, expires)  # a key with another expiry has another reference
-            if keys:
-                break
-            del self._far[far]
-            heapq.heappop(self._far_ids)
-        ready: dict[Key, None] = {}
-        while self._near_ids and self._near_ids[0] << self._NEAR <= now_ms:
-            slot = self._near_ids[0]
-            keys = self._near[slot]
-            later: dict[Key, None] = {}
-            while keys and (most is None or len(ready) < most):  # a step looks at no more keys than it takes
-                key, _ = keys.popitem()
-                expires = expires_of(key)
-                if 0 < expires <= now_ms:
-                    ready[key] = None
-                elif expires >> self._NEAR == slot:
-                    later[key] = None
-            keys.update(later)
-            if keys:
-                break
-            del self._near[slot]
-            heapq.heappop(self._near_ids)
-        return list(ready)
 
-    def next_ms(self) -> int | None:
-        """The wall time at which `due` may next return a key, at most 64 ms early or late."""
-        times = []
-        if self._near_ids:
-            times.append((self._near_ids[0] + 1) << self._NEAR)
-        if self._far_ids:
-            times.append((self._far_ids[0] - 1) << self._FAR)
-        return min(times) if times else None
+def _settles(held: LWWMap, key: Key, reading: Reading, slowest_ms: int | None) -> bool:
+    entry = held.table.entries.get(key)
+    if entry is None or entry[STATE] == DEAD:
+        return True
+    if not 0 < entry[EXPIRES] <= reading.wall_ms:
+        _come_back(held, key, entry, reading)
+        return True
+    if not held.lapses.has_lapsed(entry, reading, slowest_ms):
+        return False
+    held.replace(key, expired_entry(entry), entry, reading, remote=False, silent=True)
+    return True
+
+
+def _come_back(held: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
+    """Show an entry that is no longer due: it was written again or touched, or the clock was set back."""
+    table = held.table
+    table.schedule(key)
+    if named(key) in held.counters.registers and held.counters.refresh(named(key), None, reading):
+        return
+    if entry[STATE] == LIVE and table.shown(key) is None and not cleared(entry, held.clears.mark_of(key)):
+        table.show(key, entry)
+        held.journal.tell("set", key, entry)

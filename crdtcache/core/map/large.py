@@ -1,9 +1,4 @@
-"""Large values of one map: how they are announced, and which are on their way.
-
-A large value does not travel with its write. Other nodes get a ghost with its size and hash, and then fetch the value
-(`exchange.fetches`). Until it is here, lookups show the value before. So a reader sees the old value or the new one,
-and never a part.
-"""
+"""L1 and L2: how the large values of one map are announced, and which are on their way (`exchange.fetches`)."""
 
 from __future__ import annotations
 
@@ -12,8 +7,8 @@ from typing import cast
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.content import ANNOUNCED, announced, wire_size
 from crdtcache.core.entry import DEAD, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, Value, beats
-from crdtcache.core.map.counters import number_of
-from crdtcache.core.map.store import Store
+from crdtcache.core.map.counter_value import number_of
+from crdtcache.core.table.table import Table
 
 __all__ = ["LargeValues"]
 
@@ -24,21 +19,8 @@ _REMEMBERED = 256  # the node keeps so many hashes of large values
 class LargeValues:
     """The large values of one map. `inline`: a value of more bytes is large. `largest`: the most that is kept."""
 
-    __slots__ = (
-        "_announced",
-        "_coming",
-        "_hashes",
-        "_inline",
-        "_most",
-        "_sizes",
-        "_store",
-        "awaited",
-        "largest",
-        "news",
-    )
-
-    def __init__(self, store: Store, inline: int, largest: int) -> None:
-        self._store = store
+    def __init__(self, table: Table, inline: int, largest: int) -> None:
+        self._table = table
         self._inline = inline
         self.largest = largest
         self.awaited: dict[Key, tuple[int, int]] = {}  # key -> version; its value is on its way
@@ -61,7 +43,7 @@ class LargeValues:
 
     def _forget_removed(self) -> None:
         """Forget the announced values that were removed or replaced before another node had them."""
-        entries = self._store.entries
+        entries = self._table.entries
         held = {key: version for key, version in self._announced.items() if key in entries}
         self._announced = {key: version for key, version in held.items() if entries[key][:2] == version}
         self._most = 2 * len(self._announced) + _REMEMBERED
@@ -77,7 +59,7 @@ class LargeValues:
 
     def unshared(self, origin: int) -> list[Key]:
         """The keys of the large values written by `origin` that no other node has fetched yet."""
-        entries = self._store.entries
+        entries = self._table.entries
         return [
             key
             for key, version in self._announced.items()
@@ -109,11 +91,11 @@ class LargeValues:
         An old value is only wanted if it fits into memory. Otherwise a new node would fetch all values of its peers,
         and evict most of them again.
         """
-        value, most = entry[VALUE], self._store.max_bytes
+        value, most = entry[VALUE], self._table.budget.max_bytes
         if value.__class__ is not tuple or value[0] > self.largest:
             return False
         fresh = stamp_ms(entry[STAMP]) > now_ms - _FRESH_MS
-        return fresh or most is None or self._store.bytes + self._coming + value[0] <= most
+        return fresh or most is None or self._table.budget.bytes + self._coming + value[0] <= most
 
     def expect(self, key: Key, entry: Entry, former: Entry | None) -> None:
         """The value of `entry`, which is held now, is on its way. Go on showing `former` until it is here."""
@@ -124,7 +106,7 @@ class LargeValues:
         self._coming += size
         self.news.append(key)
         if former is not None:
-            self._store.keep(key, former)
+            self._table.show(key, former)
 
     def settle(self, key: Key) -> None:
         """The value of `key` is not on its way any more."""
@@ -133,11 +115,11 @@ class LargeValues:
 
     def beaten(self, key: Key, entry: Entry) -> None:
         """An entry has come that is older than the one held. If it is a delete, it may remove what is shown instead."""
-        former = self._store.former.get(key) if self._store.former else None
+        former = self._table.former.get(key) if self._table.former else None
         if former is not None and entry[STATE] == DEAD and beats(entry, former):
-            self._store.hide(key)
+            self._table.hide(key)
 
     def is_awaited(self, key: Key) -> bool:
         """Whether the value of the entry that is held for `key` is on its way."""
-        held = self._store.entries.get(key)
+        held = self._table.entries.get(key)
         return held is not None and held[STATE] == GHOST and self.awaited.get(key) == held[:2]

@@ -10,8 +10,7 @@ which entry a record is about:
 
 A slice carries the current entries, not their history: ten overwrites of one key are sent as one entry. So a record
 that came in a slice may stand for several writes of its key, the first of them at `since`. A slice must not end between
-`since` and the stamp. Otherwise a frontier passes a write without its effect. (Random schedules found a replica that
-had accounted for an overwrite and still showed the old value.)
+`since` and the stamp. Otherwise a frontier passes a write without its effect.
 
 Decision: columns of references instead of record objects (16 bytes a record instead of about 90). All origins share one
 cap, and the oldest records go first. Refused: a queue per peer. There a slow peer costs memory; here it costs a cursor.
@@ -19,6 +18,7 @@ cap, and the oldest records go first. Refused: a queue per peer. There a slow pe
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
@@ -34,7 +34,7 @@ class Column:
     __slots__ = ("bases", "floor", "keys", "sinces", "stamps")
 
     def __init__(self) -> None:
-        self.stamps: list[int] = []
+        self.stamps = array("Q")  # the native table holds no int that a list could share
         self.keys: list[Key | None] = []
         self.bases: dict[int, Order] = {}
         self.sinces: dict[int, int] = {}
@@ -92,10 +92,10 @@ class Log:
                 self.column(origin, since - 1).sinces[stamp] = since
             self.append(origin, stamp, key, base)
 
-    def extend_plain(self, origin: int, stamps: list[int], keys: list[Key]) -> None:
+    def extend_plain(self, origin: int, stamps: Sequence[int], keys: list[Key]) -> None:
         """`extend` for records that each stand for one plain write."""
         column = self._columns.get(origin) or self.column(origin, stamps[0] - 1)
-        column.stamps += stamps
+        column.stamps.extend(stamps)
         column.keys += keys
         self.count += len(stamps)
         if self.count > self.cap:
@@ -157,12 +157,6 @@ class Log:
             column.drop(count)
             self.count -= count
         column.floor = max(column.floor, floor)
-
-    def limit(self, cap: int) -> None:
-        """Keep at most `cap` records from now on."""
-        self.cap = cap
-        if self.count > cap:
-            self.trim()
 
     def clear(self) -> None:
         """Forget all records. New slices begin from here."""

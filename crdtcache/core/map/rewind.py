@@ -1,8 +1,4 @@
-"""Begins again under a new origin, after a clock that ran ahead was set back.
-
-If a replica's clock is corrected back by more than `max_drift`, its earlier stamps are in the future. Honest peers park
-or reject them, and every later write of that origin too, because stamps never go back. So the replica continues like a
-process that restarts with its entries: with a new origin, and with an empty context, which is always safe.
+"""T5: after a fast clock was set back, the replica goes on as if it had restarted with its entries and no context.
 
 Entries from the future are stamped again. They move back by as much as the clock was ahead, to their true time. So they
 beat the entries that their writer had seen, and not those that others wrote later.
@@ -13,8 +9,8 @@ value wins over one without. (No two corrections differ by `max_drift`.)
 
 Decision: the old context is dropped. It covers writes only because an entry from the future beat them here. Once that
 entry has moved, they would be answered GONE everywhere. Refused: to forget the future entries of other origins, because
-their writers stamp them again themselves. Random schedules (kitchen-sink, seed 10325) found a lost write: of two
-replicas that held it, one forgot it, and then the other one crashed.
+their writers stamp them again themselves. That loses a write if one of two replicas that hold it forgets it, and then
+the other one crashes.
 """
 
 from __future__ import annotations
@@ -31,11 +27,10 @@ from crdtcache.core.entry import (
     TOUCH,
     VALUE,
     Entry,
-    Key,
     cleared,
     order_of,
 )
-from crdtcache.core.map.counters import named
+from crdtcache.core.map.keys import named
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.outcome import Moved
 
@@ -44,7 +39,7 @@ __all__ = ["earlier", "rewind"]
 
 def rewind(held: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[Moved]:
     """Begin again as `origin`, at a time that is `back_ms` earlier. Returns the entries that were stamped again."""
-    entries, context, log = held.store.entries, held.context, held.log
+    entries, context, log = held.table.entries, held.context, held.log
     limit, now = held.clock.limit(reading.wall_ms), reading.wall_ms << COUNTER_BITS
     former = mark = context.clear_mark
     future = []
@@ -56,7 +51,7 @@ def rewind(held: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[Mo
             if entry[STAMP] > limit:
                 yields = (entry[ORIGIN] != held.origin) + 2 * (entry[STATE] == GHOST)
             future.append((at - ((back_ms + yields * held.tuning.max_drift_ms) << COUNTER_BITS), key, entry))
-    future.sort(key=_when)
+    future.sort(key=lambda found: found[0])
     stamp = 0
     log.clear()
     moved: list[Moved] = []
@@ -72,8 +67,8 @@ def rewind(held: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[Mo
         removed = value[0] if entry[STATE] == DEAD and value.__class__ is tuple else 0
         # It must stay above what its writer had seen, as far as known: the clears, the touched or the removed version,
         # and for a register what its counter holds.
-        whole = entries.get(named(key), entry)
-        before = (entry[STAMP], removed, held.spaces.mark_of(key)[0], whole[AS_OF] if whole is not entry else 0)
+        whole = entries.get(named(key)) if named(key) != key else None
+        before = (entry[STAMP], removed, held.clears.space_mark(key)[0], whole[AS_OF] if whole is not None else 0)
         seen = max(mark[0], *(known if known <= limit else 0 for known in before))
         stamp = earlier(at, now, max(stamp, seen))
         expires = max(1, entry[EXPIRES] - back_ms) if entry[EXPIRES] else 0
@@ -95,8 +90,7 @@ def rewind(held: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[Mo
     context.clear_mark = mark
     latest = max((max(entry[STAMP], entry[TOUCH]) for entry in entries.values()), default=0)
     held.clock.last = max(min(held.clock.last, now), latest, stamp, mark[0])
-    if back_ms:  # otherwise the times of forgotten changes are right, and loads that are under way go on
-        held.forgotten.set_back(held.clock.last)
+    held.loads.set_back(held.clock.last)
     held.renamed(origin)
     return moved
 
@@ -104,7 +98,3 @@ def rewind(held: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[Mo
 def earlier(at: int, now: int, above: int) -> int:
     """The true time `at` of a stamp from a fast clock, but at most `now`, and always greater than `above`."""
     return max(min(at, now), above + 1)
-
-
-def _when(found: tuple[int, Key, Entry]) -> int:
-    return found[0]

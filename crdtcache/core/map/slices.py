@@ -12,9 +12,8 @@ A slice begins at the last write before its first item, not at the cursor of the
 times that an origin has written nothing. Otherwise a member that has not heard it yet would see a gap.
 
 Decision: an item that must wait ends the slice. Refused: to skip it, because the frontier would pass a write that is
-not here. If an item stands for several writes, the slice ends before the first of them. Otherwise the writes in between
-are unknown to the receiver. (Random schedules found replicas that had accounted for an overwrite and still showed the
-old value.)
+not here. If an item stands for several writes, the slice ends before the first of them. Otherwise the receiver would
+account for an overwrite and still show the old value.
 """
 
 from __future__ import annotations
@@ -36,15 +35,13 @@ from crdtcache.core.entry import (
     Entry,
     Key,
     Order,
-    cleared,
     dead_entry,
     order_of,
 )
 from crdtcache.core.map.bulk import take_new
-from crdtcache.core.map.counters import last_removal, named
 from crdtcache.core.map.log import Log, Record
 from crdtcache.core.map.lwwmap import UNSETTLED, LWWMap, Verdict
-from crdtcache.core.messages import Item, Items, Slice, span_of
+from crdtcache.core.wire.messages import ItemColumns, Slice, span_of
 
 __all__ = ["Applied", "apply_slice", "make_slice"]
 
@@ -66,26 +63,35 @@ class Applied(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Part:
-    """The records in `(lo, hi]`, one item per key. `cut`: there are more. They cover all writes after `since`.
+class _Stretch:
+    """The records in `(lo, hi]`, one item per key. `cut`: there are more. They cover all writes after `since`."""
 
-    `lost`: the stamp of the last record for which a partial replica has no entry, and knows of no removal. The entry
-    may have been deleted, or this replica has only forgotten it.
-    """
-
-    items: Items
+    items: ItemColumns
     clears: list[int]
     hi: int
     size: int
     cut: bool
     since: int
-    lost: int = 0
 
 
 def make_slice(held: LWWMap, origin: int, lo: int, budget: int) -> Slice | None:
     """The log of `origin` after `lo`, up to about `budget` bytes; None where the log begins above `lo`."""
     if lo < held.log.floor(origin):
         return None
+    context = held.context
+    stamps, keys, bases, sinces = held.log.records(origin)
+    if len(stamps) > 1 and stamps[-2] <= lo < (stamp := stamps[-1]) and (key := keys[-1]) is not None:
+        entry = held.table.entries.get(key, _ABSENT)  # one record, as on an idle link
+        current = entry[:2] == (stamp, origin) > context.clear_mark and entry[AS_OF] == stamp
+        if (
+            current
+            and stamp not in bases
+            and stamp not in sinces
+            and wire_size(entry[VALUE]) <= held.tuning.inline_bytes
+        ):
+            hi = max(stamp, context.frontier.get(origin, 0))
+            last = min(context.last.get(origin, 0), hi)
+            return Slice(origin, stamps[-2], hi, last, context.clear_mark, (), ItemColumns([key], [entry], {}))
     part = _collect(held, origin, lo, budget, None)
     if part.cut:
         seam = held.log.seam(origin, lo, part.hi)
@@ -95,23 +101,20 @@ def make_slice(held: LWWMap, origin: int, lo: int, budget: int) -> Slice | None:
                 # These writes came as one slice, which must not be split. It no longer fits a frame.
                 held.log.cut(origin, seam)
                 return None
-    if part.lost:
-        held.log.cut(origin, part.lost)
-        return None
-    hi = part.hi if part.cut else max(part.hi, held.context.frontier.get(origin, 0))
-    last = min(held.context.last.get(origin, 0), hi)
+    hi = part.hi if part.cut else max(part.hi, context.frontier.get(origin, 0))
+    last = min(context.last.get(origin, 0), hi)
     if part.since > lo:
         lo = held.log.back(origin, lo)  # no record stands for a write at or before `lo`
-    return Slice(origin, lo, hi, last, held.context.clear_mark, tuple(part.clears), part.items)
+    return Slice(origin, lo, hi, last, context.clear_mark, tuple(part.clears), part.items)
 
 
-def _collect(held: LWWMap, origin: int, lo: int, budget: int | None, upto: int | None) -> _Part:
-    get, inline = held.store.entries.get, held.tuning.inline_bytes
+def _collect(held: LWWMap, origin: int, lo: int, budget: int | None, upto: int | None) -> _Stretch:
+    get, inline = held.table.entries.get, held.tuning.inline_bytes
     keys: list[Key] = []
     entries: list[Entry] = []
     odd: dict[int, tuple[int, int, Order | None]] = {}
     places: dict[Key, int] = {}  # of the items in `odd`: the keys that may have further records
-    part = _Part(Items(keys, entries, odd), [], lo, 0, False, 1 << 64)
+    part = _Stretch(ItemColumns(keys, entries, odd), [], lo, 0, False, 1 << 64)
     stamps, logged, bases, sinces = held.log.records(origin)
     plain, size, mark = not (bases or sinces), 0, held.context.clear_mark
     for i in range(bisect_right(stamps, lo), len(stamps)):
@@ -154,10 +157,6 @@ def _collect(held: LWWMap, origin: int, lo: int, budget: int | None, upto: int |
             # The entry was removed here since, so it is sent as a tombstone. The same holds if an older write is held
             # now. It came after the removal was forgotten, and does not tell which version was removed.
             entries[place] = dead_entry(*order[1:], as_of=order[0])
-            name = named(keys[place])
-            removal = held.mark_of(name) if name is keys[place] else last_removal(held, name)
-            if held.partial and not cleared(entries[place], removal):
-                part.lost = max(part.lost, latest)
         if (first, latest, base) == span_of(entries[place]):
             del odd[place]
     return part
@@ -166,7 +165,7 @@ def _collect(held: LWWMap, origin: int, lo: int, budget: int | None, upto: int |
 def apply_slice(held: LWWMap, part: Slice, reading: Reading, slowest_ms: int | None) -> Applied:
     """C2: apply a slice up to the first item that must wait. After a gap, its items are plain offers."""
     context, origin = held.context, part.origin
-    items = Items.of(part.items)
+    items = ItemColumns.of(part.items)
     frontier = context.reach(origin)
     if part.hi > frontier or not frontier:
         context.know(origin)
@@ -187,25 +186,21 @@ def apply_slice(held: LWWMap, part: Slice, reading: Reading, slowest_ms: int | N
             taken.append(key)
         elif verdict is Verdict.GONE:
             gone.append((key, entry[STAMP], entry[ORIGIN]))
-            if held.partial:  # a register that expired here, and has made room since
-                ended.append(key)
         elif verdict in (Verdict.MERGED, Verdict.BEATEN) and entry[STATE] != DEAD:
-            mine = held.store.entries.get(key, _ABSENT)  # of a counter, perhaps a later version of the same register
+            mine = held.table.entries.get(key, _ABSENT)  # of a counter, perhaps a later version of the same register
             if mine[STATE] == DEAD and mine[AS_OF] == entry[AS_OF] and mine[TOUCH] < entry[TOUCH]:
                 ended.append(key)
         elif verdict in UNSETTLED:
             whole = False
     if hi > frontier:
         logged = _log(held.log, part, items, frontier, hi)
-        if held.absent.near:
-            held.log.cut(origin, hi)  # it forwards nothing, and could not: it holds few of these entries
         context.advance(origin, hi)
         context.note_last(origin, max(part.last, logged))
         held.clock.accept(context.frontier[origin])
     return Applied(contiguous, whole, taken, gone, ended, parked_ms, rejected)
 
 
-def _log(log: Log, part: Slice, items: Items, frontier: int, hi: int) -> int:
+def _log(log: Log, part: Slice, items: ItemColumns, frontier: int, hi: int) -> int:
     """Log what a slice tells of the writes in `(frontier, hi]`, in their order. Returns the stamp of the last one."""
     stamps = [entry[STAMP] for entry in items.entries]
     plain = stamps and not items.odd and not part.clears and frontier < stamps[0] and stamps[-1] <= hi
@@ -217,12 +212,14 @@ def _log(log: Log, part: Slice, items: Items, frontier: int, hi: int) -> int:
         first, latest, base = items.odd.get(i) or span_of(entry)
         records.append((latest, key, base, max(first, frontier + 1)))
     records = [record for record in records if frontier < record[0] <= hi]
-    records = sorted({record[0]: record for record in records}.values(), key=_stamp_of)
+    records = sorted({record[0]: record for record in records}.values(), key=lambda record: record[0])
     log.extend(part.origin, records)
     return records[-1][0] if records else 0
 
 
-def _usable(held: LWWMap, part: Slice, items: Items, reading: Reading, *, contiguous: bool) -> tuple[int, int, int]:
+def _usable(
+    held: LWWMap, part: Slice, items: ItemColumns, reading: Reading, *, contiguous: bool
+) -> tuple[int, int, int]:
     """Returns the new frontier, when the first parked item is due (Unix ms; 0: none), and how many are rejected."""
     limit = held.clock.limit(reading.wall_ms)
     hi = min(part.hi, limit) if contiguous else 0
@@ -240,15 +237,7 @@ def _usable(held: LWWMap, part: Slice, items: Items, reading: Reading, *, contig
                 parked_ms = due
     if hi < part.hi:
         # A slice must not end between the first and latest stamps of an item. One record cannot stand for both parts.
-        for item in sorted(items, key=_first_of, reverse=True):
+        for item in sorted(items, key=lambda item: item.first, reverse=True):
             if item.first <= hi < item.latest:
                 hi = item.first - 1
     return hi, parked_ms, rejected
-
-
-def _first_of(item: Item) -> int:
-    return item.first
-
-
-def _stamp_of(record: Record) -> int:
-    return record[0]

@@ -1,12 +1,8 @@
-"""Claims of members about each other. A claim is a tuple, and the greatest one holds, as with versions of an entry.
+"""M1 and M2: claims of members about each other. The greatest one holds, as with versions of an entry.
 
     alive --not heard--> suspect --still not heard--> down        left: it said so itself
       ^                     |                          |
       '----- it refutes, with a higher incarnation ----'
-
-Claims about one process are compared as `(generation, incarnation, standing)`. So a later standing beats an earlier one
-until the accused member raises its incarnation. No member says "alive" about another one. A wrong claim costs routing
-for seconds. It removes no entry; it only decides which members the collection of tombstones waits for (`gc_hold_ms`).
 
 Decision: the time that a suspect has depends on the number of members that suspect it (Lifeguard). It falls from six
 times the least time to the least time, with three more accusers. So one slow process suspects many members and gets
@@ -19,6 +15,8 @@ from __future__ import annotations
 import math
 from enum import IntEnum
 from typing import NamedTuple
+
+from crdtcache.core.clock import MS
 
 __all__ = ["MOST", "Claim", "Standing", "Suspicion"]
 
@@ -64,7 +62,7 @@ class Suspicion:
         self._start_ns = now_ns
         # One accuser is never enough at once. Of two members, the other may be right. Of three, the third may not know.
         self._expected = min(_MOST_CONFIRMATIONS, max(1, members - 2) if linked is None else linked)
-        self._least_ns = round(least_ms * max(1.0, math.log10(max(members, 1)))) * 1_000_000
+        self._least_ns = round(least_ms * max(1.0, math.log10(max(members, 1)))) * MS
         self._accusers: dict[int, None] = {}
 
     def confirm(self, accuser: int) -> bool:

@@ -7,10 +7,12 @@ link.
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass
+from enum import IntEnum
 
-from crdtcache.core.messages import Hello
+from crdtcache.core.wire.messages import Hello
 
-__all__ = ["Connection", "PeerFault"]
+__all__ = ["ControlLink", "JoinStage", "PeerFault"]
 
 _HEAD_BYTES = 48  # the memory that a queued message takes besides its bytes
 
@@ -22,10 +24,27 @@ class PeerFault(Exception):
     """
 
 
-class Connection:
-    """One connection to a member. `our_dial` tells whether this side opened it."""
+class JoinStage(IntEnum):
+    """How far a replica has come. It tells each linked replica that is not ready either, and all of READY."""
 
-    __slots__ = ("control", "heard_ns", "hello", "number", "our_dial", "sent_ns", "start_ns", "waiting")
+    SEARCHING = 0  # it may still find a ready member, or is being filled by one
+    EXHAUSTED = 1  # it has no place left to look, and would found the cluster
+    REFUSED = 2
+    READY = 3
+
+
+@dataclass(slots=True)
+class Notices:
+    """What the peer has said of itself, in its greeting or since."""
+
+    stage: int  # a `JoinStage`
+    reaches: bool | None = None  # whether its call to the own advertised address was answered here
+    leaves: bool = False  # it hands over what it has, and will leave
+    followed: bool = False  # it has followers, so only its receipts say that a write is shown there
+
+
+class ControlLink:
+    """One connection to a member. `our_dial` tells whether this side opened it."""
 
     def __init__(self, number: int, hello: Hello, now_ns: int, *, our_dial: bool) -> None:
         self.number = number
@@ -34,6 +53,13 @@ class Connection:
         self.start_ns = self.heard_ns = self.sent_ns = now_ns
         self.control: deque[bytes] = deque()
         self.waiting = 0  # the bytes of memory that `control` takes
+        self.probes = 0  # PROBEs about the peer itself that it has not answered yet
+        self.peer = Notices(JoinStage.SEARCHING if hello.joining else JoinStage.READY)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the peer has said that it is ready."""
+        return self.peer.stage == JoinStage.READY
 
     def say(self, message: bytes) -> None:
         """Queue a control message."""

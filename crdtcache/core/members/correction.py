@@ -14,9 +14,9 @@ on would stay for ever. A new node with a correct clock would adopt it. The own 
 or more. Otherwise two wrong peers that agree would mislead the oldest of three replicas.
 
 Decision: a correction ends at half of the difference that begins it, or if it does not help. With one threshold, a
-clock near it was corrected and trusted in turns. Each time the replica had to take back stamps from the future
-(kitchen-sink, seed 20374). Of two replicas, the older one may still have a correction from a peer that is gone. It
-follows no other clock. Without that correction the two are nearer (seed 1001730: two nodes stayed 28 s apart).
+clock near it was corrected and trusted in turns. Each time the replica had to take back stamps from the future.
+Of two replicas, the older one follows no other clock, but may still have a correction from a peer that is gone. If the
+two are nearer without that correction, it ends. Otherwise they would stay apart.
 
 Source: the error of an offset is half the round trip, as in Cristian (1989).
 """
@@ -25,17 +25,16 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from crdtcache.core.clock import Reading
+from crdtcache.core.clock import MS, Reading
 
-__all__ = ["Correction", "Line", "line_of", "plausible"]
+__all__ = ["Correction", "ClockLine", "line_of", "plausible"]
 
-_MS = 1_000_000
 _EARLIEST_MS, _LATEST_MS = 1_600_000_000_000, 1 << 46
 
 
 def line_of(wall_ms: int, mono_ns: int) -> int:
     """The difference between a wall clock and the own monotonic clock, in ms."""
-    return wall_ms - mono_ns // _MS
+    return wall_ms - mono_ns // MS
 
 
 def plausible(wall_ms: int) -> bool:
@@ -43,7 +42,7 @@ def plausible(wall_ms: int) -> bool:
     return _EARLIEST_MS < wall_ms < _LATEST_MS
 
 
-class Line(NamedTuple):
+class ClockLine(NamedTuple):
     """A peer's clock: as it is (`plain`), as the peer corrects it (`used`), and the greatest error of both.
 
     `moved`: the clock has jumped since it is known.
@@ -57,9 +56,9 @@ class Line(NamedTuple):
 
     def error_at(self, now_ns: int) -> int:
         """The error at `now_ns`. Clocks drift, so it grows by a thousandth of its age."""
-        return self.error_ms + (now_ns - self.since_ns) // (1_000 * _MS)
+        return self.error_ms + (now_ns - self.since_ns) // (1_000 * MS)
 
-    def followed_by(self, later: Line) -> Line:
+    def followed_by(self, later: ClockLine) -> ClockLine:
         """The better of two readings. If they contradict each other, the clock has moved, and the later one wins."""
         error = self.error_at(later.since_ns)
         moved = abs(later.plain - self.plain) > later.error_ms + error
@@ -92,7 +91,7 @@ class Correction:
         """The corrected reading. After a jump, the time continues by monotonic time if there are peers to ask."""
         wall_ms, mono_ns = reading
         before, ms = self.state
-        line = wall_ms - mono_ns // _MS
+        line = wall_ms - mono_ns // MS
         if line != before:
             if self.holds and abs(line - before) > self._half:
                 ms += before - line
@@ -101,7 +100,7 @@ class Correction:
             self.state = line, ms
         return Reading(wall_ms + ms, mono_ns) if ms else reading
 
-    def judge(self, peers: list[tuple[bool, Line]], now_ns: int) -> int:
+    def judge(self, peers: list[tuple[bool, ClockLine]], now_ns: int) -> int:
         """Compare with the peers' clocks, each with whether it is older. Returns by how many ms the time has moved."""
         if not peers:
             return 0

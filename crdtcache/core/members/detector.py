@@ -30,56 +30,41 @@ Source: SWIM 4.1 and 4.2; Lifeguard.
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
-from crdtcache.core.clock import NEVER
-from crdtcache.core.codec import encode
+from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.members.claims import MOST, Claim, Standing, Suspicion
-from crdtcache.core.members.connection import Connection
-from crdtcache.core.members.members import Member, Members
-from crdtcache.core.messages import Claims, Heard, Probe, Statement
-from crdtcache.tuning import Tuning
+from crdtcache.core.members.connection import ControlLink
+from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.members import Member
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Claims, Heard, Probe, Statement
 
 __all__ = ["Detector"]
 
-_MS = 1_000_000
 _MOST_STATEMENTS = 1_000  # in one message
 _HEARSAY = 6  # remote probe intervals in which others must name a member that this replica has never met
-_FORGET_NS = 60_000 * _MS  # between two searches for members to forget
+_FORGET_NS = 60_000 * MS  # between two searches for members to forget
 
 
 class Detector:
     """Judges the members of one replica. `judged` lists members with a new standing, for the replica to take."""
 
-    __slots__ = (
-        "_forgot_ns",
-        "_links",
-        "_members",
-        "_news",
-        "_region",
-        "_rng",
-        "_tuning",
-        "_watched",
-        "due_ns",
-        "judged",
-        "own",
-    )
-
     def __init__(
         self,
-        members: Members,
-        links: Mapping[int, Connection],
-        tuning: Tuning,
+        directory: Directory,
+        links: Mapping[int, ControlLink],
         rng: random.Random,
         region: str,
         generation: int,
     ) -> None:
         self.own = Claim(generation, 0, Standing.ALIVE)
         self.judged: list[Member] = []
+        self.ended = 0  # the origin of a process whose lock this one has got; it needs no second witness
         self.due_ns = NEVER  # when `look` has something to do
-        self._members = members
+        self._directory, self._members = directory, directory.members
         self._links = links
-        self._tuning = tuning
+        self._tuning = directory.members.tuning
         self._rng = rng
         self._region = region
         self._watched: dict[int, Member] = {}  # members that are not gone
@@ -116,24 +101,23 @@ class Detector:
 
     # ---- events ---------------------------------------------------------------------------------------------------
 
-    def met(self, member: Member, link: Connection, now_ns: int) -> None:
+    def met(self, member: Member, link: ControlLink, now_ns: int) -> None:
         """A link is up. Tell the peer all claims that matter, those about itself included."""
         member.vouched_ns, member.asked_ns = now_ns, 0
         if not member.claim.gone:
             self._watched[member.row.origin] = member
-        hold = now_ns - self._tuning.gc_hold_ms * _MS
-        statements = [
-            self._statement(other.row.origin)
-            for other in self._members.known.values()
+        hold = now_ns - self._tuning.gc_hold_ms * MS
+        origins = [
+            origin
+            for origin, other in self._members.known.items()
             if other.claim[1:] != (0, Standing.ALIVE) and (other.link is not None or other.down_ns > hold)
         ]
         if self.own.incarnation:
-            statements.append(self._statement(self._members.origin))
-        for message in _messages(statements):
-            link.say(message)
+            origins.append(self._members.origin)
+        self._send(origins, [link])
         self._due(now_ns)
 
-    def lost(self, member: Member, link: Connection, now_ns: int) -> None:
+    def lost(self, member: Member, link: ControlLink, now_ns: int) -> None:
         """A link is gone. The silence counts from the last frame on it."""
         member.vouched_ns = max(member.vouched_ns, link.heard_ns)
         self._due(now_ns)
@@ -147,15 +131,14 @@ class Detector:
         elif connected and not member.up_ns:
             member.vouched_ns, member.asked_ns = now_ns, 0
 
-    def correct(self, link: Connection, named: Iterable[int]) -> None:
+    def correct(self, link: ControlLink, named: Iterable[int]) -> None:
         """A peer names these members as in use. Tell it which of them have left.
 
         It may have heard of one only after it was told that this one had left.
         """
         known = self._members.known
         left = [o for o in named if o in known and known[o].claim.standing == Standing.LEFT]
-        for message in _messages([self._statement(origin) for origin in left]):
-            link.say(message)
+        self._send(left, [link])
 
     def stalled(self, now_ns: int) -> None:
         """This process stood still, and could not hear the others meanwhile."""
@@ -164,7 +147,7 @@ class Detector:
             if member.suspicion is not None:
                 member.suspicion.restart(now_ns)
 
-    def asked(self, link: Connection, probe: Probe, now_ns: int) -> None:
+    def asked(self, link: ControlLink, probe: Probe, now_ns: int) -> None:
         """A peer does not hear a member. Answer if this replica does.
 
         Only its own link counts. If hearsay counted, a doubt might never end.
@@ -175,16 +158,18 @@ class Detector:
         member = self._members.known.get(probe.origin)
         to = self._links.get(member.link) if member is not None and member.link is not None else None
         if member is not None and to is not None and now_ns < to.heard_ns + self._patience_ns(member):
-            link.say(encode(Heard(probe.origin, (now_ns - to.heard_ns) // _MS)))
+            link.say(encode(Heard(probe.origin, (now_ns - to.heard_ns) // MS)))
 
-    def vouched(self, heard: Heard, now_ns: int) -> None:
-        """A peer hears a member."""
+    def vouched(self, link: ControlLink, heard: Heard, now_ns: int) -> None:
+        """A peer hears a member, or answers for itself."""
+        if heard.origin == link.hello.origin and link.probes:
+            link.probes -= 1
         member = self._members.known.get(heard.origin)
-        at = now_ns - heard.ago_ms * _MS
+        at = now_ns - heard.ago_ms * MS
         if member is not None and at > member.vouched_ns:
             member.vouched_ns, member.asked_ns = at, 0
 
-    def told(self, link: Connection, claims: Claims, now_ns: int) -> None:
+    def told(self, link: ControlLink, claims: Claims, now_ns: int) -> None:
         """A peer tells its claims."""
         for origin, generation, incarnation, standing, witness in claims.statements:
             # Ignore standings of later versions, and numbers so great that the accused member could not exceed them.
@@ -202,13 +187,12 @@ class Detector:
                 self._due(now_ns)
             elif claim < member.claim and member.claim.standing == Standing.LEFT:
                 # The peer did not know the member yet when it was told that the member had left.
-                for message in _messages([self._statement(origin)]):
-                    link.say(message)
+                self._send([origin], [link])
             if witness and member.suspicion is not None and claim == member.claim:
                 member.suspicion.confirm(link.hello.origin)
                 self._due(now_ns)
 
-    def _answer(self, link: Connection, claim: Claim, now_ns: int) -> None:
+    def _answer(self, link: ControlLink, claim: Claim, now_ns: int) -> None:
         if self.own.standing == Standing.LEFT:
             return
         if claim > self.own:
@@ -216,8 +200,7 @@ class Detector:
             self._say(Claim(max(claim.generation, self.own.generation), incarnation, Standing.ALIVE))
             self._due(now_ns)
         elif claim < self.own and claim.standing:
-            for message in _messages([self._statement(self._members.origin)]):
-                link.say(message)
+            self._send([self._members.origin], [link])
 
     # ---- timers ---------------------------------------------------------------------------------------------------
 
@@ -236,15 +219,19 @@ class Detector:
             if forgotten or member.claim.gone or (spared and self._members.succeeded(member)):
                 del self._watched[origin]
                 continue
-            if spared and now_ns - member.down_ns < self._tuning.gc_hold_ms * _MS:
+            if origin == self.ended and member.link is None:
+                self.ended = 0  # if it runs after all, it refutes this
+                self._believe(member, member.claim._replace(standing=Standing.DOWN), now_ns)
+                continue
+            if spared and now_ns - member.down_ns < self._tuning.gc_hold_ms * MS:
                 member.vouched_ns = now_ns
             self._look_at(member, now_ns)
         if now_ns - self._forgot_ns >= _FORGET_NS:
             self._forgot_ns = now_ns
-            self._members.forget(now_ns)
+            self._directory.forget(now_ns)
         self._tell()
         # Timers that fall within half a timeout are handled together.
-        self.due_ns = max(self.due_ns, now_ns + self._tuning.probe_timeout_ms * _MS // 2)
+        self.due_ns = max(self.due_ns, now_ns + self._tuning.probe_timeout_ms * MS // 2)
 
     def _look_at(self, member: Member, now_ns: int) -> None:
         link = self._links.get(member.link) if member.link is not None else None
@@ -277,11 +264,12 @@ class Detector:
         if suspicion is not None:
             self._due(suspicion.ends_ns)
 
-    def _ask(self, member: Member, link: Connection | None) -> None:
+    def _ask(self, member: Member, link: ControlLink | None) -> None:
         """Ask the members of its own region first, because they hear it best."""
         question = encode(Probe(member.row.origin))
         if link is not None:
             link.say(question)
+            link.probes += 1
         others = [other for other in self._links.values() if other is not link]
         self._rng.shuffle(others)
         others.sort(key=lambda other: other.hello.region != member.row.region)
@@ -295,7 +283,7 @@ class Detector:
             self._members.raised(member, claim.generation)
         if claim.standing == Standing.SUSPECT:
             others = [other for other in self._members.known.values() if not other.claim.gone]
-            # A partial member has links to some full ones of its region: to two at least, if there are so many.
+            # A partial member of 0.2.0 has links to some replicas of its region: to two, if there are so many.
             full = [other for other in others if not other.row.partial and other.row.region == member.row.region]
             linked = min(1, len(full)) if member.row.partial else None
             member.suspicion = Suspicion(1 + len(others), self._tuning.suspect_ms, now_ns, linked)
@@ -305,18 +293,21 @@ class Detector:
             member.vouched_ns, member.asked_ns = now_ns, 0
             if member.link is not None:
                 self._watched[member.row.origin] = member
-            elif before.gone:
-                self._members.back(member, now_ns)
+            elif before.gone or (before.standing and self._directory.is_vacant(member)):
+                self._directory.back(member, now_ns)
         if claim.standing != before.standing:
             self.judged.append(member)
 
     def _tell(self) -> None:
-        if not self._news:
-            return
-        statements = [self._statement(o) for o in self._news if o == self._members.origin or o in self._members.known]
+        origins = [origin for origin in self._news if origin == self._members.origin or origin in self._members.known]
         self._news.clear()
-        for message in _messages(statements):
-            for link in self._links.values():
+        self._send(origins, self._links.values())
+
+    def _send(self, origins: list[int], links: Collection[ControlLink]) -> None:
+        """Send the claims about these processes."""
+        for start in range(0, len(origins), _MOST_STATEMENTS):
+            message = encode(Claims(list(map(self._statement, origins[start : start + _MOST_STATEMENTS]))))
+            for link in links:
                 link.say(message)
 
     def _statement(self, origin: int) -> Statement:
@@ -327,20 +318,15 @@ class Detector:
     def _interval_ns(self, member: Member) -> int:
         near = member.row.region == self._region
         probe_ms = self._tuning.probe_ms if near else self._tuning.probe_remote_ms
-        return max(probe_ms, self._tuning.keepalive_ms) * _MS
+        return max(probe_ms, self._tuning.keepalive_ms) * MS
 
     def _patience_ns(self, member: Member) -> int:
         """How long a member may be silent before others are asked."""
         near = member.row.region == self._region
         least_ms = self._tuning.probe_timeout_ms if near else self._tuning.probe_timeout_remote_ms
         # If this replica has never met the member, it relies on others. They watch the member, and name it meanwhile.
-        interval_ns = self._interval_ns(member) if member.up_ns else _HEARSAY * self._tuning.probe_remote_ms * _MS
-        return interval_ns + max(least_ms, 3 * member.round_trip_ms) * _MS
+        interval_ns = self._interval_ns(member) if member.up_ns else _HEARSAY * self._tuning.probe_remote_ms * MS
+        return interval_ns + max(least_ms, 3 * member.round_trip_ms) * MS
 
     def _due(self, when_ns: int) -> None:
         self.due_ns = min(self.due_ns, when_ns)
-
-
-def _messages(statements: list[Statement]) -> list[bytes]:
-    starts = range(0, len(statements), _MOST_STATEMENTS)
-    return [encode(Claims(statements[start : start + _MOST_STATEMENTS])) for start in starts]

@@ -2,7 +2,15 @@
 
     a failed dial                   wait longer each time, up to `redial_ms`
     failures for `redial_patience_ms`   wait up to `redial_slow_ms`
+    many members that are dead      they share a few dials per `redial_ms`; a seed never waits for them
     a link that ended               dial again after a short random time
+    an answer at a shared seed      dial again: at once while the replica is not ready, then ever more seldom
+
+A seed is shared if it stands for many nodes, as a virtual IP or a load balancer does. It shows by an answer from a node
+that is at another address. One answer does not say which other nodes are behind it.
+
+A dial may be a probe: both sides greet and hang up. A second link to a member would replace the first one, and a
+stranger at a former member's address must not learn of this replica.
 
 `Tuning` has the numbers. To reconnect faster, lower `redial_ms`.
 """
@@ -10,54 +18,77 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
-from crdtcache.core.clock import NEVER
+from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.members.claims import Standing
-from crdtcache.tuning import Tuning
+from crdtcache.core.members.members import Members
 
-if TYPE_CHECKING:
-    from crdtcache.core.members.members import Member
+__all__ = ["ANSWERS", "IN_VAIN_MS", "Contact", "AddressBook", "host_of", "is_localhost"]
 
-__all__ = ["Address", "AddressBook"]
+ANSWERS = 24
+"""The answers of a shared seed that stand for all nodes behind it. Each new process makes so many calls, so together
+they miss the one old process at most once in 2 ** 24 times."""
 
-_MS = 1_000_000
+IN_VAIN_MS = 30_000
+"""How long a new replica calls seeds that do not answer, before it founds a cluster; and how long a refusal counts."""
+
 _BURST = 64  # dials that may begin within `redial_ms`; peers can invent thousands of addresses
+_QUICK_DIALS = 5  # of an address, in about `redial_ms`, before it takes turns with others
+_VACANT_DIALS = 1  # per `redial_ms`, about, of all members at whose address nothing listens
+_SILENT_DIALS = 4  # the same of all other members that are down
 _OTHERS = 8  # members without use for a link that a replica without any link dials at a time
 
 
+def host_of(address: str) -> str:
+    """The host of "host:port"."""
+    return address.rpartition(":")[0]
+
+
+def is_localhost(address: str) -> bool:
+    """Whether "ip:port" means the caller's own machine, whichever that is."""
+    return host_of(address) in ("127.0.0.1", "[::1]", "0.0.0.0", "[::]")  # noqa: S104 - a parent's, for its forks
+
+
 @dataclass(slots=True)
-class Address:
+class Contact:
     """An address, the member behind it, and the dials that failed."""
 
     due_ns: int
     failures: int = 0
     first_failure_ns: int = 0
     calling_ns: int = 0  # when the call that is under way began; 0: none
+    tried_ns: int = 0  # when the last call that failed began
     origin: int = 0  # the member that answered there
     seed: bool = False
     own: bool = False  # the address is that of this replica
+    shared: bool = False  # the node that answered last is at another address
+    answers: int = 0  # since the driver started
+    recalls: int = 0  # answers of a shared seed since the replica is ready
+    vacant: bool = False  # at the last dial, no process listened there
+    refusing: bool = False  # at the last dial, a node of another cluster did
+    refused_ns: int | None = None  # when one last did
+    vouched: bool = False  # a peer had a link to the member when it named it, and this replica has had none yet
+    probed: bool = False  # the last dial was a probe, and the member answered
+
+    def was_refused(self, now_ns: int) -> bool:
+        """Whether a node of another cluster is there, or has lately been one of the nodes behind it."""
+        return self.refusing or (self.refused_ns is not None and now_ns - self.refused_ns < IN_VAIN_MS * MS)
 
 
-@dataclass(slots=True)
 class AddressBook:
     """The addresses of one replica, and when each is due to be dialled."""
 
-    origin: int
-    tuning: Tuning
-    rng: random.Random
-    name: str = ""
-    known: dict[int, Member] = field(default_factory=dict)  # by origin, in the order of their numbers
-    addresses: dict[str, Address] = field(default_factory=dict)
-    latest: dict[str, int] = field(default_factory=dict)  # the greatest generation of each name
-    mesh: dict[int, None] | None = None  # the origins with which a link is useful; None: all
-    # When the last of the members that are gone is due to be dialled: of those that were lost, of those that have left.
-    last_slow_ns: list[int] = field(default_factory=lambda: [0, 0])
-    next_call_ns: int = NEVER  # no address is due before this, so the book is not read earlier
-    resolved: bool = False  # the names of the seeds have been looked up
-    burst_ns: int = 0  # when the current `redial_ms` of dials ends
-    begun: int = 0  # the dials that began within it
+    def __init__(self, members: Members, rng: random.Random) -> None:
+        self._members, self._tuning, self._rng = members, members.tuning, rng
+        self.addresses: dict[str, Contact] = {}
+        self.next_call_ns = NEVER  # no address is due before this, so the book is not read earlier
+        self.resolved = False  # the names of the seeds have been looked up
+        self.searching = False  # the replica is not ready (`joining`)
+        # When the last member that is gone is due to be dialled: of those that were lost, of those that have left.
+        self._last_slow_ns = [0, 0]
+        self._burst_ns = 0  # when the current `redial_ms` of dials ends
+        self._begun = 0  # the dials that began within it
 
     def learn_seeds(self, seeds: list[str], now_ns: int) -> None:
         """Replace the seeds by these resolved addresses, and dial the new ones at once.
@@ -69,11 +100,13 @@ class AddressBook:
         for address in self.addresses.values():
             address.seed = False
         for seed in seeds:
-            entry = self.addresses.setdefault(seed, Address(now_ns))
+            entry = self.addresses.setdefault(seed, Contact(now_ns))
             entry.seed = True
             if seed not in former:
                 entry.failures, entry.due_ns = 0, now_ns
             self.note_due(entry)
+        for unused in [text for text, entry in self.addresses.items() if not (entry.seed or entry.origin)]:
+            del self.addresses[unused]  # no member was ever there, and any node may get the address
 
     def seeds(self) -> list[str]:
         """The seeds that are not this replica itself."""
@@ -84,55 +117,124 @@ class AddressBook:
         seeds = [entry for entry in self.addresses.values() if entry.seed]
         return bool(seeds) and all(entry.own or entry.origin for entry in seeds)
 
-    def failed(self, address: str, now_ns: int, *, own: bool = False) -> None:
+    def failed(self, address: str, now_ns: int, *, own: bool = False, vacant: bool = False) -> None:
         """A dial failed. Wait up to `redial_ms`, and after `redial_patience_ms` up to `redial_slow_ms`.
 
         Each seed is dialled after that wait. The other members that are gone for so long, or have left, take turns.
-        `own`: this replica itself answered. Another one may do so later, if the address is that of a load balancer.
+        `own`: this replica itself answered. `vacant`: the host said that no process listens there.
         """
         entry = self.addresses.get(address)
         if entry is None:
             return
-        entry.calling_ns, entry.own = 0, own
+        # `refused` comes before this call, for the same dial.
+        entry.refusing = entry.refused_ns is not None and entry.refused_ns >= entry.calling_ns > 0
+        entry.tried_ns = entry.calling_ns
+        entry.calling_ns, entry.own, entry.vacant, entry.probed = 0, own, vacant, False
         self.back_off(entry, now_ns)
         if own:
-            entry.due_ns = now_ns + round(self.tuning.redial_slow_ms * self.rng.uniform(0.5, 1.0) * _MS)
+            entry.due_ns = now_ns + round(self._tuning.redial_slow_ms * self._rng.uniform(0.5, 1.0) * MS)
+            self.recall(entry, now_ns)
 
-    def refused(self, address: str) -> None:
-        """A node of another cluster answers at `address`. If that was the address of a member that has left, forget it.
+    def answered(self, address: str, *, shared: bool) -> None:
+        """A node of this cluster answers at `address`. `shared`: its own address is another one."""
+        entry = self.addresses.get(address)
+        if entry is not None:
+            entry.shared, entry.vacant, entry.refusing = shared, False, False
+            entry.answers += 1
+            entry.refused_ns = entry.refused_ns if shared else None
 
-        Otherwise both clusters would report the refusals of healthy nodes: pods get the addresses of former ones.
+    def recall(self, entry: Contact, now_ns: int) -> None:
+        """After an answer: if the address is a shared seed, dial it again."""
+        if not (entry.seed and entry.shared):
+            return
+        if self.searching:
+            wait_ms = self._tuning.redial_ms / (32 if entry.answers < ANSWERS else 2)
+        else:
+            wait_ms = min(self._tuning.redial_ms * 2 ** min(entry.recalls // 4, 16), self._tuning.redial_slow_ms / 4)
+            entry.recalls += 1
+        entry.due_ns = now_ns + round(wait_ms * self._rng.uniform(0.5, 1.0) * MS)
+        self.note_due(entry)
+
+    def is_probe(self, address: str) -> bool:
+        """Whether a dial of `address` is only to find out which node answers."""
+        entry = self.addresses.get(address)
+        member = self._members.known.get(entry.origin) if entry is not None else None
+        if entry is None or member is None:
+            return False
+        if not entry.seed:
+            return entry.failures > 0 and not entry.probed
+        needs_no_link = member.link is not None or not (member.claim.gone or self._members.worth(entry.origin))
+        return entry.shared and needs_no_link
+
+    def may_be_reused(self, address: str) -> bool:
+        """Whether a node of another cluster at `address` is no mistake: pods get the addresses of former ones.
+
+        It is one at a seed, and at a member to which another member is linked: then their secrets differ.
         """
         entry = self.addresses.get(address)
-        if entry is not None and not entry.seed:
-            member = self.known.get(entry.origin)
-            if member is None or member.claim.standing == Standing.LEFT:
-                del self.addresses[address]
+        member = self._members.known.get(entry.origin) if entry is not None else None
+        alive = member is not None and member.claim.standing == Standing.ALIVE
+        return entry is not None and not entry.seed and not (entry.vouched and alive)
 
-    def back_off(self, entry: Address, now_ns: int) -> None:
+    def refused(self, address: str, now_ns: int, *, foreign: bool = False) -> None:
+        """The node at `address` and this replica do not accept each other. Forget the address if it was reused.
+
+        `foreign`: it has another cluster or secret, so it is not the member. A certificate may just have expired.
+        """
+        entry = self.addresses.get(address)
+        if entry is None:
+            return
+        entry.refused_ns = now_ns
+        member = self._members.known.get(entry.origin)
+        left = member is None or member.claim.standing == Standing.LEFT
+        if not entry.seed and (left or (foreign and self.may_be_reused(address))):
+            del self.addresses[address]
+
+    def back_off(self, entry: Contact, now_ns: int) -> None:
         """Wait longer before the next dial of this address."""
         if not entry.failures:
             entry.first_failure_ns = now_ns
         entry.failures += 1
-        tuning = self.tuning
-        cap, member = tuning.redial_ms, self.known.get(entry.origin)
-        patience = now_ns - entry.first_failure_ns <= tuning.redial_patience_ms * _MS
+        tuning = self._tuning
+        cap, member = tuning.redial_ms, self._members.known.get(entry.origin)
+        patience = now_ns - entry.first_failure_ns <= tuning.redial_patience_ms * MS
         left = member is not None and member.claim.standing == Standing.LEFT
         if not entry.seed and (left or not patience):
-            entry.due_ns = self.last_slow_ns[left] = max(self.last_slow_ns[left], now_ns) + tuning.redial_slow_ms * _MS
+            entry.due_ns = self._last_slow_ns[left] = max(self._last_slow_ns[left], now_ns) + tuning.redial_slow_ms * MS
             self.note_due(entry)
             return
         if not patience:
             cap = tuning.redial_slow_ms
+        elif not entry.seed and entry.failures > _QUICK_DIALS:
+            cap = min(max(cap, self._turn_ms(entry)), max(cap, tuning.redial_slow_ms))
         wait = min(cap, cap * 2 ** min(entry.failures, 10) // 32)
-        entry.due_ns = now_ns + round(wait * self.rng.uniform(0.5, 1.0) * _MS)
+        entry.due_ns = now_ns + round(wait * self._rng.uniform(0.5, 1.0) * MS)
         self.note_due(entry)
+
+    def _turn_ms(self, entry: Contact) -> int:
+        """The wait at which all addresses that seem as dead as this one share a few dials per `redial_ms`.
+
+        Dead processes and those behind a partition look alike. But one answer ends a partition: the members behind it
+        then refute the claims about them, and each is dialled at once (`back`). Killed workers, whose host answers that
+        nothing listens, are counted apart, so that they do not delay that first answer.
+        """
+        if not self._seems_dead(entry):
+            return 0
+        alike = sum(each.vacant == entry.vacant and self._seems_dead(each) for each in self.addresses.values())
+        return alike * self._tuning.redial_ms // (_VACANT_DIALS if entry.vacant else _SILENT_DIALS)
+
+    def _seems_dead(self, entry: Contact) -> bool:
+        member = self._members.known.get(entry.origin)
+        if member is None or not entry.failures or not self._wanted(entry):
+            return False
+        return member.claim.standing == Standing.DOWN or (entry.vacant and member.claim.standing == Standing.SUSPECT)
 
     def stopped(self, now_ns: int) -> None:
         """The driver has stopped, so no dial is under way. A new driver begins without waiting."""
         for entry in self.addresses.values():
             entry.calling_ns, entry.failures, entry.due_ns = 0, 0, now_ns
-            entry.own = False  # another process may have this address by then
+            entry.own = entry.vacant = entry.refusing = False  # another process may have this address by then
+            entry.answers, entry.recalls, entry.refused_ns = 0, 0, None
             self.note_due(entry)
         self.resolved = False
 
@@ -143,16 +245,16 @@ class AddressBook:
         """
         if now_ns < self.next_call_ns:
             return []
-        if now_ns >= self.burst_ns:
-            self.burst_ns, self.begun = now_ns + self.tuning.redial_ms * _MS, 0
-        elif self.begun >= _BURST:
-            self.next_call_ns = self.burst_ns
+        if now_ns >= self._burst_ns:
+            self._burst_ns, self._begun = now_ns + self._tuning.redial_ms * MS, 0
+        elif self._begun >= _BURST:
+            self.next_call_ns = self._burst_ns
             return []
         due = []
         self.next_call_ns = NEVER
         wanted = {text: entry for text, entry in self.addresses.items() if self._wanted(entry)}
         calls = {text: entry for text, entry in wanted.items() if self._is_useful(entry)}
-        alone = not any(member.link is not None for member in self.known.values())
+        alone = not any(member.link is not None for member in self._members.known.values())
         # If all useful dials have failed, try other members as well, a few at a time.
         others = _OTHERS if alone and all(entry.failures for entry in calls.values()) else 0
         for text, entry in wanted.items():
@@ -164,62 +266,57 @@ class AddressBook:
                 due.append((text, entry))
             else:
                 self.note_due(entry)
-        room = _BURST - self.begun
+        room = _BURST - self._begun
         if len(due) > room:
             due.sort(key=lambda found: (not found[1].seed, found[1].due_ns))
             del due[room:]
-            self.next_call_ns = min(self.next_call_ns, self.burst_ns)
+            self.next_call_ns = min(self.next_call_ns, self._burst_ns)
         for _, entry in due:
             entry.calling_ns = now_ns
             self.note_due(entry)
-        self.begun += len(due)
+        self._begun += len(due)
         return [text for text, _ in due]
 
     def hopeful(self, now_ns: int) -> bool:
         """Whether a member may still answer soon: at least one useful address has not failed for `redial_ms`."""
-        since = now_ns - self.tuning.redial_ms * _MS
+        since = now_ns - self._tuning.redial_ms * MS
         return any(
             (entry.first_failure_ns if entry.failures else entry.calling_ns or now_ns) >= since
             for entry in self.addresses.values()
             if self._wanted(entry) and not entry.own
         )
 
-    def note_due(self, entry: Address) -> None:
+    def is_untried(self, since_ns: int, end_ns: int) -> bool:
+        """Whether a seed or a living member is due before `end_ns`, and no dial of it since `since_ns` has failed."""
+        return any(
+            entry.seed or (entry.origin in self._members.known and not self._members.known[entry.origin].claim.gone)
+            for entry in self.addresses.values()
+            if entry.tried_ns < since_ns and entry.due_ns < end_ns and not entry.own
+            if self._wanted(entry) and self._is_useful(entry)
+        )
+
+    def note_due(self, entry: Contact) -> None:
         """The due time of an address has changed."""
         self.next_call_ns = min(self.next_call_ns, max(entry.due_ns, self._call_ends(entry)))
 
-    def _call_ends(self, entry: Address) -> int:
+    def _call_ends(self, entry: Contact) -> int:
         # If a driver forgets to report the result of a dial, the wait ends after the longest possible dial.
-        return entry.calling_ns + 10 * self.tuning.dial_timeout_ms * _MS if entry.calling_ns else 0
+        return entry.calling_ns + 10 * self._tuning.dial_timeout_ms * MS if entry.calling_ns else 0
 
     def wants(self, address: str) -> bool:
         """Whether a dial of this address is of use now."""
         entry = self.addresses.get(address)
         return entry is None or self._wanted(entry)
 
-    def _wanted(self, entry: Address) -> bool:
-        member = self.known.get(entry.origin)
-        if member is not None:
-            return member.link is None and (entry.seed or not self.succeeded(member))
+    def _wanted(self, entry: Contact) -> bool:
+        member = self._members.known.get(entry.origin)
+        if member is not None and not (entry.seed and entry.shared):
+            return member.link is None and (entry.seed or not self._members.succeeded(member))
         return True
 
-    def _is_useful(self, entry: Address) -> bool:
+    def _is_useful(self, entry: Contact) -> bool:
         """Whether a dial leads to a useful link, as far as is known. Behind a seed there may be a later process."""
-        member = self.known.get(entry.origin)
-        if member is None or self.worth(entry.origin):
+        member = self._members.known.get(entry.origin)
+        if member is None or self._members.worth(entry.origin):
             return True
-        return entry.seed and (member.claim.gone or self.succeeded(member))
-
-    def worth(self, origin: int) -> bool:
-        """Whether a link to this member is useful."""
-        return self.mesh is None or origin in self.mesh
-
-    def linked_anew(self, mesh: dict[int, None] | None, now_ns: int) -> None:
-        """Links are useful to these members from now on; None: to all."""
-        if mesh != self.mesh:
-            self.mesh = mesh
-            self.next_call_ns = min(self.next_call_ns, now_ns)
-
-    def succeeded(self, member: Member) -> bool:
-        """Whether a later process has the same name. Then this one is gone for good."""
-        return member.row.generation < self.latest[member.row.name]
+        return entry.seed and (entry.shared or member.claim.gone or self._members.succeeded(member))

@@ -1,0 +1,159 @@
+"""The state of one connection. Each part of the exchange has a record of its own in it."""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Container
+
+from crdtcache.core.clock import MS
+from crdtcache.core.entry import Key
+from crdtcache.core.exchange.pace import FetchPace
+from crdtcache.core.exchange.session import Session
+from crdtcache.core.exchange.topology import Tell
+from crdtcache.core.members.connection import ControlLink
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Fetch, Gone, Hello, Part, Question, Row
+
+__all__ = ["DIRECT", "FrameTimes", "Link"]
+
+DIRECT = (Tell.COPY, Tell.GATEWAY)
+"""How a peer is told of own writes if it gets them from here."""
+
+_GIVEN_UP_MS = 2_000  # without a request for another part
+_MOST_TAKEN = 1_024  # values that a peer is noted to fetch at once
+_MOST_ASKED = 16_384  # if more questions wait, the first ones get no answer
+
+
+class FrameTimes:
+    """When frames were sent and came, for `Replica.receive` and for round trips."""
+
+    def __init__(self, now_ns: int) -> None:
+        self.their_ms = 0  # the peer's monotonic time in its last frame
+        self.came_ns = 0  # when that frame came
+        self.age_ms: int | None = None  # the least (own ms - peer's ms) of all frames on this link
+        self._aged_ns = now_ns  # when that frame came
+
+    def came(self, their_ms: int, now_ns: int) -> int:
+        """Note a frame. Returns how many ms longer it took than the quickest one."""
+        self.their_ms, self.came_ns = their_ms, now_ns
+        age = now_ns // MS - their_ms
+        # Two monotonic clocks may differ by a thousandth. So the least age grows, or it would be out of reach after
+        # weeks.
+        if self.age_ms is None or age < self.age_ms + (now_ns - self._aged_ns) // (1_000 * MS):
+            self.age_ms, self._aged_ns = age, now_ns
+            return 0
+        return age - self.age_ms
+
+
+class Feed:
+    """The writes that are to be sent. `forwarding` and pulls set it, and `outbox` works it off."""
+
+    def __init__(self) -> None:
+        self.cursors: dict[int, int] = {}  # origin -> up to which stamp its log was sent on this link
+        self.carries: Tell | None = None  # how the peer gets own writes; None: from another member
+        self.gateway: dict[int, bool] = {}  # origin -> whether the peer acts as its gateway
+        self.asks: dict[int, None] = {}  # origins that wait for the peer's row; the next slice requests it
+        self.due_rows: dict[int, None] = {}  # origins with a row to be sent to the peer
+        self.better: OrderedDict[Key, None] = OrderedDict()  # keys whose entries follow `control`, looked up late
+
+
+class Gossip:
+    """The context messages so far, by which `outbox` makes the next one short."""
+
+    def __init__(self) -> None:
+        self.said: dict[int, int] = {}  # origin -> the own frontier, as last told
+        self.told_ns = 0  # when a context message was last sent
+        self.met = 0  # the number of the last member that was named
+        self.signed = 0  # the last own write that a keepalive has told
+        self.signed_ns = 0  # when that was
+        self.told = 0  # the peer's own stamp when it last told all that it had accounted for (G3)
+
+
+class Repairs:
+    """The past sessions, by which `sessions` decides on the next one."""
+
+    def __init__(self, now_ns: int) -> None:
+        self.retry_ns = 0  # no OPEN is sent before this
+        self.opens = 0  # received from the peer since `opens_ns`, or since a session that moved entries
+        self.opens_ns = now_ns
+        self.compared = 0  # sessions that compared the whole maps and left no difference
+        self.incomplete = 0  # sessions in a row that were not complete
+        self.roots = (0, 0)  # the own digest and that of the peer, at its last context message
+        self.differ_ns = now_ns  # since when both have been unchanged
+
+
+class ValueRequests:
+    """The requests for parts of large values, in both directions (`fetches`)."""
+
+    def __init__(self, times: FrameTimes) -> None:
+        self.fetches: dict[Key, None] = {}  # values of which parts are requested on this link, in this order
+        self.pace = FetchPace()  # of these requests
+        self.requests: deque[Fetch | Part] = deque()  # of the peer, to be answered now; or the answers
+        self.requested = 0  # the same, and those that wait until the part is here
+        self.takes: dict[Key, tuple[tuple[int, int], int]] = {}  # values that it fetches here: version, when
+        self._times = times
+
+    def note_request(self, fetch: Fetch) -> None:
+        """Note that the peer requests a part of a value. With length 0 it says that it has the whole."""
+        self.takes.pop(fetch.key, None)
+        if fetch.length:
+            self.takes[fetch.key] = fetch[1:3], self._times.their_ms
+        if len(self.takes) > _MOST_TAKEN:
+            del self.takes[next(iter(self.takes))]
+
+    def is_taking(self, origin: int, upto: int) -> bool:
+        """Whether the peer is fetching a value that `origin` wrote until `upto`. One that it gave up does not count."""
+        since_ms = self._times.their_ms - _GIVEN_UP_MS
+        return any(asked_ms > since_ms and by == origin and at <= upto for (at, by), asked_ms in self.takes.values())
+
+
+class PartialPeer:
+    """For `compat`: what a partial member has asked, and was told."""
+
+    def __init__(self) -> None:
+        self.questions: deque[tuple[Question, bool]] = deque(maxlen=_MOST_ASKED)  # each with `Answer.behind`
+        self.lost: dict[int, int] = {}  # origin -> the end of the gap that it was told of
+
+
+class Link(ControlLink):
+    """One connection: what the peer has accounted for, the running session, and the records of the parts."""
+
+    def __init__(self, number: int, hello: Hello, now_ns: int, *, our_dial: bool) -> None:
+        super().__init__(number, hello, now_ns, our_dial=our_dial)
+        # Origin -> the peer's frontier, as last heard. Origins that never wrote are left out: a thousand idle members
+        # would take 100 kB on each link.
+        self.rows: dict[int, int] = {}
+        self.prune_mark = 0  # that of the peer, as last heard
+        self.too_old: dict[int, int] = {}  # origins for which the peer's log could not answer a pull -> its floor
+        self.session: Session | None = None
+        self.times, self.repairs = FrameTimes(now_ns), Repairs(now_ns)
+        self.feed, self.gossip = Feed(), Gossip()
+        self.values, self.compat = ValueRequests(self.times), PartialPeer()
+
+    def heard(self, row: Row) -> None:
+        """Note how far the peer has accounted for one origin."""
+        origin, last, now = row
+        if last or origin in self.rows or origin == self.hello.origin:
+            self.rows[origin] = now
+
+    def say_gone(self, gone: list[tuple[Key, int, int]], held: Container[Key]) -> None:
+        """O3's answer: GONE, then the current entries of those keys that are `held`.
+
+        The entries are looked up when the link can take them, because they may be a thousand times as large as the
+        slice that is answered.
+        """
+        for start in range(0, len(gone), 512):
+            self.say(encode(Gone(gone[start : start + 512])))
+        self.feed.better.update((key, None) for key, _, _ in gone if key in held)
+
+    @property
+    def goes_on(self) -> bool:
+        """Whether there may be more to send without new writes: for a session, or for a pull."""
+        return self.session is not None or len(self.feed.cursors) > (self.feed.carries in DIRECT)
+
+    @property
+    def waits(self) -> bool:
+        """Whether something other than own writes is to be sent."""
+        feed = self.feed
+        queued = self.control or feed.better or feed.due_rows or feed.asks
+        return bool(queued or self.values.requests or self.compat.questions) or self.goes_on

@@ -1,0 +1,40 @@
+"""Builds the parts of one replica on its `ReplicaState`. Each part knows only those that were built before it."""
+
+from __future__ import annotations
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.exchange.backlog import Backlog
+from crdtcache.core.exchange.forwarding import Forwarding
+from crdtcache.core.exchange.handover import Handover
+from crdtcache.core.exchange.inbox import Inbox
+from crdtcache.core.exchange.memory import MemoryLimits
+from crdtcache.core.exchange.outbox import Outbox
+from crdtcache.core.exchange.receipts import ReceiptBook
+from crdtcache.core.exchange.relay import FollowerRelay
+from crdtcache.core.exchange.rounds import Rounds
+from crdtcache.core.exchange.sessions import Sessions
+from crdtcache.core.exchange.state import ReplicaState
+from crdtcache.core.exchange.sweeper import Sweeper
+from crdtcache.core.members.joining import Joining
+
+__all__ = ["Exchange"]
+
+
+class Exchange:
+    """The parts of the exchange, for the faces of a replica."""
+
+    def __init__(self, state: ReplicaState, zone: str, reading: Reading) -> None:
+        self.backlog = backlog = Backlog(state)
+        self.outbox = Outbox(state)
+        self.joining = Joining(
+            state.directory, state.links, backlog.has_all, self.outbox.say_after_rows, backlog.missing
+        )
+        self.forwarding = Forwarding(state)
+        self.receipts = ReceiptBook(state, self.forwarding)
+        self.sessions = Sessions(state, self.outbox)
+        self.rounds = Rounds(state)
+        self.memory = MemoryLimits(state, self.rounds, zone)
+        self.sweeper = Sweeper(state, reading)
+        self.relay = FollowerRelay(state, self.forwarding, self.sessions, self.memory)
+        self.handover = Handover(state, self.sessions)
+        self.inbox = Inbox(state, self.outbox, self.forwarding, self.receipts, self.sessions)

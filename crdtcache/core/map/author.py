@@ -1,0 +1,22 @@
+"""All that a part of the map may know of the map, to make own writes."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from crdtcache.core.clock import Clock, Reading
+from crdtcache.core.entry import Entry, Key
+from crdtcache.tuning import Tuning
+
+__all__ = ["Author"]
+
+
+class Author(Protocol):
+    """Stamps with `clock`, and writes as `origin`."""
+
+    origin: int
+    clock: Clock
+    tuning: Tuning
+
+    def write(self, key: Key, entry: Entry, old: Entry | None, reading: Reading) -> None:
+        """Store and log an own write. It replaces `old`, the entry that is held."""

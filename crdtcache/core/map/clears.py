@@ -1,0 +1,118 @@
+"""Clears of the whole map (D5) and of namespaces. Each removes every older key, even one that arrives after it.
+
+The clear of the whole map is a mark in the context. That of a namespace is a delete of its name: the map holds a
+tombstone under a key of its own. So it is logged, sent, compared and collected like any delete.
+
+    cache["page:1"], cache[("page", 1)]      keys of the namespace "page"
+    (b"clear", "page")                       the key under which its latest clear is held
+"""
+
+from __future__ import annotations
+
+from crdtcache.core.entry import DEAD, STATE, Entry, Key, cleared
+from crdtcache.core.map.context import Context
+from crdtcache.core.map.keys import FOLDED, counter_of, named, register_key, space_key, space_of
+from crdtcache.core.table.table import Table
+
+__all__ = ["Clears"]
+
+
+class Clears:
+    """The recently cleared namespaces, each with the version of its latest clear, and the work that clears leave."""
+
+    def __init__(self, table: Table, context: Context) -> None:
+        self._table = table
+        self._context = context
+        self.marks: dict[str, tuple[int, int]] = {}
+        self.fresh: dict[str, None] = {}  # namespaces that were cleared; a lookup may still find their keys
+        self.pending: list[Key] = []  # keys that `clearing.clear_step` has not looked at yet
+        self._all = False  # these are all keys, whatever `pending` holds
+
+    def mark_of(self, key: Key) -> tuple[int, int]:
+        """The version of the latest clear that concerns `key`. Entries at or below it are removed."""
+        mark = self._context.clear_mark
+        return max(mark, self.space_mark(key)) if self.marks else mark
+
+    def space_mark(self, key: Key) -> tuple[int, int]:
+        """The same among the clears of namespaces; (0, 0) if there is none."""
+        marks = self.marks
+        if key.__class__ is str:
+            found, end = (0, 0), key.find(":")
+            while end >= 0:  # "a:b:c" is in "a" and in "a:b"
+                found, end = max(found, marks.get(key[:end], (0, 0))), key.find(":", end + 1)
+            return found
+        counter = counter_of(key)
+        return marks.get(_first_of(key), (0, 0)) if counter is None else self.space_mark(counter)
+
+    def clears_of(self, key: Key) -> list[Key]:
+        """The keys under which the clears that concern `key` are held."""
+        if not self.marks:
+            return []
+        key = named(key)
+        names = [key[:end] for end, each in enumerate(key) if each == ":"] if key.__class__ is str else [_first_of(key)]
+        return [space_key(name) for name in names if name in self.marks]
+
+    def removers(self, key: Key) -> list[Key]:
+        """The keys of entries that may have removed an absent `key`: of its counter, and clears of its namespace."""
+        counter, mark = counter_of(key), self.space_mark(key)
+        relatives = () if counter is None else (counter, register_key(counter, FOLDED))
+        found = [each for each in relatives if each in self._table.entries]
+        return found + [space_key(name) for name, version in self.marks.items() if version == mark]
+
+    def follow(self, key: Key, entry: Entry | None) -> None:
+        """`entry` is a tombstone, or has replaced one. It may be the clear of a namespace."""
+        name = space_of(key)
+        if name is None:
+            return
+        if entry is None or entry[STATE] != DEAD:
+            self.marks.pop(name, None)
+            return
+        self.marks[name] = entry[:2]
+        self.fresh[name] = None
+        self.pending.append(key)  # so that `clearing.clear_step` comes and calls `hide`, if nothing else has
+
+    def hide(self) -> list[Key]:
+        """Hide the keys that clears of namespaces since the last call remove, and return them.
+
+        Until the index is built, this looks at all keys. A peer may tell of a thousand clears at once, and one look is
+        enough for them.
+        """
+        table, begins, self.fresh = self._table, [f"{name}:" for name in self.fresh], {}
+        for begin in begins:
+            table.prefixes.prepare(begin)
+        entries, former, mark_of = table.entries, table.former, self.space_mark
+        if len(begins) > 1 and table.prefixes.waiting:
+            below = list(entries)
+        else:
+            below = list(dict.fromkeys([key for begin in begins for key in table.prefixes.below(begin)]))
+        below = [key for key in below if cleared(former.get(key) or entries[key], mark_of(key))]
+        for key in below:
+            table.hide(key)
+        self.pending += below
+        return below
+
+    def hide_all(self) -> None:
+        """Hide all keys. `upcoming` lists them: thousands of clears by a member must not cause thousands of lists."""
+        self._table.hide_all()
+        self.pending, self._all = [""] if self._table.entries else [], True  # any key will do until then
+
+    def upcoming(self, count: int) -> list[Key]:
+        """The last `count` keys of `pending`."""
+        if self._all:
+            self.pending, self._all = list(self._table.entries), False
+        return self.pending[-count:]
+
+    def rebuild(self) -> None:
+        """Compute the marks from the entries. If there is any clear, all keys are looked at again."""
+        entries = self._table.entries
+        dead = ((space_of(key), entry) for key, entry in entries.items() if entry[STATE] == DEAD)
+        self.marks = {name: entry[:2] for name, entry in dead if name is not None}
+        if self.marks or self._context.clear_mark > (0, 0):
+            self.pending = list(entries)
+
+
+def _first_of(key: Key) -> str:
+    """The name in `(name, key)`, the form of namespace keys that are not text; "" for every other key."""
+    if key.__class__ is tuple and len(key) == 2 and key[0].__class__ is str and key[1].__class__ is not str:
+        return key[0]
+    return ""

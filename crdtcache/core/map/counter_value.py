@@ -1,0 +1,149 @@
+"""K1 to K5: the value of a counter, as a pure function of its number, its registers, its clear mark and the time.
+
+    cache["hits"] = 5; cache.incr("hits")    the key "hits" holds 5
+    (b"count", "hits", 7261...)              holds 1; the number is at random, one for each register
+
+A register is an entry like any other: it is logged, sent, compared and merged.
+
+The counter has the lease of the number that was set, else the latest one of its registers. An increment gives that
+lease to its register. So all parts end nearly together, unless both sides of a split have begun to count.
+
+Register 0 holds the folded sum. It has the last stamp of the folded registers as its `as_of`, and stands for all
+registers that were last written until then. Two nodes that fold at once add up the same registers, or one of them adds
+up more, and its sum wins.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Final, NamedTuple
+
+from crdtcache.core.clock import COUNTER_BITS
+from crdtcache.core.entry import (
+    AS_OF,
+    COUNT,
+    DEAD,
+    EXPIRES,
+    GHOST,
+    LIVE,
+    LOADING,
+    ORIGIN,
+    STAMP,
+    STATE,
+    TOUCH,
+    VALUE,
+    Entry,
+    Key,
+    Value,
+    cleared,
+)
+from crdtcache.core.map.keys import FOLDED, register_key
+
+__all__ = ["Tally", "amount", "fits", "number_of", "sum_of", "with_later_lease"]
+
+_MOST: Final = 1 << 63
+
+
+class Tally(NamedTuple):
+    """All that the counter `key` depends on. `number` is the entry under the key itself, and `mark` its latest clear.
+
+    >>> five, one = (7, 1, 7, 1, 0, 7, LIVE, 5), (9, 2, 9, 2, 0, 9, COUNT, 1)
+    >>> Tally("hits", five, {register_key("hits", 2): one}, mark=(0, 0)).value(now_ms=0)[VALUE]
+    6
+    >>> Tally("hits", five, {register_key("hits", 2): one}, mark=(8, 1)).value(now_ms=0)[VALUE]
+    1
+    """
+
+    key: Key
+    number: Entry | None
+    registers: Mapping[Key, Entry]
+    mark: tuple[int, int]
+
+    def value(self, now_ms: int) -> Entry | None:
+        """The entry that lookups find at `now_ms`, with the sum as its value. None if no register counts."""
+        found = self.parts(now_ms)
+        return sum_of(found.values()) if len(found) > (self.key in found) else None
+
+    def parts(self, now_ms: int) -> dict[Key, Entry]:
+        """The entries that count at `now_ms`: the number that was set, if there is one, and registers."""
+        since, number = self.last_removal(), self.number
+        ended, folded = max(since, self.last_expiry(since, now_ms)), self.folded(since)
+        found: dict[Key, Entry] = {}
+        if number is not None and number[STATE] in (LIVE, GHOST) and not cleared(number, self.mark):
+            found[self.key] = number
+        for register, entry in self.registers.items():
+            rests = entry[STAMP] <= folded and register[2] != FOLDED  # type: ignore[index]
+            if entry[STATE] == COUNT and not rests and not cleared(entry, since if entry[EXPIRES] else ended):
+                found[register] = entry
+        return {part: entry for part, entry in found.items() if not 0 < entry[EXPIRES] <= now_ms}
+
+    def last_removal(self) -> tuple[int, int]:
+        """The last clear, delete or set of the key. Registers that were begun before it do not count."""
+        return self.mark if self.number is None else max(self.mark, (self.number[AS_OF], self.number[ORIGIN]))
+
+    def last_expiry(self, since: tuple[int, int], now_ms: int) -> tuple[int, int]:
+        """The last expiry of a part. Registers that were begun before it, and have no expiry, do not count.
+
+        An expiry has passed if its part is dead, or at `now_ms`. With 0, only the dead parts tell the time, as on all
+        other nodes. The expiry of a part that was removed (`since`) says nothing. Neither does any while the number
+        that was set counts.
+        """
+        number, found = self.number, [entry for entry in self.registers.values() if not cleared(entry, since)]
+        if number is not None and number[STATE] != LOADING and not cleared(number, self.mark):
+            if number[STATE] in (LIVE, GHOST) and not 0 < number[EXPIRES] <= now_ms:
+                return (0, 0)
+            found.append(number)
+        ended = [entry[EXPIRES] for entry in found if entry[STATE] == DEAD or entry[EXPIRES] <= now_ms]
+        return (max(ended, default=0) << COUNTER_BITS, 0)
+
+    def folded(self, since: tuple[int, int]) -> int:
+        """The stamp up to which registers rest in the common one; 0 if there is none."""
+        entry = self.registers.get(register_key(self.key, FOLDED))
+        return entry[AS_OF] if entry is not None and entry[STATE] == COUNT and not cleared(entry, since) else 0
+
+
+def sum_of(parts: Collection[Entry]) -> Entry:
+    """The sum of `parts`, with the latest version among them, and the lease of the counter."""
+    registers = [entry for entry in parts if entry[STATE] == COUNT] or parts
+    stamp, origin = max([entry[:2] for entry in parts])
+    as_of = min([entry[AS_OF] for entry in registers])
+    return (stamp, origin, *max(parts, key=_rank)[TOUCH:AS_OF], as_of, LIVE, sum(map(amount, parts)))
+
+
+def _rank(entry: Entry) -> tuple[int, ...]:
+    """A counter has the lease of the part that ranks first: the number that was set, else the latest with an expiry."""
+    return entry[STATE] != COUNT, entry[EXPIRES] > 0, *entry[TOUCH:AS_OF]
+
+
+def with_later_lease(entry: Entry, other: Entry) -> Entry:
+    """`entry` with the later lease of two versions of one register. Another node may touch it while its writer adds.
+
+    An increment keeps the lease that its writer knew. So a later one is a touch that the writer had not heard of.
+    """
+    same = entry[STATE] == other[STATE] == COUNT and entry[AS_OF] == other[AS_OF]
+    later = same and entry[TOUCH:AS_OF] < other[TOUCH:AS_OF]
+    return (*entry[:TOUCH], *other[TOUCH:AS_OF], *entry[AS_OF:]) if later else entry
+
+
+def number_of(value: Value) -> int | None:
+    """The whole number that `value` is, or that its text says, as Redis clients write it. None for all other values.
+
+    >>> number_of(5), number_of("-12"), number_of("012"), number_of(True)
+    (5, -12, None, None)
+    """
+    if value.__class__ is str and len(value) <= 20:
+        digits: str = value.removeprefix("-")
+        if digits.isascii() and digits.isdecimal() and str(int(value)) == value:
+            value = int(value)
+    return value if value.__class__ is int and -_MOST <= value < _MOST else None
+
+
+def amount(entry: Entry) -> int:
+    """The number in a part or in a sum. A sum may have more than 64 bits."""
+    value = entry[VALUE]
+    return value if type(value) is int else number_of(value) or 0
+
+
+def fits(number: int) -> bool:
+    """Whether a counter can hold `number`: it has 64 bits."""
+    return -_MOST <= number < _MOST

@@ -1,0 +1,158 @@
+"""D4 and E2: evicts values to keep the limits, and takes them back from a disk. The table's policy gives the order.
+
+Decision: the ghost decides whether a value is taken back: it must still have that version. So the disk need not be told
+of deletes and new writes, and a value that it should have forgotten does no harm.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import (
+    AS_OF,
+    EXPIRES,
+    GHOST,
+    LIVE,
+    ORIGIN,
+    STAMP,
+    STATE,
+    TOUCH,
+    VALUE,
+    Entry,
+    Key,
+)
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.table.budget import weight
+
+__all__ = ["Evicted", "drop", "drop_ghosts", "has_many_ghosts", "make_room", "only_here", "take_back"]
+
+
+def make_room(held: LWWMap, reading: Reading, count: int, sent: int, *, alone: bool) -> None:
+    """Evict until the limits hold, at most `count`. Entries that may be nowhere else go last (E2).
+
+    These are own ones above the stamp `sent`, and large values that no other node has fetched yet.
+    """
+    table, spill = held.table, held.journal.spill
+    spared = 0
+    while count and table.budget.evicts():
+        count -= 1
+        key = table.oldest()
+        entry = table.entries[key]
+        unsent = entry[ORIGIN] == held.origin and sent < entry[STAMP]
+        if spared < 8 and (unsent or held.large.is_alone(key, entry)):
+            spared += 1
+            table.promote(key)
+            continue
+        on_disk = spill is not None and not (alone and has_many_ghosts(held)) and spill(key, entry)
+        if alone and only_here(held, entry) and not on_disk:
+            drop(held, key, entry, reading)
+        else:
+            held.evict(key, reading)
+
+
+def has_many_ghosts(held: LWWMap, passing: int = 0) -> bool:
+    """Whether the index of evicted entries takes half of the memory, and so the room of values.
+
+    `passing`: so many entries without a value are not counted.
+    """
+    table = held.table
+    ghosts = len(table.entries) - table.budget.live - passing
+    return table.budget.max_bytes is not None and 2 * table.budget.index_bytes * ghosts > table.budget.max_bytes
+
+
+def drop_ghosts(held: LWWMap, keys: Iterable[Key], reading: Reading) -> int:
+    """The disk has dropped the evicted values of `keys`. Forget the entries that no other node was ever told of.
+
+    Returns how many.
+    """
+    count = len(held.table.entries)
+    for key in keys:
+        entry = held.table.entries.get(key)
+        # The ghost of a number still counts, together with what was added to it.
+        if (
+            entry is not None
+            and entry[STATE] == GHOST
+            and only_here(held, entry)
+            and key not in held.counters.registers
+        ):
+            drop(held, key, entry, reading)
+    return count - len(held.table.entries)
+
+
+def only_here(held: LWWMap, entry: Entry) -> bool:
+    """Whether only this process can hold `entry`, if it has met no peer: written here since the last fork.
+
+    In a map that was always isolated, entries of earlier processes count, too.
+    """
+    return entry[STAMP] > held.shared if entry[ORIGIN] == held.origin else held.isolated
+
+
+def drop(held: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
+    """Evict without a ghost: no other node was ever told of the entry, so none can offer it or ask for it.
+
+    A later joiner is answered TOO_OLD and gets the entries that are left. Entries that a fork shares with its parent
+    are not dropped: the context covers them, so the other process would be answered with GONE, and lose them.
+    """
+    for register in list(held.counters.registers.get(key, ())):
+        part = held.table.entries[register]
+        if held.removes(register, part):  # it would count again
+            held.context.leave_dot(*part[:2])
+            held.replace(register, None, part, reading, remote=False, silent=True)
+    own = [stamp for stamp, writer in (entry[:TOUCH], entry[TOUCH:EXPIRES]) if writer == held.origin]
+    if own:
+        held.log.cut(held.origin, max(own))
+    held.loads.forgot(key, entry[AS_OF])  # a load that began before it must not be stored
+    shown = held.table.shown(key) is not None
+    held.journal.evicted += shown
+    held.replace(key, None, entry, reading, remote=False, silent=True)
+    if shown:
+        held.journal.tell("evicted", key, entry)
+
+
+class Evicted:
+    """The values that wait for the disk. They have about `most` bytes at most. Any more are not kept."""
+
+    __slots__ = ("_bytes", "_most", "_values")
+
+    def __init__(self, most: int) -> None:
+        self._most = most
+        self._bytes = 0
+        self._values: dict[Key, Entry] = {}
+
+    @property
+    def many(self) -> bool:
+        """Whether the disk should take the values soon."""
+        return self._bytes > self._most // 8
+
+    def add(self, key: Key, entry: Entry) -> bool:
+        """Keep the value of `entry`, which is evicted now. Returns whether there was room."""
+        size = self._bytes + weight(key) + weight(entry[VALUE])
+        if entry[STATE] != LIVE or (size > self._most and self._values):
+            return False
+        self._bytes = size
+        self._values[key] = entry
+        return True
+
+    @property
+    def values(self) -> Mapping[Key, Entry]:
+        """The values that still wait."""
+        return self._values
+
+    def get(self, key: Key) -> Entry | None:
+        """The evicted entry of `key`, if it still waits."""
+        return self._values.get(key)
+
+    def take(self) -> dict[Key, Entry]:
+        """The values since the last call."""
+        values, self._values, self._bytes = self._values, {}, 0
+        return values
+
+
+def take_back(held: LWWMap, key: Key, saved: Entry, reading: Reading) -> bool:
+    """Hold the value of `saved` in memory again. False if the key was written, deleted or cleared since then."""
+    entry = held.visible(key, reading)
+    if entry is None or entry[:2] != saved[:2] or entry[STATE] != GHOST:
+        return False
+    held.fill(key, saved[VALUE], reading)
+    return True

@@ -1,0 +1,51 @@
+"""What has happened to the map, for those who watch it: handlers, followers, a disk, the exchange, and statistics."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection
+from typing import Final
+
+from crdtcache.core.entry import Entry, Key, Version
+from crdtcache.core.outcome import Change
+
+__all__ = ["Journal"]
+
+_MOST_LACKING: Final = 65_536
+
+
+class Journal:
+    """The map writes here, and reads nothing of it to apply a rule."""
+
+    def __init__(self) -> None:
+        self.listening = False  # whether `changes` are collected
+        self.changes: list[Change] = []
+        self.replaced = 0  # how many changes of entries there were
+        self.unsaved: dict[Key, Entry | None] | None = None  # changed since the last checkpoint; None: without a disk
+        self.on_change: Callable[[Key | None], None] | None = None  # with followers: `Relay.watch`
+        self.spill: Callable[[Key, Entry], bool] | None = None  # keeps an evicted value for the disk, if it has room
+        self.notes: dict[Key, None] = {}  # rounds and names that `exchange.rounds` has not read yet
+        self.lacking: dict[Key, None] = {}  # writes that came without their values, and are to be asked for (E9)
+        self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # those that no member could give
+        self.overwritten = self.evicted = self.expired = self.unsafe_gc = self.shed = self.dropped_counters = 0
+        self.conflicts: list[tuple[Key, Version, Version]] = []  # the latest overwritten ones: key, winner, loser
+        self.pressed: dict[str, int] = {}  # a kind of loss for lack of room -> its last time, in Unix ms
+
+    def tell(self, kind: str, key: Key, entry: Entry, previous: Entry | None = None, *, remote: bool = False) -> None:
+        """Collect a change for the event handlers, if there are any."""
+        if self.listening:
+            self.changes.append(Change(kind, key, entry, previous, remote))
+
+    def note_all(self, entries: Collection[tuple[Key, Entry | None]]) -> None:
+        """These entries are about to be stored, or forgotten (None). `LWWMap.replace` does the same for one."""
+        self.replaced += len(entries)
+        if self.unsaved is not None:
+            self.unsaved.update(entries)
+        if self.on_change is not None:
+            for key, _ in entries:
+                self.on_change(key)
+
+    def lack(self, key: Key) -> None:
+        """The latest write of `key` came without its value."""
+        if len(self.lacking) < _MOST_LACKING:
+            self.lacking[key] = None

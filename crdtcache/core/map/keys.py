@@ -1,0 +1,76 @@
+"""The keys that the map makes for itself: registers of counters, and clears of namespaces."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtcache.core.entry import Key
+
+__all__ = ["FOLDED", "REGISTER_BYTES", "counter_of", "named", "register_key", "space_key", "space_of", "text_of"]
+
+REGISTER_BYTES: Final = 20
+"""A register has a key that is so much longer than that of its counter, at most."""
+
+FOLDED: Final = 0
+"""The number of the register that holds the sum of all those that rest."""
+
+_COUNT: Final = b"count"
+_CLEAR: Final = b"clear"
+
+
+def register_key(key: Key, number: int) -> Key:
+    """The key of one register of the counter `key`.
+
+    >>> register_key("hits", 7)
+    (b'count', 'hits', 7)
+    """
+    return (_COUNT, key, number)
+
+
+def counter_of(key: Key) -> Key | None:
+    """The counter that has a register under `key`; None for every other key.
+
+    >>> counter_of((b"count", "hits", 7)), counter_of("hits")
+    ('hits', None)
+    """
+    if key.__class__ is tuple and len(key) == 3 and key[0] == _COUNT and key[2].__class__ is int:
+        return key[1]
+    return None
+
+
+def named(key: Key) -> Key:
+    """The key under which lookups find an entry: the counter for a register, and `key` itself for all others."""
+    counter = counter_of(key)
+    return key if counter is None else counter
+
+
+def space_key(name: str) -> Key:
+    """The key under which the latest clear of a namespace is held.
+
+    >>> space_key("page")
+    (b'clear', 'page')
+    """
+    return (_CLEAR, name)
+
+
+def space_of(key: Key) -> str | None:
+    """The namespace that has its clear under `key`; None for every other key.
+
+    >>> space_of((b"clear", "page"))
+    'page'
+    """
+    if key.__class__ is tuple and len(key) == 2 and key[0] == _CLEAR and key[1].__class__ is str:
+        return key[1]
+    return None
+
+
+def text_of(key: Key) -> str:
+    """The text by which `key` belongs to names. A tuple belongs to its first item, and a register to its counter.
+
+    >>> text_of("user:42"), text_of(("user", 42)), text_of(7)
+    ('user:42', 'user:', '')
+    """
+    key = named(key)
+    if key.__class__ is tuple:
+        return f"{key[0]}:" if key and key[0].__class__ is str else ""
+    return key if key.__class__ is str else ""

@@ -1,0 +1,151 @@
+"""Frees the memory of the index: ghosts in a round (F3), tombstones before their time (F6), and counters (F7).
+
+`max_bytes` is shared like this once it is reached. Each part may take more while the others need less.
+
+    values        a quarter (V2)
+    tombstones    an eighth
+    counters      a half
+    ghosts        the rest: an eighth at least, and a half at most (`room_of`)
+
+Decision: counters are deleted, and last of all. A forgotten register would leave a wrong sum, which is worse than none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from itertools import islice
+from typing import Final
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import AS_OF, COUNT, DEAD, EXPIRES, GHOST, ORIGIN, STAMP, STATE, TOUCH, Entry, Key
+from crdtcache.core.map import clearing
+from crdtcache.core.map.keys import space_of
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.table.budget import Budget
+from crdtcache.core.table.digest import contents_of, hash64
+from crdtcache.core.table.table import Table
+
+__all__ = ["drop_counters", "drop_dead", "forget_unnamed", "has_many_counters", "names_of", "room_of"]
+
+_BATCH: Final = 64  # tombstones that go together, and counters of which the oldest quarter goes
+_NAME_MASK: Final = (1 << 32) - 1
+
+
+def room_of(budget: Budget) -> int:
+    """The bytes that ghosts may take. `max_bytes` must be set."""
+    most = budget.max_bytes or 0
+    others = budget.sizes[COUNT] + min(budget.sizes[DEAD], most // 8) + budget.overhead
+    return max(most // 8, min(most // 2, 3 * most // 4 - others))
+
+
+def names_of(keys: Iterable[Key], seed: int) -> list[int]:
+    """A hash of 32 bits for each key. A collision only keeps a key for one more round, on all nodes alike."""
+    return [hash64(content, seed) & _NAME_MASK for content in contents_of(keys)]
+
+
+def forget_unnamed(
+    held: LWWMap, keys: Sequence[Key], span: tuple[int, int], names: Collection[int], seed: int, reading: Reading
+) -> int:
+    """F3: of `keys`, forget those last touched in `span`, unless they are named or part of a counter.
+
+    Returns the bytes of the ghosts that stay although they were not touched after `span`.
+    """
+    entries, (low, high) = held.table.entries, span
+    old = [key for key in keys if (entry := entries.get(key)) and entry[TOUCH] <= high and entry[STATE] < DEAD]
+    going = [key for key in old if entries[key][TOUCH] > low] if low else old
+    if held.counters.registers:
+        going = [key for key in going if key not in held.counters.registers]
+    if names:
+        going = [key for key, name in zip(going, names_of(going, seed), strict=True) if name not in names]
+    if not going:
+        return _ghost_bytes(held.table, old)
+    held.loads.forgot_many(high)
+    ghosts, others = _plain_ghosts(held, going)
+    _forget_ghosts(held, ghosts)
+    for key in others:
+        entry, shown = entries[key], held.table.shown(key)
+        if _forget_early(held, key, entry, reading):
+            held.loads.forgot(key, entry[AS_OF])
+            held.journal.shed += 1
+            held.journal.evicted += shown is not None
+            if shown is not None:
+                held.journal.tell("evicted", key, shown)
+    return 0 if len(ghosts) == len(old) else _ghost_bytes(held.table, old)
+
+
+def _ghost_bytes(table: Table, keys: list[Key]) -> int:
+    size_of = table.budget.size_of
+    return sum([size_of(key, entry) for key in keys if (entry := table.entries.get(key)) and entry[STATE] == GHOST])
+
+
+def _plain_ghosts(held: LWWMap, keys: list[Key]) -> tuple[list[Key], list[Key]]:
+    """Of `keys`, the ghosts that a frontier covers and nothing else refers to; and the others."""
+    entries, reach = held.table.entries, held.context.frontier.get
+    plain = [key for key in keys if (entry := entries[key])[STATE] == GHOST and entry[STAMP] <= reach(entry[ORIGIN], 0)]
+    for special in (held.table.former, held.large.awaited, held.loads.loaded):
+        if special:
+            plain = [key for key in plain if key not in special]
+    taken = dict.fromkeys(plain) if len(plain) < len(keys) else None
+    return plain, [key for key in keys if key not in taken] if taken is not None else []
+
+
+def _forget_ghosts(held: LWWMap, keys: list[Key]) -> None:
+    """As `_forget_early` for many plain ghosts, in a third of the time."""
+    held.journal.note_all(dict.fromkeys(keys).items())
+    held.journal.shed += len(keys)
+    held.horizon.allocate()  # while the ghosts still count
+    held.horizon.note(*held.table.drop(keys))
+
+
+def _forget_early(held: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
+    """Forget an entry although an older write of its key may still arrive (F5). False if its dots have no room."""
+    if not held.forget(key, entry, reading, silent=True):
+        return False
+    held.horizon.note([held.table.digest.keyhash64(key)], [entry])
+    return True
+
+
+def drop_dead(held: LWWMap, reading: Reading, count: int) -> None:
+    """F6: forget up to `count` tombstones, while they take more than an eighth of a memory that is full.
+
+    Expired entries go before deletes, and the oldest first. The clear of a namespace stays: it concerns many keys.
+    So does the delete of a counter, until its registers are gone.
+    """
+    table = held.table
+    share = (table.budget.max_bytes or 0) // 8
+    for queue in held.tombstones.queues:
+        left = len(queue)
+        while left > 0 and count > 0 and table.budget.sizes[DEAD] > share and table.budget.crowded():
+            for key in list(islice(queue, min(_BATCH, left))):
+                left, count = left - 1, count - 1
+                if key not in queue or table.budget.sizes[DEAD] <= share:
+                    continue
+                needed = space_of(key) is not None or (held.clears.pending and key in held.counters.registers)
+                if not needed and _forget_early(held, key, table.entries[key], reading):
+                    held.journal.unsafe_gc += 1
+                    held.journal.pressed["tombstones"] = reading.wall_ms
+                else:
+                    queue[key] = queue.pop(key)
+
+
+def has_many_counters(budget: Budget) -> bool:
+    """Whether counters take more than half of a memory that is full."""
+    return budget.crowded() and 2 * budget.sizes[COUNT] > (budget.max_bytes or 0)
+
+
+def drop_counters(held: LWWMap, reading: Reading, count: int) -> None:
+    """F7: delete up to about `count` counters on all nodes, while the limit cannot be kept otherwise.
+
+    Of each sample, the quarter goes that was written longest ago. Counters without a ttl go only if all in it are so.
+    """
+    table = held.table
+    while count > 0 and has_many_counters(table.budget) and not table.budget.evicts():
+        sample = held.counters.sample(_BATCH)
+        fleeting = [key for key, whole in sample.items() if whole[EXPIRES]]
+        going = sorted(fleeting or sample, key=lambda key: sample[key][STAMP])[: len(sample) // 4 + 1]
+        for key in going:
+            held.drop_counter(key, reading)
+        count -= _BATCH // 4
+        if held.clears.pending:  # the registers that were deleted
+            clearing.clear_step(held, reading)
+        drop_dead(held, reading, _BATCH)

@@ -1,0 +1,213 @@
+"""Keeps the members and their addresses in step, as members are named, connect, and are lost.
+
+A member is identified by its origin, never by its address. A member without a link is dialled at the address that it
+advertised. Seeds are dialled until the member behind them is connected. There is no election. If two members dial each
+other at once, the link that was dialled by the smaller origin stays.
+
+M3: the caller says which member it calls. If another node answers, both hang up, unless they know each other or have a
+seed in common.
+
+Decision: the core decides when to dial, and only names and sockets are outside. So the simulator runs the same policy.
+"""
+
+from __future__ import annotations
+
+import random
+
+from crdtcache.core.clock import MS
+from crdtcache.core.members.claims import Claim, Standing
+from crdtcache.core.members.correction import ClockLine, line_of
+from crdtcache.core.members.members import Member, Members
+from crdtcache.core.members.redial import AddressBook, Contact, is_localhost
+from crdtcache.core.wire.messages import Hello, MemberRow
+
+__all__ = ["Directory"]
+
+
+class Directory:
+    """The `members` of one replica, and the `book` of addresses that lead to them."""
+
+    def __init__(self, members: Members, rng: random.Random) -> None:
+        self.members, self.book = members, AddressBook(members, rng)
+        self._tuning, self._rng = members.tuning, rng
+
+    def learn(self, row: MemberRow, now_ns: int) -> Member | None:
+        """Learn of a member that a peer has met. Returns it, or None if it is this replica.
+
+        It is dialled soon. The greater origin waits for `silent_ms`, so that the two do not dial each other at once.
+        If the sender still waits for a member that is down, this replica does so too, even if it never met the member.
+        """
+        member = self.members.known.get(row.origin)
+        down_ns = now_ns - min(row.down_ms, self._tuning.forget_ms) * MS  # later it is forgotten anyway
+        # A report gets older while it travels, by less than `max_frame_age`. So a difference within that is ignored.
+        # Otherwise two members that tell each other about a third one would wait for it for ever.
+        slack = self._tuning.max_frame_age_ms * MS if row.down_ms else 0
+        if member is not None and member.link is None and down_ns > member.down_ns + slack:
+            member.down_ns = down_ns
+        if member is not None and row.advertise and not row.down_ms and row.advertise not in self.book.addresses:
+            # A stranger had answered there. A peer still has a link to the member, so that may have been a mistake.
+            again = Contact(now_ns + self._tuning.redial_slow_ms * MS, origin=row.origin)
+            self.book.note_due(self.book.addresses.setdefault(row.advertise, again))
+        if member is not None or row.origin == self.members.origin:
+            return member
+        if self.members.is_full():
+            self.forget(now_ns)
+        member = self.members.meet(row._replace(down_ms=0) if row.down_ms else row)
+        member.down_ns = down_ns
+        self.members.note_generation(row)
+        due_ns = now_ns + (0 if self.members.origin < row.origin else self._tuning.silent_ms * MS)
+        entry = self.book.addresses.get(row.advertise)
+        if entry is None and row.advertise:
+            entry = self.book.addresses[row.advertise] = Contact(due_ns, origin=row.origin, vouched=not row.down_ms)
+            self.book.note_due(entry)
+        elif entry is not None:
+            before = self.members.known.get(entry.origin)
+            if before is None or (before.link is None and before.row.generation < row.generation):
+                # A later process now has this address, which may be due much later.
+                entry.origin, entry.failures, entry.due_ns = row.origin, 0, min(entry.due_ns, due_ns)
+                entry.vacant = False
+                self.book.note_due(entry)
+        return member
+
+    def up(self, hello: Hello, link: int, now_ns: int, dialed: str | None) -> Member:
+        """A link to this member is up."""
+        row = _row_of(hello)
+        member = self.members.known.get(hello.origin) or self.members.meet(row)
+        if member.link != link:
+            member.up_ns = now_ns
+        member.row, member.link, member.max_bytes = row, link, hello.max_bytes
+        member.claim = max(member.claim, Claim(row.generation, 0, Standing.ALIVE))
+        self.members.note_generation(row)
+        # A greeting is at most as old as the dial that it answers. A greeting from a node that dialled here may have
+        # waited long in a busy process: when 44 processes began at once on one host, one clock was set back by 5 s.
+        # Such a greeting still counts as a reading with a great error. If the own clock jumps before the next frame,
+        # there must be another clock to compare it with.
+        entry = self.book.addresses.get(dialed or "")
+        since_ns = entry.calling_ns if entry is not None else 0
+        error_ms = (now_ns - since_ns) // MS + 1 if since_ns else self._tuning.reject_ms // 2
+        at = line_of(hello.clock_ms, now_ns)
+        first = ClockLine(at, at, error_ms, now_ns) if member.line is None else None
+        self.members.heard(member, hello.clock_ms, now_ns, first)
+        for address in (dialed, hello.advertise):
+            if address:
+                entry = self.book.addresses.setdefault(address, Contact(now_ns))
+                if entry.origin != hello.origin:
+                    entry.origin, entry.failures = hello.origin, 0
+                entry.calling_ns, entry.own = 0, False
+                entry.vacant = entry.vouched = entry.probed = False
+                if address == dialed:
+                    self.book.recall(entry, now_ns)
+        return member
+
+    def introduce(self, hello: Hello, calling: str | None) -> Hello:
+        """The own greeting, with what the other side needs to tell a stranger. `calling`: the dialled address."""
+        entry = self.book.addresses.get(calling or "")
+        member = self.members.known.get(entry.origin) if entry is not None and not entry.seed else None
+        on_one_machine = is_localhost(hello.advertise)
+        seeds = [
+            text for text, each in self.book.addresses.items() if each.seed and is_localhost(text) <= on_one_machine
+        ]
+        return hello._replace(
+            origin=0 if calling is not None and self.book.is_probe(calling) else hello.origin,
+            calls=member.row.name if member is not None else "",
+            seed=min(seeds, default=""),
+        )
+
+    def is_stranger(self, hello: Hello, dialed: str | None) -> bool:
+        """Whether this connection has only come about because an address was reused. Forgets the dialled one if so."""
+        common = self.book.addresses.get(hello.seed)
+        if hello.origin in self.members.known or (common is not None and common.seed):
+            return False
+        if dialed is None:
+            return hello.calls not in ("", self.members.name)
+        entry = self.book.addresses.get(dialed)
+        member = self.members.known.get(entry.origin) if entry is not None and not entry.seed else None
+        if member is None or member.row.name == hello.name:
+            return False
+        del self.book.addresses[dialed]
+        return True
+
+    def probed(self, hello: Hello, address: str, now_ns: int) -> None:
+        """A member has answered a probe. If it has no link, dial it at once."""
+        entry = self.book.addresses.get(address)
+        if entry is None:
+            return
+        entry.calling_ns, entry.own, entry.probed, entry.due_ns = 0, False, True, now_ns
+        self.book.recall(entry, now_ns)
+        self.book.note_due(entry)
+        member = self.members.known.get(hello.origin)
+        if entry.seed and (member is None or member.link is None):
+            self.learn(_row_of(hello), now_ns)
+            entry.origin = hello.origin  # behind NAT, only the seed leads to it
+            direct = self.book.addresses.get(hello.advertise)
+            if direct is not None and not direct.failures:
+                direct.due_ns = now_ns
+                self.book.note_due(direct)
+
+    def down(self, member: Member, now_ns: int) -> None:
+        """The last link to a member is gone. Dial it again, with jitter, so that a cluster does not dial all at once.
+
+        A link that ended soon after it came up counts as a failed dial. Otherwise a node would
+        do little else than connect if its peers close each link because of a wrong clock.
+        """
+        member.link, member.down_ns = None, now_ns
+        lasted = now_ns - member.up_ns >= self._tuning.silent_ms * MS
+        for entry in self.book.addresses.values():
+            if entry.origin != member.row.origin:
+                continue
+            if lasted and (entry.seed or member.claim.standing != Standing.LEFT):
+                entry.failures = 0
+                entry.due_ns = now_ns + round(self._rng.uniform(0.02, 0.1) * self._tuning.redial_ms * MS)
+                self.book.note_due(entry)
+            else:
+                self.book.back_off(entry, now_ns)
+
+    def back(self, member: Member, now_ns: int) -> None:
+        """A member seemed dead and refutes it. Dial it soon, however many dials have failed."""
+        for address, entry in self.book.addresses.items():
+            if entry.origin == member.row.origin or address == member.row.advertise:
+                entry.failures = 0
+                entry.due_ns = now_ns + round(self._rng.uniform(0.02, 1.0) * self._tuning.redial_ms * MS)
+                self.book.note_due(entry)
+
+    def is_vacant(self, member: Member) -> bool:
+        """Whether nothing listened at the member's address at the last dial. A firewall may say so, too."""
+        entry = self.book.addresses.get(member.row.advertise)
+        return entry is not None and entry.vacant
+
+    def misses(self, address: str, now_ns: int) -> bool:
+        """Whether a member of this cluster should answer at `address` and is not connected."""
+        entry = self.book.addresses.get(address)
+        member = self.members.known.get(entry.origin) if entry is not None else None
+        if entry is not None and entry.seed and entry.shared:
+            return entry.was_refused(now_ns)
+        if entry is None or (member is not None and member.link is not None):
+            return False
+        since_ns = now_ns - self._tuning.gc_hold_ms * MS
+        return entry.seed or (member is not None and self.members.is_in_use(member, since_ns))
+
+    def renamed(self, origin: int) -> None:
+        """This replica has a new origin. Another process may now use an address where it once met itself."""
+        self.members.origin = origin
+        for entry in self.book.addresses.values():
+            entry.own = False
+
+    def forget(self, now_ns: int) -> None:
+        """Forget members that are gone for long (`Members.forget`), and their addresses."""
+        self.members.forget(now_ns)
+        limit = now_ns - self._tuning.forget_ms * MS
+        for address, entry in list(self.book.addresses.items()):
+            stale = entry.failures and entry.first_failure_ns < limit
+            if not entry.seed and (stale or (entry.origin and entry.origin not in self.members.known)):
+                del self.book.addresses[address]
+
+    def linked_anew(self, mesh: dict[int, None] | None, now_ns: int) -> None:
+        """Links are useful to these members from now on; None: to all."""
+        if mesh != self.members.mesh:
+            self.members.mesh = mesh
+            self.book.next_call_ns = min(self.book.next_call_ns, now_ns)
+
+
+def _row_of(hello: Hello) -> MemberRow:
+    where = hello.region, hello.zone, hello.advertise
+    return MemberRow(hello.origin, hello.generation, hello.name, *where, 0, hello.partial)

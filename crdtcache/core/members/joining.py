@@ -1,0 +1,198 @@
+"""R1 to R4: when a replica that has just started is ready. A ready member has filled it, or it founds the cluster.
+
+A member of release 0.2.0 counts as ready, because it does not say otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from crdtcache.core.clock import MS, NEVER, Reading
+from crdtcache.core.members.claims import Standing
+from crdtcache.core.members.connection import ControlLink, JoinStage
+from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.pauses import Pauses
+from crdtcache.core.members.redial import ANSWERS, IN_VAIN_MS, Contact, host_of, is_localhost
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Progress
+
+__all__ = ["Joining"]
+
+_LOOK_NS = 100 * MS
+
+
+class Joining:
+    """The readiness of one replica. It is ready until its driver calls `begin`.
+
+    `has_all`: whether the replica has every write that its peers have named; its second argument says that it has
+    waited long. `tell`: sends the replica's rows on a link, and then a message. `missing`: as in `Pauses`.
+    """
+
+    def __init__(
+        self,
+        directory: Directory,
+        links: Mapping[int, ControlLink],
+        has_all: Callable[[Reading, bool], bool],
+        tell: Callable[[int, bytes, Reading], None],
+        missing: Callable[[], Callable[[Reading], bool]],
+    ) -> None:
+        self.pauses = Pauses(directory, links, tell, missing)
+        self.stage = JoinStage.READY
+        self.due_ns = NEVER  # when `look` has something to do
+        self.only_doubts = False  # the seeds have nothing more to tell, so the driver's reasons against R2 matter
+        self._members, self._book = directory.members, directory.book
+        self._links = links
+        self._has_all = has_all
+        self._tell = tell
+        self._missing = missing
+        # By the link of each ready member: whether the writes have come that were missing when it had told its rows.
+        self._filled: dict[int, Callable[[Reading], bool]] = {}
+        self._begun = False
+        self._doubts: dict[str, None] = {}
+        self._former: str | None = None  # not None: the replica was ready before, so it knows the members
+        self._began_ns: int | None = None  # when the seeds were first known
+        self._lacks_ns = 0  # since when no ready member is linked
+
+    @property
+    def ready(self) -> bool:
+        """Whether the replica was filled, or has founded the cluster."""
+        return self.stage is JoinStage.READY
+
+    def begin(self, *, seeded: bool = True) -> None:
+        """The driver starts. A replica without seeds founds a cluster at once."""
+        self.stage, self.due_ns = (JoinStage.SEARCHING, 0) if seeded else (JoinStage.READY, NEVER)
+        self._former, self._began_ns, self.only_doubts = None, None, False
+        self._begun = self._book.searching = seeded
+        self._filled = {}
+        self.pauses.reset()
+
+    def begin_again(self, former: str) -> None:
+        """This replica takes the place of `former`, a member that was killed, and must be filled."""
+        was_ready = self.ready
+        self.begin()
+        self._former = former if was_ready else None
+
+    def doubt(self, reason: str, *, holds: bool) -> None:
+        """The driver knows a reason against R2, such as a seed without an address; or the reason has ended."""
+        if holds:
+            self._doubts[reason] = None
+        else:
+            self._doubts.pop(reason, None)
+        self.wake()
+
+    def wake(self) -> None:
+        """A dial has ended, or the seeds have changed."""
+        if not self.ready:
+            self.due_ns = 0
+
+    def met(self, link: ControlLink, reading: Reading) -> None:
+        """A link is up. The stage may have changed since the greeting."""
+        if self._begun and (self.ready or (link.hello.joining and self.stage is not JoinStage.SEARCHING)):
+            self._tell(link.number, encode(Progress(self.stage)), reading)
+
+    def has_source(self) -> bool:
+        """Whether a ready member that holds all keys is linked."""
+        return any(map(_is_source, self._links.values()))
+
+    def is_hopeless(self) -> bool:
+        """Whether every seed refuses this replica or leads to one that is refused as well."""
+        open_seeds = [seed for seed in self._seeds() if not (seed.refusing or seed.own or self._is_linked(seed))]
+        hopes = [link for link in self._links.values() if link.peer.stage in (JoinStage.SEARCHING, JoinStage.READY)]
+        return self.stage is JoinStage.REFUSED and not open_seeds and not hopes
+
+    def look(self, reading: Reading) -> None:
+        """Apply the rules, and tell a new stage to the peers."""
+        pause_ns = self.pauses.look(reading)
+        if self.ready:
+            return
+        now = reading.mono_ns
+        self._lacks_ns += pause_ns  # no seed was called meanwhile
+        if self._began_ns is None and (self._book.resolved or self._former is not None):
+            self._began_ns = self._lacks_ns = now
+        before, self.stage = self.stage, self._judge(reading)
+        self.due_ns = NEVER if self.stage is JoinStage.READY else now + _LOOK_NS
+        self._book.searching = not self.ready
+        if self.stage is not before:
+            for link in self._links.values():
+                if self.stage is JoinStage.READY or not link.is_ready:
+                    self._tell(link.number, encode(Progress(self.stage)), reading)
+
+    def _judge(self, reading: Reading) -> JoinStage:
+        now = reading.mono_ns
+        if self.has_source():
+            self._lacks_ns = now
+            late = self._began_ns is not None and now - self._began_ns >= IN_VAIN_MS * MS
+            self._note_sources()
+            filled = self._has_all(reading, late) or (late and any(each(reading) for each in self._filled.values()))
+            return JoinStage.READY if filled else JoinStage.SEARCHING
+        if self._began_ns is None:
+            return JoinStage.SEARCHING
+        theirs = [link.peer.stage for link in self._links.values()]
+        # Partial members of 0.2.0 show that this is the right cluster. Only its replicas are left to find.
+        belongs = self._former is not None or JoinStage.READY in theirs
+        if not belongs and any(seed.was_refused(now) for seed in self._seeds()):
+            return JoinStage.REFUSED
+        in_vain = now - self._lacks_ns >= IN_VAIN_MS * MS
+        self.only_doubts = self._has_searched(now)
+        if not (belongs or in_vain or (self.only_doubts and not self._doubts)):
+            return JoinStage.SEARCHING
+        if JoinStage.REFUSED in theirs and not belongs:
+            return JoinStage.EXHAUSTED
+        agreed = JoinStage.SEARCHING not in theirs and not self._misses_member(now) and self._has_all(reading, False)
+        return JoinStage.READY if in_vain or agreed else JoinStage.EXHAUSTED
+
+    def _note_sources(self) -> None:
+        """Note what each ready member has, once it has told its rows. Forget that when its link ends."""
+        self._filled = {
+            number: self._filled.get(number) or self._missing()
+            for number, link in self._links.items()
+            if _is_source(link) and self._members.known[link.hello.origin].heard_ns > link.start_ns
+        }
+
+    def _has_searched(self, now_ns: int) -> bool:
+        """Whether no seed can lead to a ready member any more, and none will call."""
+        seeds = {address: entry for address, entry in self._book.addresses.items() if entry.seed}
+        tuning = self._members.tuning
+        # On localhost the driver can look for other processes, and says so by `doubt`. A first start there is at once.
+        call_ms = 0 if all(map(is_localhost, seeds)) else tuning.redial_ms + 2 * tuning.dial_timeout_ms
+        if now_ns - self._lacks_ns < call_ms * MS:
+            return False
+        own_hosts = [host_of(address) for address, entry in seeds.items() if entry.own]
+        # If several hosts start together, a host at which nothing listens is just later. Siblings are no such evidence.
+        together = any(
+            self._is_linked(entry) and not is_localhost(address) and host_of(address) not in own_hosts
+            for address, entry in seeds.items()
+        )
+        return all(
+            (together or (is_localhost(address) and bool(self._links))) if entry.vacant else self._is_settled(entry)
+            for address, entry in seeds.items()
+        )
+
+    def _is_settled(self, seed: Contact) -> bool:
+        if seed.shared:
+            return seed.answers >= ANSWERS
+        member = self._members.known.get(seed.origin)
+        unneeded = member is not None and not member.claim.gone and not self._members.worth(seed.origin)
+        return seed.own or unneeded or self._is_linked(seed)
+
+    def _misses_member(self, now_ns: int) -> bool:
+        """Whether a living member should be linked and is not. It may be ready."""
+        members = self._members
+        for member in members.alive(now_ns):
+            entry = self._book.addresses.get(member.row.advertise)
+            ended = member.row.name == self._former or (entry is not None and (entry.vacant or entry.own))
+            unlinked = member.link is None and members.worth(member.row.origin)
+            if unlinked and member.claim.standing == Standing.ALIVE and not ended:
+                return True
+        return False
+
+    def _seeds(self) -> list[Contact]:
+        return [entry for entry in self._book.addresses.values() if entry.seed]
+
+    def _is_linked(self, entry: Contact) -> bool:
+        member = self._members.known.get(entry.origin)
+        return member is not None and member.link is not None
+
+
+def _is_source(link: ControlLink) -> bool:
+    return link.is_ready and not link.hello.partial

@@ -1,0 +1,107 @@
+"""P1 to P4: a replica that stood still is behind until a peer has answered it, and it has that peer's writes.
+
+Decision: only messages of wire version 2, so that a peer of release 0.2.0 answers as well.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from crdtcache.core.clock import MS, NEVER, Reading
+from crdtcache.core.members.connection import ControlLink
+from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.redial import IN_VAIN_MS
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Probe
+
+__all__ = ["PAUSE_NS", "Pauses"]
+
+
+PAUSE_NS = 1_500 * MS
+"""A replica that has not run for so long stood still. A busy interpreter or a garbage collection rarely takes that."""
+
+_BEAT_NS = 700 * MS  # a replica with links runs more often anyway, for its context messages
+_LOOK_NS = 20 * MS  # while it is behind
+
+
+class Pauses:
+    """Whether one replica is behind after a pause.
+
+    `tell`: sends the replica's rows on a link, and then a message. `missing`: notes the writes that are missing now,
+    and returns a function that says whether they have come.
+    """
+
+    def __init__(
+        self,
+        directory: Directory,
+        links: Mapping[int, ControlLink],
+        tell: Callable[[int, bytes, Reading], None],
+        missing: Callable[[], Callable[[Reading], bool]],
+    ) -> None:
+        self.due_ns = NEVER  # when `look` must be called again
+        self._members, self._book = directory.members, directory.book
+        self._links = links
+        self._tell = tell
+        self._missing = missing
+        self._ran_ns = NEVER  # of the last `look`; NEVER: there is no peer to fall behind
+        self._behind = False
+        self._paused_ns = self._resumed_ns = 0  # the last pause
+        self._asked: dict[int, None] = {}  # links, since then
+        self._has_come: Callable[[Reading], bool] | None = None  # of P4
+
+    def is_behind(self, now_ns: int) -> bool:
+        """Whether the entries may be those of before a pause. Any thread may ask, without the lock."""
+        return now_ns - self._ran_ns >= PAUSE_NS or self._behind  # `look` writes them in the opposite order
+
+    def reset(self) -> None:
+        """The driver starts. The time in which none ran is no pause."""
+        self._behind, self._ran_ns, self.due_ns = False, NEVER, NEVER
+
+    def look(self, reading: Reading) -> int:
+        """The replica runs: apply the rules. Returns the length of a pause that has just ended, in ns, or 0."""
+        now = reading.mono_ns
+        pause_ns = now - self._ran_ns if now - self._ran_ns >= PAUSE_NS else 0
+        if pause_ns:
+            self._paused_ns = self._paused_ns if self._behind else self._ran_ns
+            self._behind, self._resumed_ns, self._asked, self._has_come = True, now, {}, None
+        if self._behind:
+            self._behind = not self._has_caught_up(reading)
+        if self._behind or self._links or self._book.seeds():
+            self._ran_ns, self.due_ns = now, now + (_LOOK_NS if self._behind else _BEAT_NS)
+        else:
+            self.reset()
+        return pause_ns
+
+    def _has_caught_up(self, reading: Reading) -> bool:
+        for link in self._links.values():
+            if link.number not in self._asked and self._has_come is None:
+                self._asked[link.number] = None
+                link.probes += 1
+                self._tell(link.number, encode(Probe(link.hello.origin)), reading)
+        if self._has_come is None and self._is_answered(reading.mono_ns):
+            self._has_come = self._missing()
+        in_vain = reading.mono_ns - self._resumed_ns >= IN_VAIN_MS * MS
+        return in_vain or (self._has_come is not None and self._has_come(reading))
+
+    def _is_answered(self, now_ns: int) -> bool:
+        """P3."""
+        tuning = self._members.tuning
+        end_ns = self._resumed_ns + (tuning.silent_ms + tuning.dial_timeout_ms) * MS
+        answered = [link for link in self._links.values() if not link.probes]
+        ready = [link for link in answered if link.is_ready]
+        if now_ns >= end_ns or any(link.start_ns > self._paused_ns for link in ready):
+            return True
+        if ready and self._resumed_ns - self._paused_ns < tuning.silent_ms * MS:
+            return True
+        return len(answered) == len(self._links) and not self._may_come(now_ns, end_ns)
+
+    def _may_come(self, now_ns: int, end_ns: int) -> bool:
+        """Whether a link may come up before `end_ns`: a dial is still to be tried, or a member may call."""
+        members = self._members
+        if self._book.is_untried(self._resumed_ns, end_ns):
+            return True
+        # A member that does not listen calls again by itself.
+        return now_ns - self._resumed_ns < members.tuning.redial_ms * MS and any(
+            member.link is None and member.down_ns > self._paused_ns and not member.row.advertise
+            for member in members.alive(now_ns)
+        )

@@ -1,0 +1,255 @@
+"""The reads and writes of a replica. They work in memory only; `Replica.poll` sends what they have changed.
+
+Callers have checked keys and values. Times named `expires_at` are in Unix ms, and 0 means never.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from crdtcache.core.clock import MS, STEP, Reading, stamp_ms
+from crdtcache.core.entry import EXPIRES, LOADING, STAMP, STATE, TOUCH, TOUCHER, Entry, Key, Value, Version
+from crdtcache.core.exchange.parts import Exchange
+from crdtcache.core.exchange.state import ReplicaState, recovering
+from crdtcache.core.map import clearing, expiry
+from crdtcache.core.map.keys import named, space_key
+from crdtcache.core.members.claims import Standing
+from crdtcache.core.outcome import Event
+
+__all__ = ["Operations"]
+
+_FOLDS = 64  # the parts of a counter that rest are added up whenever the sum is a multiple of this
+
+
+class Operations:
+    """The operations face of one replica. `seed` is that of the digest.
+
+    It is as wide as `cache.backend.Backend`, which a follower implements as well: one method for each call of a user.
+    """
+
+    def __init__(self, state: ReplicaState, parts: Exchange, seed: int) -> None:
+        self.origin, self.seed = state.map.origin, seed  # no properties, because each `set` reads them
+        self.table, self.tuning, self.correction = state.map.table, state.tuning, state.correction
+        #: Called by `take_events` with its result, under the lock. So the events are in the order of the changes.
+        self.tell: Callable[[list[Event]], None] | None = None
+        self._state, self._held, self._members, self._links = state, state.map, state.members, state.links
+        self._memory, self._backlog, self._sessions = parts.memory, parts.backlog, parts.sessions
+        self._loaders, self._receipts, self._sweeper = parts.relay.loaders, parts.receipts, parts.sweeper
+
+    @property
+    def listening(self) -> bool:
+        """Whether changes become events. False until there is an event handler."""
+        return self._held.journal.listening
+
+    @listening.setter
+    def listening(self, value: bool) -> None:
+        self._held.journal.listening = value
+
+    @property
+    def written(self) -> Version:
+        """The version of the last own write."""
+        return Version(self._held.context.last.get(self.origin, 0), self.origin)
+
+    def take_events(self) -> list[Event]:
+        """All events since the last call: first the changes in their order, then the others."""
+        changes = self._held.journal.changes
+        if not changes and not self._state.events:
+            return []
+        events: list[Event] = [*changes, *self._state.events]
+        changes.clear()
+        self._state.events.clear()
+        if self.tell is not None:
+            self.tell(events)
+        return events
+
+    # ---- one key --------------------------------------------------------------------------------------------------
+
+    def entry(self, key: Key, reading: Reading) -> Entry | None:
+        """The visible entry of `key` (live or ghost), or None."""
+        return self._held.visible(key, reading)
+
+    def put(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
+        """Write `value`, and return its version."""
+        return Version(self.write(key, value, expires_at, reading.wall_ms), self.origin)
+
+    def write(self, key: Key, value: Value, expires_at: int, wall_ms: int) -> int:
+        """As `put`, for a caller that is in a hurry: it reads one clock, and gets only the stamp."""
+        if self._state.shaken_ns is not None:
+            self._state.mend()
+        try:
+            stamp = self._held.put(key, value, expires_at, wall_ms)
+            if self.table.budget.over():
+                self._memory.make(Reading(wall_ms, (wall_ms - self._sweeper.lead_ms) * MS))
+        except BaseException:
+            self._state.shaken_ns = self._sweeper.swept_ns
+            self._state.mend()
+            raise
+        return stamp
+
+    @recovering
+    def add(self, key: Key, delta: int, expires_at: int, reading: Reading, *, since: int = 0) -> int:
+        """Add `delta` to a counter, and return the sum that is known here. A new one expires at `expires_at`.
+
+        `since`: when a follower made it. Raises `CounterError` if `key` holds no whole number, and beyond 64 bits.
+        """
+        total = self._held.counters.add(key, delta, expires_at, reading, since)
+        old_enough = reading.wall_ms - self._state.detector.own.generation > self.tuning.min_dead_age_ms
+        if not total % _FOLDS and old_enough and self._backlog.caught_up():
+            self._held.counters.fold(key, reading)
+        self._memory.keep(reading)
+        return total
+
+    @recovering
+    def delete(self, key: Key, reading: Reading) -> tuple[Version, bool]:
+        """Delete a key on all nodes, even an absent one. Returns the version, and whether a value was visible here."""
+        deleted = self._held.delete(key, reading)
+        self._memory.keep(reading)  # a tombstone takes memory, too
+        return deleted
+
+    @recovering
+    def touch(self, key: Key, expires_at: int, reading: Reading) -> bool:
+        """Give a visible entry a new expiry. False if there is none."""
+        return self._held.touch(key, expires_at, reading)
+
+    @recovering
+    def evict(self, key: Key, reading: Reading) -> bool:
+        """Drop a value from the memory of this node only. False if there is none."""
+        return self._held.evict(key, reading)
+
+    @recovering
+    def bring(self, key: Key, reading: Reading) -> bool:
+        """Ask other members for a value that was evicted here. Returns whether one was asked."""
+        return self._state.fetches.bring(key, reading.mono_ns)
+
+    @recovering
+    def asks(self, key: Key, reading: Reading) -> bool:
+        """Whether a member is still being asked for the value of `key`."""
+        return self._state.fetches.asks(key, reading.mono_ns)
+
+    # ---- loads ----------------------------------------------------------------------------------------------------
+
+    def latest(self, key: Key) -> int:
+        """The stamp of the latest change of `key` that is known here. A load is no change, nor is its announcement."""
+        return self._held.loads.changed(key) & -STEP
+
+    def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
+        """The `as_of` of a load of `key` that begins now, for `put_loaded`."""
+        return self._held.loads.began(key, reading, writes=writes)
+
+    @recovering
+    def put_loaded(
+        self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading, *, writes: bool = False
+    ) -> Version | None:
+        """Write a value that was loaded since `as_of`; None if the key was written, deleted or cleared since then.
+
+        `writes`: as in `began`. Then the result is None after a long run, too.
+        """
+        stamp = self._held.loads.put(key, value, expires_at, as_of, reading, writes=writes)
+        if stamp:
+            self._memory.keep(reading)
+        return Version(stamp, self.origin) if stamp else None
+
+    @recovering
+    def announce(self, key: Key, expires_at: int, reading: Reading, *, by: int = 0) -> bool:
+        """Tell the connected members that this node loads `key`, which has no value here, until `expires_at`.
+
+        A time that is not in the future ends what was announced before. Returns whether anything was written.
+        `by`: the follower that loads. Of the processes of one replica, the first one to announce it does.
+        """
+        entry, loaders, begins = self.table.entries.get(key), self._loaders, expires_at > reading.wall_ms
+        own = loaders.get(key, 0) == by
+        if own:
+            loaders.pop(key, None)
+        again = own and entry is not None and entry[STATE] == LOADING and entry[TOUCHER] == self.origin
+        heard = self._links or self._receipts.followed
+        taken = (by or not own) and self.loads_elsewhere(key, reading, by=by)
+        tells = again or (begins and heard and not taken and self._held.visible(key, reading) is None)
+        if tells and begins:
+            loaders.pop(key, None)
+            loaders.update({key: by} if by else ())
+        if tells:
+            self._held.loads.announce(key, expires_at, reading)
+            if begins:
+                self._receipts.ask(reading)
+        return bool(tells)
+
+    def is_announced(self, key: Key) -> bool:
+        """Whether every connected member has answered since this node announced that it loads `key`.
+
+        Then an earlier announcement of theirs is here, too.
+        """
+        entry = self.table.entries.get(key)
+        stamp = entry[STAMP] if entry is not None else 0
+        return all(
+            link.rows.get(self.origin, 0) >= stamp for link in self._links.values() if link.feed.carries is not None
+        )
+
+    def announces(self, key: Key) -> bool:
+        """Whether a load of `key` is announced, so that its end may have to be told. Needs no lock."""
+        entry = self.table.entries.get(key)
+        return entry is not None and entry[STATE] == LOADING
+
+    def loads_elsewhere(self, key: Key, reading: Reading, *, by: int = 0) -> bool:
+        """Whether a process other than this one, or than the follower `by`, loads `key`, and is still there."""
+        entry = self.table.entries.get(key)
+        if entry is None or entry[STATE] != LOADING or entry[EXPIRES] <= reading.wall_ms:
+            return False
+        loader = entry[TOUCHER]  # not ORIGIN: a node that goes on under a new origin touches its latest entries
+        if loader == self.origin:
+            return self._loaders.get(key, 0) != by
+        member = self._members.known.get(loader)
+        if member is None or member.link is not None:
+            return member is not None
+        if self._members.worth(loader) or member.claim.standing != Standing.ALIVE or self._members.succeeded(member):
+            return False
+        # Without a link, it takes long to hear of its death. So a link that was lost during the load counts as that.
+        lost_ms = reading.wall_ms - (reading.mono_ns - member.down_ns) // MS
+        return not member.up_ns or lost_ms < stamp_ms(entry[TOUCH])
+
+    # ---- all keys -------------------------------------------------------------------------------------------------
+
+    @recovering
+    def clear(self, reading: Reading) -> Version:
+        """Clear all entries of the whole cluster that were written before this instant."""
+        version = self._held.clear(reading)
+        self._sessions.interrupt()
+        clearing.clear_step(self._held, reading)
+        return version
+
+    @recovering
+    def clear_space(self, name: str, reading: Reading) -> Version:
+        """Clear all entries of one namespace that were written before this instant, on all nodes."""
+        version, _ = self._held.delete(space_key(name), reading)
+        self._sessions.interrupt()
+        clearing.clear_step(self._held, reading)
+        return version
+
+    @recovering
+    def evict_all(self, keys: Collection[Key], reading: Reading) -> None:
+        """Drop these values from the memory of this node only."""
+        for key in keys:
+            self._held.evict(key, reading)
+
+    def keys_below(self, begin: str) -> list[Key]:
+        """The keys that begin with `begin`. A tuple begins with its first item and a colon.
+
+        Their entries may be dead or without a value. If `begin` has a colon, the cost is that of these keys, once
+        `index_step` has returned False.
+        """
+        self._state.mend()
+        return list(dict.fromkeys(map(named, self._held.table.prefixes.below(begin))))
+
+    @recovering
+    def index_step(self, begin: str = "") -> bool:
+        """Build a part of the index for `keys_below(begin)`. Returns whether there is more to do."""
+        index = self._held.table.prefixes
+        index.prepare(begin)
+        index.step(8 * self.tuning.step_entries)
+        return bool(index.waiting)
+
+    @recovering
+    def expire_step(self, reading: Reading) -> tuple[list[Key], bool]:
+        """Expire up to `step_entries` by the local clock now. Returns their keys, and whether there may be more."""
+        found = expiry.expire(self._held, reading, self._state.slowest_ms(reading), self.tuning.step_entries)
+        self._memory.keep(reading)  # keys are shown again if the clock was set back, or if this reading is older
+        return found

@@ -1,0 +1,159 @@
+"""What a replica can say about itself: its members, how far it has caught up, single keys, and statistics."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from crdtcache.core.clock import stamp_ms
+from crdtcache.core.entry import COUNT, DEAD, GHOST, Entry, Key, Version
+from crdtcache.core.exchange.parts import Exchange
+from crdtcache.core.exchange.state import COUNTS, ReplicaState, recovering
+from crdtcache.core.members.claims import Standing
+
+__all__ = ["STATS", "Peer", "Report"]
+
+STATS = (
+    *COUNTS,
+    *("overwritten", "evicted", "expired", "unsafe_gc", "forgotten", "refused_late", "counters_dropped"),
+    *("ghost_bytes", "dead_bytes", "counter_bytes", "live", "visible", "dead", "bytes"),
+    *("origins", "dots", "log_records", "links_up", "members"),
+)
+"""The keys of `Report.stats`."""
+
+
+class Peer(NamedTuple):
+    """A member as this replica sees it.
+
+    `lag_ms` tells how far the writes that are accounted for here lie behind the member's clock. It is None if the
+    member is not connected or has not told its clock yet, because its latest writes are unknown.
+
+    `standing` is the opinion of the members about it: "alive", "suspect", "down" or "left". It becomes "left" once the
+    node has been down for an hour, or a later process has its name.
+
+    `indirect`: it is a node of release 0.2.0 that holds only some keys. It needs no link: others forward its writes.
+
+    >>> [peer.name for peer in cache.peers if peer.connected]
+    []
+    """
+
+    name: str
+    region: str
+    zone: str
+    origin: int
+    generation: int
+    address: str
+    connected: bool
+    lag_ms: int | None
+    standing: str
+    indirect: bool = False
+
+
+class Report:
+    """The reporting face of one replica. No call changes an entry or sends anything."""
+
+    def __init__(self, state: ReplicaState, parts: Exchange) -> None:
+        self._state, self._held, self._members, self._links = state, state.map, state.members, state.links
+        self._memory, self._backlog = parts.memory, parts.backlog
+
+    def peers(self, now_ns: int = 0) -> list[Peer]:
+        """The members that this replica has met, connected or not. Their lag is measured by their own clocks.
+
+        Those that are down for longer than `gc_hold_ms` before `now_ns` have left for good.
+        """
+        in_use = {member.row.origin for member in self._members.in_use(now_ns)}
+        frontier = self._held.context.frontier
+        peers = []
+        for member in self._members.known.values():
+            row, known = member.row, frontier.get(member.row.origin)
+            up = member.link is not None
+            # With a frontier of 0, only the existence of the member is known. Its lag is not the time since 1970.
+            lag = max(0, member.clock_ms - stamp_ms(known)) if up and known and member.clock_ms else None
+            believed = Standing(member.claim.standing).name.lower() if member.row.origin in in_use else "left"
+            said = (row.name, row.region, row.zone, row.origin, row.generation, row.advertise)
+            peers.append(Peer(*said, up, lag, believed, row.partial))
+        return peers
+
+    def is_ready_member(self, name: str) -> bool:
+        """Whether a member of this name is connected, and has all entries of the cluster."""
+        return any(link.hello.name == name and link.is_ready for link in self._links.values())
+
+    def session_with(self, origin: int) -> tuple[bool, int, int] | None:
+        """(whether a session with this member is running, its link, how many sessions on it compared the whole maps).
+
+        None if the member is not connected.
+        """
+        link = self._state.link_to(origin)
+        return None if link is None else (link.session is not None, link.number, link.repairs.compared)
+
+    def outgrown(self) -> str | None:
+        """F8: the address of a much larger member to follow, if the index does not fit here. Otherwise None."""
+        return self._memory.larger_member()
+
+    def caught_up(self, coverage: float = 1.0) -> bool:
+        """Whether every connected member has told its rows, and none of its writes is missing here.
+
+        While a session fills this replica: whether it holds at least `coverage` of the entries that the other side
+        held.
+        """
+        links = self._links.values()
+        filling = [link.session.size for link in links if link.session is not None and link.session.filling]
+        if filling and coverage < 1.0:
+            return len(self._held.table.entries) >= coverage * max(filling)
+        return self._backlog.caught_up()
+
+    def expected(self, origin: int) -> int:
+        """The stamp of the last write of `origin` that this replica has heard of and not received; 0 for none."""
+        return self._state.gaps.target(origin)
+
+    def has_seen(self, version: tuple[int, int]) -> bool:
+        """Whether this replica has accounted for the version, and no value of its writer is on its way until then."""
+        large = self._held.large
+        for key, (stamp, origin) in large.awaited.items():
+            if origin == version[1] and stamp <= version[0] and large.is_awaited(key):
+                return False
+        return self._held.context.covers(*version)
+
+    def bytes_here(self, key: Key) -> int | None:
+        """How many bytes have come of a value that is on its way; None if it is not."""
+        return self._state.fetches.bytes_here(key)
+
+    def trace(self, key: Key) -> tuple[Entry | None, Version, int]:
+        """The entry of `key`, even if it is dead; the version of the last clear; how many peers have seen the entry."""
+        entry = self._held.table.pinned.get(key) or self._held.table.entries.get(key)
+        seen = 0
+        if entry is not None:
+            stamp, origin = entry[:2]
+            seen = sum(link.rows.get(origin, 0) >= stamp for link in self._links.values())
+        return entry, Version(*self._held.clears.mark_of(key)), seen
+
+    @recovering
+    def digest(self) -> int:
+        """A 64-bit hash over all visible entries. Equal maps have equal digests."""
+        return self._held.table.digest.root()
+
+    def stats(self) -> dict[str, int]:
+        """Counters since the start, and current sizes."""
+        held, budget = self._held, self._held.table.budget
+        dead = len(held.tombstones)
+        return {
+            **self._state.counts,
+            "overwritten": held.journal.overwritten,
+            "evicted": held.journal.evicted,
+            "expired": held.journal.expired,
+            "unsafe_gc": held.journal.unsafe_gc,
+            "forgotten": held.journal.shed,
+            "refused_late": held.horizon.refused,
+            "counters_dropped": held.journal.dropped_counters,
+            "ghost_bytes": budget.sizes[GHOST],
+            "dead_bytes": budget.sizes[DEAD],
+            "counter_bytes": budget.sizes[COUNT],
+            "live": budget.live,
+            "visible": len(held.table.entries) - dead,
+            "dead": dead,
+            "bytes": budget.bytes,
+            "origins": len(held.context.frontier),
+            "dots": held.context.dot_count(),
+            "log_records": held.log.count,
+            "links_up": len(self._links),
+            "members": len(self._members.known),
+        }

@@ -1,0 +1,167 @@
+"""The memory that a table takes, and its limits (V2)."""
+# ruff: noqa: D102 - `Budget` documents the methods
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence, Sized
+from typing import Final, cast
+
+from crdtcache.core.entry import COUNT, DEAD, GHOST, LIVE, LOADING, STATE, VALUE, Entry, Key, Packed, Value
+
+__all__ = ["INDEX_BYTES", "Budget", "PythonBudget", "weight", "weights"]
+
+INDEX_BYTES: Final = 250
+"""The memory that one entry of the Python table takes besides its key and value (`python -m tests.bench memory`)."""
+
+# A tombstone also waits in a queue, and a register has a sum and its place in four more dicts.
+_MORE: Final = {LIVE: 0, GHOST: 0, DEAD: 150, LOADING: 0, COUNT: 750}
+
+
+def weight(value: Value | Key) -> int:
+    """The accounted bytes of a key or value. They depend only on its content, so sums stay exact.
+
+    >>> weight("abc")
+    52
+    """
+    kind = value.__class__
+    if kind is str:
+        return 49 + len(value) if value.isascii() else 73 + 4 * len(value)  # type: ignore[arg-type,union-attr]
+    if kind is bytes or kind is Packed:
+        return len(value) + 33  # type: ignore[arg-type]
+    if kind is tuple:
+        return 40 + sum([8 + weight(part) for part in cast(tuple[Key, ...], value)])
+    return 32
+
+
+def weights(values: Sequence[Value | Key]) -> int:
+    """The accounted bytes of many keys or values.
+
+    >>> weights(["abc", "d", b"e"]) == weight("abc") + weight("d") + weight(b"e")
+    True
+    """
+    if {*map(type, values)} == {str} and all(map(str.isascii, values)):  # type: ignore[arg-type]
+        return 49 * len(values) + sum(map(len, values))  # type: ignore[arg-type]
+    return sum(map(weight, values))
+
+
+class Budget(ABC):
+    """`maxsize` limits the number of live values, and `max_bytes` the memory of values and index. None: no limit.
+
+    `index_bytes` is the memory of a live entry besides its key and value, and `index` the same by state. `bytes` is all
+    that is accounted. Of these, `sizes` are the entries without a value, by state, and `overhead` is other indexes.
+    """
+
+    bytes: int
+    overhead: int
+    sizes: dict[int, int]
+
+    def __init__(self, maxsize: int | None, max_bytes: int | None, index_bytes: int) -> None:
+        self.maxsize = maxsize
+        self.max_bytes = max_bytes
+        self.index_bytes = index_bytes
+        self.index = {state: index_bytes + more for state, more in _MORE.items()}
+
+    @property
+    @abstractmethod
+    def live(self) -> int:
+        """The number of live values. Expired ones count until they are swept."""
+
+    @property
+    @abstractmethod
+    def value_bytes(self) -> int:
+        """The accounted bytes of the live entries."""
+
+    @abstractmethod
+    def reserve(self, size: int) -> None:
+        """Account for `size` more bytes in an index beside the entries."""
+
+    @abstractmethod
+    def over(self) -> bool:
+        """Whether a limit is exceeded."""
+
+    @abstractmethod
+    def evicts(self) -> bool:
+        """Whether a value is to be evicted. Values may always take a quarter of `max_bytes` (V2)."""
+
+    def size_of(self, key: Key, entry: Entry) -> int:
+        """The accounted bytes of an entry, with its key and its part of the index."""
+        return self.index.get(entry[STATE], self.index_bytes) + weight(key) + weight(entry[VALUE])
+
+    def has_room(self, coming: int) -> bool:
+        """Whether one more value would fit, besides `coming` others that are on their way."""
+        if self.maxsize is not None and self.live + coming >= self.maxsize:
+            return False
+        return self.max_bytes is None or 8 * self.bytes < 7 * self.max_bytes
+
+    def is_filled(self, eighths: int) -> bool:
+        """Whether so many eighths of one of the limits are taken."""
+        limits = (self.live, self.maxsize), (self.bytes, self.max_bytes)
+        return any(most is not None and 8 * taken >= eighths * most for taken, most in limits)
+
+    def crowded(self) -> bool:
+        """Whether values and index together exceed `max_bytes`."""
+        return self.max_bytes is not None and self.bytes > self.max_bytes
+
+
+class PythonBudget(Budget):
+    """The budget of the Python table. `groups` are the values that can be evicted; the eviction policy sets them."""
+
+    def __init__(self, maxsize: int | None, max_bytes: int | None, index_bytes: int, pinned: Sized) -> None:
+        super().__init__(maxsize, max_bytes, index_bytes)
+        self.groups: tuple[Sized, Sized, Sized] = ((), (), ())
+        self._pinned = pinned
+        self.reset()
+
+    def reset(self) -> None:
+        """Account for nothing."""
+        self.bytes = self.overhead = 0
+        self.sizes = dict.fromkeys((GHOST, DEAD, LOADING, COUNT), 0)
+
+    def count(self, state: int, size: int) -> None:
+        """Account for `size` more bytes of entries in this state."""
+        self.bytes += size
+        if state:
+            self.sizes[state if state <= COUNT else LOADING] += size
+
+    def recount(self, key: Key, entry: Entry, old: Entry | None) -> int:
+        """Account for `entry` in the place of `old`. Returns by how many bytes the table has grown."""
+        state, before = entry[STATE], self.bytes
+        if old is not None and old[STATE] == state:
+            size = weight(entry[VALUE]) - weight(old[VALUE])
+        else:
+            size = weight(key)
+            if old is not None:
+                self.count(old[STATE], -self.index.get(old[STATE], self.index_bytes) - size - weight(old[VALUE]))
+            size += self.index.get(state, self.index_bytes) + weight(entry[VALUE])
+        self.bytes += size
+        if state:
+            self.sizes[state if state <= COUNT else LOADING] += size
+        return self.bytes - before
+
+    def reserve(self, size: int) -> None:
+        self.overhead += size
+        self.bytes += size
+
+    @property
+    def live(self) -> int:
+        young, old, unused = self.groups
+        return len(young) + len(old) + len(unused) + len(self._pinned)
+
+    @property
+    def value_bytes(self) -> int:
+        return self.bytes - self.overhead - sum(self.sizes.values())
+
+    def over(self) -> bool:
+        young, old, unused = self.groups
+        if self.maxsize is not None and len(young) + len(old) + len(unused) > self.maxsize:
+            return True
+        return self.max_bytes is not None and self.bytes > self.max_bytes
+
+    def evicts(self) -> bool:
+        young, old, unused = self.groups
+        live = len(young) + len(old) + len(unused)
+        if self.maxsize is not None and live > self.maxsize:
+            return True
+        most = self.max_bytes
+        return most is not None and self.bytes > most and live > 0 and 4 * self.value_bytes > most

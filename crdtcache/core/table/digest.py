@@ -1,0 +1,296 @@
+"""A tree of sums over all versions. Two replicas compare it branch by branch to find where their maps differ.
+
+The top bits of a key's hash choose one of 65,536 buckets. Above them are levels of 16-ary sums. A visible entry adds a
+64-bit hash to the sum of its bucket. The hash covers the key, the version and the lease. A bucket also counts its
+entries, tombstones included.
+
+The nodes are numbered as in a heap. The root is 1, the children of n are 16 n to 16 n + 15, and 65,536 to 131,071 are
+the buckets.
+
+Decision: sums, not XOR, so that a change that is applied twice shows. Refused: values and tombstones in the checksum.
+Replicas evict and forget them at different times. Members are authenticated, so the hash need not be cryptographic.
+"""
+# ruff: noqa: D102 - `Tree` documents the methods
+
+from __future__ import annotations
+
+import struct
+from abc import ABC, abstractmethod
+from array import array
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import compress, islice, repeat
+
+import xxhash
+
+from crdtcache.core.entry import DEAD, EXPIRES, ORIGIN, STAMP, STATE, TOUCH, Entry, Key, key_bytes
+
+__all__ = ["GROUPS", "LEAF", "MASK", "ROOT", "Digest", "Tree", "apart", "contents_of", "hash64", "is_node"]
+
+_VERSION = 1
+BUCKET_BITS = 16
+GROUP_BITS = 12
+GROUPS = 1 << GROUP_BITS
+_GROUP_WIDTH = BUCKET_BITS - GROUP_BITS
+_FRONT = 32  # so many keys of a group are searched for one that is forgotten
+ROOT = 1
+LEAF = 1 << BUCKET_BITS
+BUCKET_SHIFT = 64 - BUCKET_BITS
+MASK = (1 << 64) - 1
+
+_row = struct.Struct(">3Q").pack
+hash64 = xxhash.xxh3_64_intdigest
+
+
+def is_node(node: int) -> bool:
+    """Whether `node` is the number of a node of the tree."""
+    return 0 < node < 2 * LEAF and node.bit_length() % 4 == 1
+
+
+def apart(nodes: Collection[int]) -> bool:
+    """Whether `nodes` are different nodes of the tree, none of them below another."""
+    named = frozenset(nodes)
+    return len(named) == len(nodes) and not any(
+        not is_node(n) or any(n >> up in named for up in range(4, BUCKET_BITS + 1, 4)) for n in nodes
+    )
+
+
+def _content(key: Key) -> bytes:
+    """The bytes of a key that are hashed. A prefix keeps "a", b"a" and ("a",) apart."""
+    kind = key.__class__
+    if kind is str:
+        return key.encode()  # type: ignore[union-attr]
+    return b"\xff" + key if kind is bytes else b"\xfe" + key_bytes(key)  # type: ignore[operator]
+
+
+def contents_of(keys: Iterable[Key]) -> list[bytes]:
+    """The bytes that are hashed for each key."""
+    return [key.encode() if key.__class__ is str else _content(key) for key in keys]
+
+
+def _buckets(node: int) -> tuple[int, int]:
+    width = BUCKET_BITS + 1 - node.bit_length()
+    return (node << width) - LEAF, ((node + 1) << width) - LEAF
+
+
+class Tree(ABC):
+    """What can be read of the tree over `entries`."""
+
+    __slots__ = ()
+    seed: int
+    _entries: Mapping[Key, Entry]
+
+    @abstractmethod
+    def root(self) -> int:
+        """The sum over all visible entries. Equal maps have equal roots."""
+
+    @abstractmethod
+    def span(self, low: int, high: int) -> tuple[int, int]:
+        """As `node`, for the buckets from `low` to below `high`."""
+
+    @abstractmethod
+    def keys_of_group(self, group: int) -> list[Key]:
+        """The keys that are held now in one of the 4,096 groups, in the order of their arrival, as a copy."""
+
+    def tidy(self, groups: range) -> None:  # noqa: B027 - a tree may have nothing to do
+        """Release what these groups still hold of keys that `Table.drop` has forgotten."""
+
+    @property
+    def version(self) -> int:
+        """Identifies the digest format and the seed. Two replicas can compare digests if it is equal."""
+        return hash64(b"digest %d" % _VERSION, self.seed)
+
+    def keyhash64(self, key: Key) -> int:
+        """The 64-bit hash that places `key` in the tree. The seed prevents attacks that aim keys at one bucket."""
+        return hash64(_content(key), self.seed)
+
+    def node(self, node: int) -> tuple[int, int]:
+        """(sum of the visible entries, count of all entries with tombstones) below `node`."""
+        return (self.root(), len(self._entries)) if node == ROOT else self.span(*_buckets(node))
+
+    def keys_below(self, node: int) -> Iterator[list[Key]]:
+        """The keys below `node`, in groups. Each group is read from the map when it is reached."""
+        low, high = _buckets(node)
+        if node < LEAF:
+            for group in range(low >> _GROUP_WIDTH, high >> _GROUP_WIDTH):
+                yield self.keys_of_group(group)
+        else:
+            yield [k for k in self.keys_of_group(low >> _GROUP_WIDTH) if self.keyhash64(k) >> BUCKET_SHIFT == low]
+
+    def keys_from(self, group: int, count: int) -> tuple[list[Key], int]:
+        """The keys of whole groups from `group` on, until there are `count`; and the next group, `GROUPS` at the end.
+
+        The hash chooses the group, so these are a random sample.
+        """
+        keys: list[Key] = []
+        for number in self._filled_groups(group):
+            if len(keys) >= count:
+                break
+            keys += self.keys_of_group(number)
+            group = number + 1
+        return keys, group if len(keys) >= count else GROUPS
+
+    def _filled_groups(self, first: int) -> Iterable[int]:
+        """The groups from `first` on. Empty ones may be left out."""
+        return range(first, GROUPS)
+
+    def check(self) -> None:
+        """Raise AssertionError unless the tree equals one computed from the entries, and lists every key."""
+        assert len(self.keys_from(0, 1 << 63)[0]) == len(self._entries), "digest drift: keys"
+        fresh = Digest(self._entries, self.seed)
+        assert fresh.root() == self.root(), "digest drift: root"
+        assert self._equals(fresh), "digest drift: sums or counts"
+
+    def _equals(self, fresh: Digest) -> bool:
+        leaves = [LEAF + (self.keyhash64(key) >> BUCKET_SHIFT) for key in self._entries]
+        return all(self.node(leaf) == fresh.node(leaf) for leaf in leaves)
+
+
+class Digest(Tree):
+    """The tree of the Python table. Only the table calls `change`, `add`, `remove` and `rebuild`."""
+
+    __slots__ = ("_counts", "_entries", "_groups", "_stale", "seed", "sums", "total")
+
+    def __init__(self, entries: Mapping[Key, Entry], seed: int) -> None:
+        self._entries = entries
+        self.seed = seed
+        self.rebuild()
+
+    def rebuild(self) -> None:
+        """Compute the tree from the entries."""
+        self.sums = array("Q", bytes(8 << BUCKET_BITS))
+        self._counts = array("I", bytes(array("I").itemsize << BUCKET_BITS))  # tombstones included
+        self.total = 0  # of all sums; `root` reduces it mod 2**64
+        # The keys in each of 4,096 parts of the hash space; a list is made when it is first used. A forgotten key stays
+        # in its list until the list is next read, or until half of it is stale. Removal at once would need a scan.
+        self._groups: list[list[Key] | None] = [None] * GROUPS
+        self._stale = array("I", bytes(array("I").itemsize << GROUP_BITS))
+        for key, entry in self._entries.items():
+            self.change(key, None, entry)
+
+    def change(self, key: Key, old: Entry | None, new: Entry | None) -> None:
+        """Follow a change of one entry."""
+        # The most common keys and leases are inlined, because every `set` comes here.
+        content = key.encode() if key.__class__ is str else _content(key)
+        seed = self.seed
+        bucket = hash64(content, seed) >> BUCKET_SHIFT
+        delta = 0
+        if new is not None and new[STATE] != DEAD:
+            if new[TOUCH] == new[STAMP]:
+                delta = hash64(content, new[STAMP] ^ new[ORIGIN] ^ seed) + new[EXPIRES]
+            else:
+                delta = self._contribution(content, new)
+        if old is not None and old[STATE] != DEAD:
+            if old[TOUCH] == old[STAMP]:
+                delta -= hash64(content, old[STAMP] ^ old[ORIGIN] ^ seed) + old[EXPIRES]
+            else:
+                delta -= self._contribution(content, old)
+        sums = self.sums
+        sums[bucket] = sums[bucket] + delta & MASK
+        self.total += delta
+        if old is None and new is not None:
+            self._list(key, bucket)
+        elif old is not None and new is None:
+            self._unlist(bucket)
+
+    def add(self, entries: Sequence[tuple[Key, Entry]]) -> None:
+        """Follow new live entries with their first lease. As `change`, for many of them."""
+        seed, sums, groups, counts = self.seed, self.sums, self._groups, self._counts
+        total = self.total
+        contents = contents_of([key for key, _ in entries])
+        salts = [entry[STAMP] ^ entry[ORIGIN] ^ seed for _, entry in entries]
+        places, versions = map(hash64, contents, repeat(seed)), map(hash64, contents, salts)
+        for (key, entry), place, version in zip(entries, places, versions, strict=True):
+            bucket = place >> BUCKET_SHIFT
+            delta = version + entry[EXPIRES]
+            sums[bucket] = sums[bucket] + delta & MASK
+            total += delta
+            counts[bucket] += 1
+            listed = groups[bucket >> _GROUP_WIDTH]
+            if listed is None:
+                groups[bucket >> _GROUP_WIDTH] = [key]
+            else:
+                listed.append(key)
+        self.total = total & MASK
+
+    def remove(self, keys: Sequence[Key], entries: Sequence[Entry]) -> list[int]:
+        """Follow visible entries that are forgotten, and return the `keyhash64` of each.
+
+        A group lists its keys in the order of their arrival, so old ones are near its front. `tidy` unlists the others.
+        """
+        seed, sums, counts, groups = self.seed, self.sums, self._counts, self._groups
+        total = self.total
+        contents = contents_of(keys)
+        places = list(map(hash64, contents, repeat(seed)))
+        for key, content, place, entry in zip(keys, contents, places, entries, strict=True):
+            if entry[TOUCH] == entry[STAMP]:
+                delta = hash64(content, entry[STAMP] ^ entry[ORIGIN] ^ seed) + entry[EXPIRES]
+            else:
+                delta = self._contribution(content, entry)
+            bucket = place >> BUCKET_SHIFT
+            sums[bucket] = sums[bucket] - delta & MASK
+            total -= delta
+            counts[bucket] -= 1
+            listed = groups[bucket >> _GROUP_WIDTH] or []
+            try:
+                del listed[listed.index(key, 0, _FRONT)]
+            except ValueError:
+                self._stale[bucket >> _GROUP_WIDTH] += 1
+        self.total = total & MASK
+        return places
+
+    def tidy(self, groups: range) -> None:
+        for number in groups:
+            if self._stale[number]:
+                self.keys_of_group(number)
+
+    def root(self) -> int:
+        self.total &= MASK
+        return self.total
+
+    def span(self, low: int, high: int) -> tuple[int, int]:
+        return sum(self.sums[low:high]) & MASK, sum(self._counts[low:high])
+
+    def _filled_groups(self, first: int) -> Iterable[int]:
+        return compress(range(first, GROUPS), islice(self._groups, first, None))
+
+    def keys_of_group(self, group: int) -> list[Key]:
+        listed = self._groups[group]
+        if listed is None:
+            return []
+        if self._stale[group]:
+            listed = self._groups[group] = self._held(listed)
+            self._stale[group] = 0
+        return list(listed)
+
+    def _equals(self, fresh: Digest) -> bool:
+        return fresh.sums == self.sums and fresh._counts == self._counts
+
+    def _contribution(self, content: bytes, entry: Entry) -> int:
+        stamp, origin, touch, toucher, expires, *_ = entry
+        version = hash64(content, stamp ^ origin ^ self.seed)
+        return version + expires if touch == stamp else hash64(_row(touch, toucher, expires), version)
+
+    def _list(self, key: Key, bucket: int) -> None:
+        """Count and list a new key."""
+        self._counts[bucket] += 1
+        group = bucket >> _GROUP_WIDTH
+        listed = self._groups[group]
+        if listed is None:
+            self._groups[group] = [key]
+        else:
+            listed.append(key)
+
+    def _unlist(self, bucket: int) -> None:
+        """Count a key that is forgotten. It stays listed until half of its group is stale."""
+        self._counts[bucket] -= 1
+        group = bucket >> _GROUP_WIDTH
+        self._stale[group] += 1
+        listed = self._groups[group]
+        if listed is not None and self._stale[group] * 2 > len(listed) + 8:
+            self._groups[group] = self._held(listed)
+            self._stale[group] = 1  # the map still holds this key
+
+    def _held(self, listed: list[Key]) -> list[Key]:
+        """Those keys of a group that have an entry. One that was forgotten and has come again keeps its later place."""
+        entries = self._entries
+        return [*reversed(dict.fromkeys([key for key in reversed(listed) if key in entries]))]

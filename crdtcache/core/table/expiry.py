@@ -1,0 +1,143 @@
+"""The keys in the order of their expiry, so that no sweep looks at keys that are not due."""
+
+from __future__ import annotations
+
+import heapq
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from itertools import islice
+from typing import Final
+
+from crdtcache.core.entry import Key
+from crdtcache.core.table.buckets import Buckets
+
+__all__ = ["Expiring", "Wheel"]
+
+_NEAR: Final = 6  # bits of a slot of 64 ms
+_FAR: Final = 16  # of 65 s
+
+
+class _Slots:
+    """Slots of keys by number. `keys.discard` may drop a slot; its number leaves the heap later."""
+
+    __slots__ = ("_heap", "keys")
+
+    def __init__(self) -> None:
+        self.keys = Buckets()
+        self._heap: list[int] = []
+
+    def add(self, number: int, key: Key) -> None:
+        if self.keys.add(number, key):
+            heapq.heappush(self._heap, number)
+            if len(self._heap) > 2 * len(self.keys) + 16:
+                self._heap = sorted(self.keys)
+
+    def first(self) -> int | None:
+        heap = self._heap
+        while heap and heap[0] not in self.keys:
+            heapq.heappop(heap)
+        return heap[0] if heap else None
+
+
+class Expiring(ABC):
+    """What can be read of the order of expiry."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def __len__(self) -> int:
+        """How many keys expire."""
+
+    @abstractmethod
+    def first_slots(self) -> tuple[int | None, int | None]:
+        """The numbers of the first near slot and of the first far slot."""
+
+    def next_ms(self) -> int | None:
+        """The wall time at which `Table.due` may next return a key, at most 64 ms early or late."""
+        near, far = self.first_slots()
+        times = []
+        if near is not None:
+            times.append((near + 1) << _NEAR)
+        if far is not None:
+            times.append((far - 1) << _FAR)
+        return min(times) if times else None
+
+
+class Wheel(Expiring):
+    """The keys by expiry time, in slots: of 64 ms for the next minute, of 65 s for later. A key is in one slot.
+
+    Decision: slots instead of a heap of keys, because a key can leave its slot at once. A heap would keep a stale
+    reference for each eviction and each touch until its time has come, which may be a year.
+    """
+
+    __slots__ = ("_far", "_moved", "_near")
+
+    def __init__(self) -> None:
+        self._near = _Slots()
+        self._far = _Slots()
+        self._moved = 0  # far slots below this number are being moved to near ones, and are never made again
+
+    def __len__(self) -> int:
+        return sum(map(len, self._near.keys.values())) + sum(map(len, self._far.keys.values()))
+
+    def add(self, key: Key, expires_ms: int, was_ms: int = 0) -> None:
+        """Note that `key` expires. `was_ms` is its previous expiry, or 0."""
+        far = expires_ms >> _FAR
+        if was_ms:
+            if was_ms >> _FAR == far >= self._moved:
+                return
+            self.discard(key, was_ms)
+        if far < self._moved:
+            self._near.add(expires_ms >> _NEAR, key)
+        else:
+            self._far.add(far, key)
+
+    def discard(self, key: Key, was_ms: int) -> None:
+        """`key` was to expire at `was_ms`, and does not any more."""
+        far = was_ms >> _FAR
+        self._far.keys.discard(far, key)
+        if far < self._moved:
+            self._near.keys.discard(was_ms >> _NEAR, key)
+
+    def due(self, now_ms: int, expires_of: Callable[[Key], int], most: int | None = None) -> list[Key]:
+        """Take out the keys that have expired at `now_ms`. `expires_of` gives the current expiry of a key; 0 for none.
+
+        Returns at most about `most` keys. If there are more, the next call continues.
+        """
+        self._bring_near(now_ms, expires_of, most)
+        ready: dict[Key, None] = {}
+        while (slot := self._near.first()) is not None and slot << _NEAR <= now_ms:
+            keys = self._near.keys[slot]
+            later: dict[Key, None] = {}
+            while keys and (most is None or len(ready) < most):  # a step looks at no more keys than it takes
+                key, _ = keys.popitem()
+                expires = expires_of(key)
+                if 0 < expires <= now_ms:
+                    ready[key] = None
+                elif expires >> _NEAR == slot:
+                    later[key] = None
+            keys.update(reversed(later.items()))
+            if keys:
+                break
+            del self._near.keys[slot]
+        return list(ready)
+
+    def _bring_near(self, now_ms: int, expires_of: Callable[[Key], int], most: int | None) -> None:
+        """Move the keys of the far slots that begin within a minute."""
+        while (far := self._far.first()) is not None and (far - 1) << _FAR <= now_ms:
+            self._moved = far + 1
+            keys = self._far.keys[far]
+            # There is a minute until the slot begins, so other threads get the lock between two steps.
+            count = 4 * most if most is not None and now_ms < far << _FAR else None
+            for key in list(islice(keys, count)):
+                del keys[key]
+                expires = expires_of(key)
+                if expires >> _FAR == far:
+                    self._near.add(expires >> _NEAR, key)
+            if keys:
+                break
+            del self._far.keys[far]
+
+    def first_slots(self) -> tuple[int | None, int | None]:
+        """As `Expiring.first_slots`."""
+        return self._near.first(), self._far.first()

@@ -1,0 +1,208 @@
+"""The order of use, and the default eviction policy (V1, V3). Three groups list the values that a lookup may return.
+
+    young    read or written by this process lately; about a quarter of the limit
+    old      used by this process before that, the least recently used first
+    unused   written by others and never read here, the earliest first
+
+A use moves a value to the young group. For each new value, a few of the earliest young ones become old. Unused values
+are evicted first while they have more than a quarter of the limit, and otherwise old ones.
+
+Decision: groups instead of one linked list, because a hit in the young one changes nothing, so it takes no lock.
+`python -m tests.bench hits` compares the hit ratio with LRU's. A table for up to 1,000 values keeps the exact order of
+the used ones (`InOrder`), because there a caller may know which key is next.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import ClassVar, Final, cast
+
+from crdtcache.core.entry import VALUE, Entry, Key
+from crdtcache.core.table.budget import PythonBudget, weight
+
+__all__ = ["Lru", "is_exact"]
+
+
+class InOrder(OrderedDict[Key, Entry]):
+    """A young group in the exact order of use: the last used key is the last one. `get` does not count as a use.
+
+    Each step is one call of C, so readers need no lock.
+    """
+
+    __slots__ = ()
+
+    def __getitem__(self, key: Key) -> Entry:
+        entry = _item_of(self, key)
+        try:  # noqa: SIM105 - `suppress` takes as long as the rest
+            self.move_to_end(key)
+        except KeyError:  # another thread has just evicted it
+            pass
+        return entry
+
+    def __setitem__(self, key: Key, entry: Entry) -> None:
+        super().__setitem__(key, entry)
+        self.move_to_end(key)
+
+
+_item_of = cast("Callable[[dict[Key, Entry], Key], Entry]", dict.__getitem__)
+_set_in_place = cast("Callable[[dict[Key, Entry], Key, Entry], None]", OrderedDict.__setitem__)
+_EXACT: Final = 1_000  # up to this `maxsize`, the order is exact
+_AGING: Final = 64  # after so many new values, four times as many young ones may become old
+
+
+def is_exact(maxsize: int | None) -> bool:
+    """Whether an LRU table of this size keeps the exact order of its used values."""
+    return maxsize is not None and maxsize <= _EXACT
+
+
+class Lru:
+    """The groups of one table. Only the table calls it. Another policy overrides `oldest`, and keeps its own order.
+
+    `young` and `old` are never replaced by other dicts, because readers without a lock hold references to them.
+    """
+
+    DOES: ClassVar[str] = "evicts the least recently used values"  # for messages
+    __slots__ = ("_budget", "_new", "_unused_bytes", "old", "unused", "young")
+
+    def __init__(self, budget: PythonBudget, *, exact: bool = True) -> None:
+        self.young: dict[Key, Entry] = InOrder() if exact and is_exact(budget.maxsize) else {}
+        self.old: OrderedDict[Key, Entry] = OrderedDict()
+        self.unused: OrderedDict[Key, Entry] = OrderedDict()
+        budget.groups = self.young, self.old, self.unused
+        self._budget = budget
+        self._unused_bytes = 0
+        self._new = 0  # values since young ones last became old
+
+    def is_used(self, key: Key) -> bool:
+        """Whether this process has read or written the value of `key` since it came into memory."""
+        return key in self.young or key in self.old
+
+    def promote(self, key: Key) -> Entry | None:
+        """Move `key` to the young group, because it was used. Returns its entry; None if it is in no group."""
+        entry = self.young.get(key) or self.old.get(key) or self.unused.get(key)
+        if entry is not None:
+            self.young[key] = entry
+            if self.old.pop(key, None) is None and self.unused:
+                self._drop_unused(key)
+            self._new += 1
+            # Until the table is nearly full, each key takes the lock for its first read only.
+            if not self._new % _AGING and self._budget.is_filled(7):
+                self._age()
+        return entry
+
+    def show(self, key: Key, entry: Entry) -> None:
+        """Put a live entry into the young group."""
+        self.enter(key, entry, used=True)
+
+    def enter(self, key: Key, entry: Entry, used: bool) -> None:
+        """Show an entry that was just written. The write of another node is no use: a value in use keeps its place."""
+        if used:
+            self.young[key] = entry
+            if self.old.pop(key, None) is None and self.unused:
+                self._drop_unused(key)
+        elif key in self.young:
+            (_set_in_place if self.young.__class__ is InOrder else dict.__setitem__)(self.young, key, entry)
+        elif key in self.old:
+            self.old[key] = entry
+        else:
+            self._drop_unused(key)
+            self.unused[key] = entry
+            self._unused_bytes += weight(entry[VALUE])
+
+    def enter_all(self, entries: Sequence[tuple[Key, Entry]], value_bytes: int) -> None:
+        """As `enter`, for new keys that others have written."""
+        unused = self.unused
+        for key, entry in entries:
+            unused[key] = entry
+        self._unused_bytes += value_bytes
+
+    def grew(self, count: int, size: int) -> None:
+        """So many values are new or much larger, and take `size` more bytes."""
+        self._new += count
+        most = self._budget.max_bytes
+        if self._new >= _AGING or (most is not None and size > most // (16 * _AGING)):  # that counts as `_AGING` values
+            self._age()
+
+    def _drop_unused(self, key: Key) -> bool:
+        entry = self.unused.pop(key, None)
+        if entry is not None:
+            self._unused_bytes -= weight(entry[VALUE])
+        return entry is not None
+
+    def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
+        """As `Table.inherit`."""
+        for key in keys:
+            if key not in self.unused:
+                continue
+            if used:
+                self.old[key] = self.unused[key]
+                self._drop_unused(key)
+            (self.old if used else self.unused).move_to_end(key, last=False)
+
+    def hide(self, key: Key, evicted: bool = False) -> bool:  # noqa: ARG002 - for other policies
+        """Take a key out of the groups. Returns whether it was in one. `evicted`: a ghost takes its place."""
+        return self.old.pop(key, None) is not None or self.young.pop(key, None) is not None or self._drop_unused(key)
+
+    def forget_all(self, keys: Iterable[Key]) -> None:
+        """These keys, which are in no group, have no entry any more."""
+
+    def hide_all(self) -> None:
+        """Take every key out of the groups."""
+        self.young.clear()
+        self.old.clear()
+        self.unused.clear()
+        self._unused_bytes = 0
+
+    def _age(self) -> None:
+        """Make the earliest young values old, while the young ones take more than a quarter of the limit."""
+        self._new = 0
+        if self.young.__class__ is InOrder:
+            return
+        budget = self._budget
+        fit = budget.maxsize if budget.maxsize is not None else 1 << 63
+        if budget.max_bytes is not None:  # values of today's size, in the memory that the index leaves
+            values = budget.value_bytes
+            growth = (values + max(budget.max_bytes - budget.bytes, 0)) / max(values, 1)
+            fit = min(fit, int(budget.live * growth))
+        if 4 * len(self.young) > fit:
+            self._make_old(min(4 * _AGING, len(self.young) - fit // 4))
+
+    def _make_old(self, count: int) -> None:
+        young, old = self.young, self.old
+        for key in list(islice(young, count)):
+            old[key] = young[key]
+            del young[key]
+
+    def rest(self) -> None:
+        """Make all young values old."""
+        for key in [*self.young]:  # a copy: a reader may change the order meanwhile
+            self.old[key] = _item_of(self.young, key)
+            del self.young[key]
+
+    def oldest(self) -> Key:
+        """The live key that is evicted next (V1). There must be one."""
+        young, old, unused = self.young, self.old, self.unused
+        if unused and (not (young or old) or self._has_many_unused()):
+            return next(iter(unused))
+        if young.__class__ is not InOrder and len(young) > len(old):  # they were all read while the cache had room
+            self._make_old(min(4 * _AGING, (len(young) - len(old) + 1) // 2))
+        while young and not old:
+            with suppress(RuntimeError):  # a reader changed the order between the two steps
+                return next(iter(young))
+        return next(iter(old))
+
+    def _has_many_unused(self) -> bool:
+        """Whether unused values have more than a quarter of the limit that is reached. One may have just come."""
+        count, budget = len(self.unused), self._budget
+        if budget.crowded():
+            return count > 1 and 4 * (self._unused_bytes + budget.index_bytes * count) > budget.value_bytes
+        return count > 1 and 3 * count > len(self.young) + len(self.old)
+
+    def check(self) -> None:
+        """Raise AssertionError unless the groups agree with each other."""
+        assert self._unused_bytes == sum([weight(entry[VALUE]) for entry in self.unused.values()]), "unused bytes"
+        keys = [*self.unused, *self.old, *self.young]
+        assert len(dict.fromkeys(keys)) == len(keys), "a key in two groups"

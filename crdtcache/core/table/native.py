@@ -1,0 +1,124 @@
+"""The table in C (`crdtcache/native`), with the parts that are rarely hot and stay in Python.
+
+This module can be imported only where the extension is built.
+"""
+# ruff: noqa: D102 - `Table` documents the methods
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from crdtcache.core.entry import LIVE, STATE, Entry, Key
+from crdtcache.core.table.budget import Budget
+from crdtcache.core.table.digest import Tree
+from crdtcache.core.table.expiry import Expiring
+from crdtcache.core.table.lru import is_exact
+from crdtcache.core.table.prefixes import Prefixes
+from crdtcache.core.table.table import Table, no_text
+from crdtcache.native import compiled
+
+__all__ = ["IS_SIEVE", "NATIVE_INDEX_BYTES", "NativeTable"]
+
+NATIVE_INDEX_BYTES: Final = 110
+"""The memory of one entry besides its key and value: 96 bytes of record, 5 of index, and what `malloc` rounds up."""
+
+_YOUNG, _OLD, _ENTRIES, _FORMER = 1, 2, 4, 5  # the parts of a `View`, as in views.c
+IS_SIEVE: Final = {"lru": False, "sieve": True}  # the policies that exist in C
+
+
+class _View(compiled.View, Mapping[Key, Entry]):
+    __slots__ = ()
+
+
+class _Wheel(compiled.Wheel, Expiring):
+    __slots__ = ()
+
+
+class _Digest(compiled.Digest, Tree):
+    __slots__ = ("_entries", "seed")
+
+    def __init__(self, table: NativeTable, *, seed: int) -> None:
+        self._entries, self.seed = table.entries, seed
+
+
+class _Budget(compiled.Budget, Budget):
+    maxsize: int | None = None
+    max_bytes: int | None = None
+
+    def __init__(self, _table: NativeTable, *, limits: tuple[int | None, int | None], index_bytes: int) -> None:
+        Budget.__init__(self, *limits, index_bytes)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        super().__setattr__(name, value)
+        limits = self.maxsize, self.max_bytes
+        self._set_limits(*[sys.maxsize if limit is None else min(limit, sys.maxsize) for limit in limits])
+
+
+class _Prefixes(Prefixes):
+    """Until it is first used, the table does not call it."""
+
+    __slots__ = ("table",)
+    table: NativeTable
+
+    def prepare(self, begin: str) -> None:
+        if ":" in begin:
+            self.table.watcher = self._follow
+        super().prepare(begin)
+
+    def _follow(self, key: Key, new: bool) -> None:
+        self.change([key], new=new)
+
+
+class NativeTable(compiled.Table, Table):
+    """A `Table` of records in C. `index_bytes` is what an entry is accounted with, besides its key and value."""
+
+    def __init__(
+        self,
+        maxsize: int | None,
+        max_bytes: int | None,
+        policy: str = "lru",
+        *,
+        seed: int | None = None,
+        text_of: Callable[[Key], str] = no_text,
+        index_bytes: int = NATIVE_INDEX_BYTES,
+    ) -> None:
+        self.budget = budget = _Budget(self, limits=(maxsize, max_bytes), index_bytes=index_bytes)
+        is_sieve = IS_SIEVE[policy]
+        super().__init__(is_sieve, is_exact(maxsize) and not is_sieve, seed, tuple(budget.index.values()))
+        self.entries, self.former = _View(self, _ENTRIES), _View(self, _FORMER)
+        self.young, self.old = _View(self, _YOUNG), _View(self, _OLD)
+        self.pinned = self._pinned
+        self.expiring = _Wheel(self)
+        self.prefixes = prefixes = _Prefixes(self.entries, budget, text_of)
+        prefixes.table = self
+        self._digest = _Digest(self, seed=seed) if seed is not None else None
+
+    def add(self, entries: Sequence[tuple[Key, Entry]]) -> None:
+        self._add(entries)
+        if self.prefixes.levels:
+            self.prefixes.change([key for key, _ in entries], new=True)
+
+    def drop(self, keys: Sequence[Key]) -> tuple[list[int], list[Entry]]:
+        ghosts = list(map(self.entries.__getitem__, keys))
+        for key in keys:
+            self.replace(key, None, None)
+        return list(map(self.digest.keyhash64, keys)), ghosts
+
+    def rebuild(self, shows: Callable[[Key, Entry], bool] | None) -> None:
+        self.prefixes.levels, self.prefixes.waiting = {}, []
+        self.watcher = None
+        self._rebuild(shows is None)
+        self._pinned.clear()
+        for key, entry in self.entries.items():
+            if entry[STATE] == LIVE and shows is not None and shows(key, entry):
+                self.show(key, entry)
+
+    def keys(self) -> list[Key]:
+        keys = self._keys_by_use(sys.maxsize, False)
+        keys += self._pinned
+        return keys
+
+    def recent(self, count: int | None = None) -> list[Key]:
+        return self._keys_by_use(sys.maxsize if count is None else count, True)

@@ -1,0 +1,90 @@
+"""Finds the keys that begin with a name and a colon, without a look at all others.
+
+The index has a level for each depth of names that was asked for: "tenant:" has depth 1, "tenant:acme:" depth 2. A level
+sorts the keys into buckets by a hash of their beginning. A bucket may hold keys of other names, too.
+
+Decision: a level is built at its first use, in steps. So a cache without namespaces pays nothing, in time or memory.
+Refused: a dict for each name. With keys such as "user:42:cart", that would be a dict for each key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final
+
+from crdtcache.core.entry import Entry, Key
+from crdtcache.core.table.buckets import Buckets
+from crdtcache.core.table.budget import Budget
+from crdtcache.core.table.digest import hash64
+
+__all__ = ["Prefixes"]
+
+_DEEPEST: Final = 4  # longer names share the bucket of their beginning
+_BUCKETS: Final = 4_096
+_KEY_BYTES: Final = 64  # of a key in one level
+
+
+def _bucket_of(text: str, depth: int) -> int | None:
+    """The bucket of `text` in a level; None if it has fewer colons."""
+    parts = text.split(":", depth)
+    if len(parts) <= depth:
+        return None
+    return hash64(text[: len(text) - len(parts[-1])].encode(errors="replace")) % _BUCKETS
+
+
+class Prefixes:
+    """The index over `entries`. `text_of` gives the text of a key that is no string. Empty until it is first used."""
+
+    __slots__ = ("_budget", "_entries", "_text_of", "levels", "waiting")
+
+    def __init__(self, entries: Mapping[Key, Entry], budget: Budget, text_of: Callable[[Key], str]) -> None:
+        self._entries = entries
+        self._budget = budget
+        self._text_of = text_of
+        self.levels: dict[int, Buckets] = {}
+        self.waiting: list[Key] = []  # keys that a new level lacks; `step` adds them
+
+    def prepare(self, begin: str) -> None:
+        """Begin to build the level for `begin`, unless it is there."""
+        depth = min(begin.count(":"), _DEEPEST)
+        if depth and depth not in self.levels:
+            self.waiting = list(self._entries)[::-1]
+            self.levels[depth] = Buckets()
+
+    def step(self, count: int) -> None:
+        """Add the next `count` keys that wait."""
+        self.change([key for key in reversed(self.waiting[-count:]) if key in self._entries], new=True)
+        del self.waiting[-count:]
+
+    def below(self, begin: str) -> list[Key]:
+        """The keys of all entries whose text begins with `begin`. Without a colon in it, this looks at all."""
+        keys = self.candidates(begin)
+        return [key for key in keys if (key if key.__class__ is str else self._text_of(key)).startswith(begin)]
+
+    def candidates(self, begin: str) -> Collection[Key]:
+        """The keys that `below` looks at: one bucket, or all keys while its level is being built."""
+        self.prepare(begin)
+        depth = min(begin.count(":"), _DEEPEST)
+        if depth and not self.waiting:
+            return self.levels[depth].get(_bucket_of(begin, depth) or 0, ())
+        return self._entries
+
+    def change(self, keys: Iterable[Key], *, new: bool) -> None:
+        """These keys have an entry now (`new`), or none any more. Only the table calls it."""
+        grown = 0
+        for key in keys if self.levels else ():
+            text = key if key.__class__ is str else self._text_of(key)
+            for depth, level in self.levels.items():
+                bucket = _bucket_of(text, depth)
+                if bucket is None or (key in level.get(bucket, ())) is new:
+                    continue
+                (level.add if new else level.discard)(bucket, key)
+                grown += _KEY_BYTES if new else -_KEY_BYTES
+        self._budget.reserve(grown)
+
+    def check(self) -> None:
+        """Raise AssertionError unless each level has exactly the keys that belong into it."""
+        for depth, level in self.levels.items() if not self.waiting else ():
+            due = {key: _bucket_of(self._text_of(key), depth) for key in self._entries}
+            held = {key: bucket for bucket, keys in level.items() for key in keys}
+            assert held == {key: bucket for key, bucket in due.items() if bucket is not None}, "index of names"

@@ -1,0 +1,207 @@
+"""The table in Python: the reference for the native one, and the fallback where that is not built."""
+# ruff: noqa: D102 - `Table` documents the methods
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain, islice
+from typing import Any
+
+from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STATE, VALUE, Entry, Key, Packed
+from crdtcache.core.table.budget import INDEX_BYTES, PythonBudget, weight, weights
+from crdtcache.core.table.digest import Digest
+from crdtcache.core.table.expiry import Wheel
+from crdtcache.core.table.policies import POLICIES
+from crdtcache.core.table.prefixes import Prefixes
+from crdtcache.core.table.table import Table, no_text
+
+__all__ = ["PythonTable"]
+
+
+class PythonTable(Table):
+    """A `Table` of dicts. `index_bytes` is what an entry is accounted with, besides its key and value."""
+
+    budget: PythonBudget
+    expiring: Wheel
+    _digest: Digest | None
+
+    def __init__(
+        self,
+        maxsize: int | None,
+        max_bytes: int | None,
+        policy: str = "lru",
+        *,
+        seed: int | None = None,
+        text_of: Callable[[Key], str] = no_text,
+        index_bytes: int = INDEX_BYTES,
+    ) -> None:
+        self._entries: dict[Key, Entry] = {}
+        self._pinned = {}
+        self._former: dict[Key, Entry] = {}
+        self.budget = PythonBudget(maxsize, max_bytes, index_bytes, self._pinned)
+        self._order = POLICIES[policy](self.budget)
+        self._digest = Digest(self._entries, seed) if seed is not None else None
+        self.expiring = Wheel()
+        self.prefixes = Prefixes(self._entries, self.budget, text_of)
+        self.entries, self.pinned, self.former = self._entries, self._pinned, self._former
+        self.young, self.old = self._order.young, self._order.old
+
+    # ---- entries --------------------------------------------------------------------------------------------------
+
+    def replace(self, key: Key, entry: Entry | None, old: Entry | None, used: bool = True, /) -> None:
+        if self._digest is not None:
+            self._digest.change(key, old, entry)
+        if entry is None:
+            if old is not None:
+                self._forget(key, old)
+            return
+        state = entry[STATE]
+        if old is not None and state == old[STATE] == LIVE:  # as `recount`, without its calls: most writes come here
+            value: Any = entry[VALUE]
+            before: Any = old[VALUE]
+            kind = type(value)
+            by_length = kind is type(before) and (
+                value.isascii() and before.isascii() if kind is str else kind is Packed
+            )
+            grown = len(value) - len(before) if by_length else weight(value) - weight(before)
+            self.budget.bytes += grown
+        else:
+            grown = self.budget.recount(key, entry, old)
+        self._entries[key] = entry
+        if state == LIVE:
+            self._order.enter(key, entry, used)
+            if self._former:
+                self._drop_former(key)
+            if old is None or old[STATE] or grown > self.budget.index_bytes:
+                self._order.grew(1, grown)
+        elif old is not None and (old[STATE] == LIVE or (state != GHOST and key in self._former)):
+            if self._former:
+                self._drop_former(key)
+            self._order.hide(key, state == GHOST)
+        expires, was = entry[EXPIRES], old[EXPIRES] if old is not None and old[STATE] != DEAD else 0
+        if expires and state != DEAD:
+            self.expiring.add(key, expires, was)
+        elif was:
+            self.expiring.discard(key, was)
+        if old is None and self.prefixes.levels:
+            self.prefixes.change([key], new=True)
+
+    def _forget(self, key: Key, old: Entry) -> None:
+        del self._entries[key]
+        self.budget.count(old[STATE], -self.budget.size_of(key, old))
+        if self._former:
+            self._drop_former(key)
+        self._order.hide(key)
+        if old[EXPIRES]:
+            self.expiring.discard(key, old[EXPIRES])
+        if self.prefixes.levels:
+            self.prefixes.change([key], new=False)
+
+    def add(self, entries: Sequence[tuple[Key, Entry]]) -> None:
+        if self._digest is not None:
+            self._digest.add(entries)
+        keys, values = [key for key, _ in entries], weights([entry[VALUE] for _, entry in entries])
+        self.budget.count(LIVE, self.budget.index_bytes * len(entries) + weights(keys) + values)
+        self._order.enter_all(entries, values)
+        for key, entry in entries:
+            if entry[EXPIRES]:
+                self.expiring.add(key, entry[EXPIRES])
+        self._entries.update(entries)
+        self._order.grew(len(entries), values)
+        self.prefixes.change(keys, new=True)
+
+    def drop(self, keys: Sequence[Key]) -> tuple[list[int], list[Entry]]:
+        ghosts = list(map(self._entries.pop, keys))
+        values = [value for ghost in ghosts if (value := ghost[VALUE]) is not None]
+        plain = weight(None) * (len(keys) - len(values))
+        self.budget.count(GHOST, -self.budget.index_bytes * len(keys) - weights(keys) - weights(values) - plain)
+        for key, ghost in zip(keys, ghosts, strict=True):
+            if ghost[EXPIRES]:
+                self.expiring.discard(key, ghost[EXPIRES])
+        self.prefixes.change(keys, new=False)
+        self._order.forget_all(keys)
+        assert self._digest is not None, "this table was made without a seed"
+        return self._digest.remove(keys, ghosts), ghosts
+
+    def rebuild(self, shows: Callable[[Key, Entry], bool] | None) -> None:
+        self.hide_all()
+        if shows is None:
+            self._entries.clear()
+        self.expiring = Wheel()
+        self.prefixes.levels, self.prefixes.waiting = {}, []
+        self.budget.reset()
+        for key, entry in self._entries.items():
+            self.budget.count(entry[STATE], self.budget.size_of(key, entry))
+            if entry[STATE] == LIVE and shows is not None and shows(key, entry):
+                self._order.show(key, entry)
+            if expires := self.expiry_of(key):
+                self.expiring.add(key, expires)
+        if self._digest is not None:
+            self._digest.rebuild()
+
+    # ---- what lookups find ----------------------------------------------------------------------------------------
+
+    def shown(self, key: Key) -> Entry | None:
+        return self.young.get(key) or self.old.get(key) or self._order.unused.get(key) or self._pinned.get(key)
+
+    def keys(self) -> list[Key]:
+        return [*self._order.unused, *self.old, *self.young, *self._pinned]
+
+    def show(self, key: Key, entry: Entry) -> None:
+        if self._entries[key][STATE] == GHOST:
+            if key not in self._former:
+                self._former[key] = entry
+                self.budget.count(LIVE, weight(entry[VALUE]))
+            entry = self._former[key]
+        self._order.show(key, entry)
+
+    def hide(self, key: Key) -> bool:
+        if self._former:
+            self._drop_former(key)
+        return self._order.hide(key)
+
+    def hide_all(self) -> None:
+        for key in list(self._former):
+            self._drop_former(key)
+        self._order.hide_all()
+        self._pinned.clear()
+
+    def _drop_former(self, key: Key) -> None:
+        former = self._former.pop(key, None)
+        if former is not None:
+            self.budget.count(LIVE, -weight(former[VALUE]))
+
+    # ---- order of use ---------------------------------------------------------------------------------------------
+
+    def promote(self, key: Key) -> Entry | None:
+        return self._order.promote(key) or self._pinned.get(key)
+
+    def is_used(self, key: Key) -> bool:
+        return self._order.is_used(key)
+
+    def recent(self, count: int | None = None) -> list[Key]:
+        order = self._order
+        young = [*order.young]  # a copy: a reader may change the order between two steps
+        return list(islice(chain(reversed(young), reversed(order.old), reversed(order.unused)), count))
+
+    def oldest(self) -> Key:
+        return self._order.oldest()
+
+    def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
+        self._order.inherit(keys, used=used)
+
+    def rest(self) -> None:
+        self._order.rest()
+
+    # ---- order of expiry ------------------------------------------------------------------------------------------
+
+    def due(self, now_ms: int, most: int) -> list[Key]:
+        return self.expiring.due(now_ms, self.expiry_of, most)
+
+    def schedule(self, key: Key) -> None:
+        if expires := self.expiry_of(key):
+            self.expiring.add(key, expires, expires)
+
+    def check(self) -> None:
+        super().check()
+        self._order.check()

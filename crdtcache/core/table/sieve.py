@@ -1,0 +1,131 @@
+"""SIEVE: a policy of eviction that one scan over many keys cannot spoil.
+
+The keys stand in the order in which they came. A hand goes over them from the oldest on. It spares each key that was
+used since the hand last came by, and evicts the first other one. So a key that is used once goes soon.
+
+One addition: if this process writes a key soon after evicting its value, the key was needed twice. That counts as a
+use. In a cluster, each node sees only a part of the reads, so popular keys are often evicted before their first hit.
+A node without peers keeps no evicted keys, and follows the paper exactly.
+
+Source: Zhang and others, "SIEVE is Simpler than LRU", NSDI 2024.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from crdtcache.core.entry import Entry, Key
+from crdtcache.core.table.budget import PythonBudget
+from crdtcache.core.table.lru import Lru
+
+__all__ = ["Sieve"]
+
+_MOST_SPARED: Final = 64  # in a row; the lock is held meanwhile, and all 100,000 keys may have been used
+
+
+class Sieve(Lru):
+    """The young group has the keys that were used since the hand last came by."""
+
+    DOES = "also resists scans"
+    __slots__ = ("_ahead", "_evicted", "_generation", "_noted", "_passed")
+
+    def __init__(self, budget: PythonBudget) -> None:
+        super().__init__(budget, exact=False)  # the order of use does not count here
+        self._ahead: OrderedDict[Key, None] = OrderedDict()  # from the hand on to the newest key
+        self._passed: OrderedDict[Key, None] = OrderedDict()  # older keys, which the hand has spared
+        # The keys of ghosts, each with the generation of its eviction. A generation has as many as there are values.
+        self._evicted: dict[Key, int] = {}
+        self._generation = self._noted = 0
+
+    def show(self, key: Key, entry: Entry) -> None:
+        """Show an entry, and count this as a use."""
+        super().enter(key, entry, used=True)
+        self._evicted.pop(key, None)
+        if key not in self._passed:
+            self._ahead.setdefault(key)
+
+    def enter(self, key: Key, entry: Entry, used: bool) -> None:
+        """A key that was not shown counts as used only if it returns soon by an own write."""
+        if key not in self._passed and key not in self._ahead:
+            self._ahead[key], self.old[key] = None, entry
+            used = self._evicted.pop(key, -2) >= self._generation - 1 and used
+        super().enter(key, entry, used)
+
+    def enter_all(self, entries: Sequence[tuple[Key, Entry]], value_bytes: int) -> None:  # noqa: ARG002 - none is unused
+        """As `Lru.enter_all`."""
+        for key, entry in entries:
+            self.enter(key, entry, used=False)
+
+    def hide(self, key: Key, evicted: bool = False) -> bool:
+        """As `Lru.hide`."""
+        if evicted:
+            self._note_evicted(key)
+        else:
+            self._evicted.pop(key, None)
+        self._ahead.pop(key, None)
+        self._passed.pop(key, None)
+        if not self._ahead:
+            self._turn()
+        return super().hide(key)
+
+    def forget_all(self, keys: Iterable[Key]) -> None:
+        """As `Lru.forget_all`."""
+        for key in keys:
+            self._evicted.pop(key, None)
+
+    def hide_all(self) -> None:
+        """As `Lru.hide_all`."""
+        self._ahead.clear()
+        self._passed.clear()
+        self._evicted, self._noted = {}, 0
+        super().hide_all()
+
+    def _note_evicted(self, key: Key) -> None:
+        if self._noted >= self._budget.live:
+            self._generation, self._noted = self._generation + 1, 0
+        self._evicted[key] = self._generation
+        self._noted += 1
+
+    def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
+        """As `Lru.inherit`."""
+        for key in keys:
+            if used:
+                self.promote(key)
+            elif key in self._ahead:
+                self._ahead.move_to_end(key, last=False)
+
+    def is_used(self, key: Key) -> bool:
+        """Whether `key` was used since the hand came by, or before that."""
+        return key in self.young or key in self._passed
+
+    def _age(self) -> None:
+        """Only the hand makes a key old."""
+
+    def oldest(self) -> Key:
+        """The key that is evicted next. There must be one."""
+        spared = 0
+        while True:
+            if len(self._ahead) < 2:  # the newest key has just come, and is not to go at once
+                self._turn()
+            key = next(iter(self._ahead))
+            if key not in self.young or spared == _MOST_SPARED:
+                if len(self._ahead) == 2:
+                    self._turn()
+                return key
+            self.old[key] = self.young[key]
+            del self.young[key]
+            del self._ahead[key]
+            self._passed[key] = None
+            spared += 1
+
+    def _turn(self) -> None:
+        """The hand has come to the newest key, and begins again at the oldest one."""
+        self._passed.update(self._ahead)
+        self._ahead, self._passed = self._passed, OrderedDict()
+
+    def check(self) -> None:
+        """As `Lru.check`."""
+        super().check()
+        assert {*self.young, *self.old} == {*self._ahead, *self._passed}, "keys that the hand does not reach"

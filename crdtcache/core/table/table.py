@@ -1,0 +1,195 @@
+"""The entries of one process, with their order of use, order of expiry, digest, bytes and index of names.
+
+Decision: one class changes all of them together, and nothing else changes any. Refused: each message handler changes
+the parts that it needs. That is how a published Merkle root was left stale after a merge.
+
+There are two implementations: `reference` in Python, and `native` in C. Given the same calls and the same
+`index_bytes`, they give the same answers in the same order. `choice` picks one.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Protocol
+
+from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, LOADING, STATE, VALUE, Entry, Key
+from crdtcache.core.table.budget import Budget, weight
+from crdtcache.core.table.digest import Tree
+from crdtcache.core.table.expiry import Expiring
+from crdtcache.core.table.prefixes import Prefixes
+
+__all__ = ["NewTable", "Table", "no_text"]
+
+
+def no_text(_key: Key) -> str:
+    """The `text_of` of a table whose keys belong to no namespace."""
+    return ""
+
+
+class Table(ABC):
+    """Holds entries in any state, and shows the live ones to lookups. Its methods change it; its attributes are views.
+
+    ==========  ======================================================================================================
+    `entries`   every entry that is held
+    `young`     the values that were used lately, and `old` those used before; both can be read without the lock
+    `pinned`    values that lookups find, and that are neither among the entries nor ever evicted
+    `former`    earlier values that lookups find in the place of a ghost
+    `budget`    bytes and limits
+    `digest`    the tree of sums; a table without a `seed` has none
+    `expiring`  the keys by expiry
+    `prefixes`  the keys by their beginning; `text_of` gives the text of a key that is no string
+    ==========  ======================================================================================================
+
+    An entry that is read may be a new tuple, so compare entries with `==`.
+
+    It has more than 25 public names because it is the whole contract of two implementations.
+    """
+
+    # Typed as mappings, so that the type checker refuses a change from outside.
+    entries: Mapping[Key, Entry]
+    young: Mapping[Key, Entry]
+    old: Mapping[Key, Entry]
+    pinned: Mapping[Key, Entry]
+    former: Mapping[Key, Entry]
+    budget: Budget
+    expiring: Expiring
+    prefixes: Prefixes
+    _pinned: dict[Key, Entry]
+    _digest: Tree | None
+
+    @property
+    def digest(self) -> Tree:
+        """The tree of sums."""
+        assert self._digest is not None, "this table was made without a seed"
+        return self._digest
+
+    # ---- entries --------------------------------------------------------------------------------------------------
+
+    @abstractmethod
+    def replace(self, key: Key, entry: Entry | None, old: Entry | None, used: bool = True, /) -> None:
+        """Replace `old`, the entry that is held, by `entry`. None: forget the key.
+
+        `used`: this process has written the entry, or has asked for it.
+        """
+
+    @abstractmethod
+    def add(self, entries: Sequence[tuple[Key, Entry]]) -> None:
+        """As `replace`, for many live entries of new keys, with their first lease, that others have written."""
+
+    @abstractmethod
+    def drop(self, keys: Sequence[Key]) -> tuple[list[int], list[Entry]]:
+        """As `replace` by None, for many ghosts without a `former` value. Returns their `keyhash64`, and the ghosts."""
+
+    @abstractmethod
+    def rebuild(self, shows: Callable[[Key, Entry], bool] | None) -> None:
+        """Compute all from the entries, and show the live ones that `shows` accepts. None: forget all entries, too.
+
+        The order of use and all reserved bytes are lost.
+        """
+
+    # ---- what lookups find ----------------------------------------------------------------------------------------
+
+    @abstractmethod
+    def shown(self, key: Key) -> Entry | None:
+        """The entry that a lookup of `key` finds. It may have expired since it was last looked at."""
+
+    @abstractmethod
+    def keys(self) -> list[Key]:
+        """The keys that are shown, as a copy."""
+
+    @abstractmethod
+    def show(self, key: Key, entry: Entry) -> None:
+        """Show a live entry, as one that was just used. In the place of a ghost, the first such entry stays."""
+
+    def pin(self, key: Key, entry: Entry | None) -> Entry | None:
+        """Show `entry` for a key that is hidden otherwise, and never evict it. None: unpin, and return what was."""
+        if entry is None:
+            return self._pinned.pop(key, None)
+        self._pinned[key] = entry
+        return None
+
+    @abstractmethod
+    def hide(self, key: Key) -> bool:
+        """Do not show the value of `key`, unless it is pinned. Its entry stays. Returns whether it was shown."""
+
+    @abstractmethod
+    def hide_all(self) -> None:
+        """Show nothing, not even what is pinned."""
+
+    # ---- order of use ---------------------------------------------------------------------------------------------
+
+    @abstractmethod
+    def promote(self, key: Key) -> Entry | None:
+        """As `shown`, and it counts as a use."""
+
+    @abstractmethod
+    def is_used(self, key: Key) -> bool:
+        """Whether this process has read or written the value of `key` since it came into memory."""
+
+    @abstractmethod
+    def recent(self, count: int | None = None) -> list[Key]:
+        """The keys of up to `count` values: those in use, the latest first, and then the unused ones."""
+
+    @abstractmethod
+    def oldest(self) -> Key:
+        """The key whose value is to be evicted next. There must be one."""
+
+    @abstractmethod
+    def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
+        """These values came from another table, its most recently used first. Evict each before all that came earlier.
+
+        `used`: they were in use there, and count as used here.
+        """
+
+    @abstractmethod
+    def rest(self) -> None:
+        """Empty `young`. The next lookup of each value then shows that it is used."""
+
+    # ---- order of expiry ------------------------------------------------------------------------------------------
+
+    def expiry_of(self, key: Key) -> int:
+        """When the entry of `key` expires, in Unix ms; 0 for never, and for absent or dead entries."""
+        entry = self.entries.get(key)
+        return entry[EXPIRES] if entry is not None and entry[STATE] != DEAD else 0
+
+    @abstractmethod
+    def due(self, now_ms: int, most: int) -> list[Key]:
+        """About `most` of the keys that have expired at `now_ms`. Each is returned once, and stays as it is."""
+
+    @abstractmethod
+    def schedule(self, key: Key) -> None:
+        """Let `due` return `key` at its expiry, even if it did so before."""
+
+    def check(self) -> None:
+        """Raise AssertionError unless everything agrees with the entries."""
+        budget = self.budget
+        sizes = dict.fromkeys((LIVE, *budget.sizes), 0)
+        for key, entry in self.entries.items():
+            sizes[entry[STATE] if entry[STATE] <= COUNT else LOADING] += budget.size_of(key, entry)
+        sums = sum(sizes.values()) + budget.overhead + sum([weight(entry[VALUE]) for entry in self.former.values()])
+        assert budget.bytes == sums, f"byte accounting: {budget.bytes} counted, {sums} held"
+        assert budget.sizes.items() <= sizes.items(), f"bytes by state: {budget.sizes} counted, {sizes} held"
+        for key in self.recent():
+            entry = self.former.get(key) or self.entries[key]
+            assert entry[STATE] == LIVE, f"{key!r} is shown in state {entry[STATE]}"
+            assert self.shown(key) == entry, f"{key!r} shows an entry that is not held"
+            assert key not in self.pinned, f"{key!r} is pinned, and could be evicted"
+        self.prefixes.check()
+        if self._digest is not None:
+            self._digest.check()
+
+
+class NewTable(Protocol):
+    """Makes an empty table. `policy` is one of `POLICIES`."""
+
+    def __call__(
+        self,
+        maxsize: int | None,
+        max_bytes: int | None,
+        policy: str = "lru",
+        *,
+        seed: int | None = None,
+        text_of: Callable[[Key], str] = no_text,
+    ) -> Table:
+        """The new table."""

@@ -1,0 +1,1 @@
+"""The wire format, version 2: messages, and their encoding as frames."""

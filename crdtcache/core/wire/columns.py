@@ -1,0 +1,221 @@
+"""Entries and slices on the wire. They travel as columns.
+
+The stamps are in one `bin`, the origins are indices into a table, and leases are sent only if they differ from the
+entry's own. This takes 10 bytes per entry besides key and value. Rows would take about 60.
+
+Decision: an entry is never skipped. If its state is unknown, it is kept as it is. If it cannot be parsed, the whole
+frame is refused.
+"""
+
+from __future__ import annotations
+
+import sys
+from array import array
+from collections.abc import Sequence
+from operator import itemgetter
+from typing import Any
+
+from crdtcache.core.content import announced
+from crdtcache.core.entry import DEAD, GHOST, LIVE, LOADING, STAMP, TOUCH, TOUCHER, Entry, Key, Order, Packed
+from crdtcache.core.wire.fields import (
+    FrameError,
+    Limits,
+    as_key,
+    as_keys,
+    as_list,
+    as_number,
+    as_numbers,
+    as_origin,
+    as_pair,
+)
+from crdtcache.core.wire.messages import ItemColumns, Slice
+
+__all__ = ["decode_column", "decode_entries", "decode_slice", "encode_column", "encode_entries", "encode_slice"]
+
+_SIZED: frozenset[type[Any]] = frozenset((str, bytes, Packed))
+_VALUES = _SIZED | {int, float, bool, type(None)}
+_STAMP = itemgetter(STAMP)
+_INT = frozenset((int,))
+
+
+def encode_slice(part: Slice) -> tuple[object, ...]:
+    """The fields of a slice. Flags that are false are left out at the end."""
+    items = ItemColumns.of(part.items)
+    # Most items were written once. Then `first`, `latest` and the version have the same stamp, and nothing is sent.
+    odd = [(i, *span) for i, span in items.odd.items()] if items.odd else ()
+    flags = (part.gateway, part.ack) if part.ack else (True,) if part.gateway else ()
+    return *part[:6], items.keys, encode_entries(items.entries), odd, *flags
+
+
+def encode_entries(entries: list[Entry]) -> tuple[object, ...]:
+    """The columns of these entries, without their keys."""
+    if not entries:
+        return (), None, b"", None, None, None, None, ()
+    if len(entries) == 1:
+        stamp, origin, touch, toucher, end, begin, state, value = entries[0]
+        if stamp == touch == begin and origin == toucher and state < 255:
+            ends, marks = end.to_bytes(8) if end else None, state.to_bytes() if state else None
+            return (origin,), None, stamp.to_bytes(8), ends, None, marks, value.__class__ is Packed or None, (value,)
+    stamps, origins, touches, touchers, expires, begins, states, values = zip(*entries, strict=True)
+    table = {origin: i for i, origin in enumerate(dict.fromkeys(origins))}
+    makers = [table[origin] for origin in origins] if len(table) > 1 else None
+    touched = None
+    if touches != stamps or touchers != origins:
+        touched = [(i, e[TOUCH], e[TOUCHER]) for i, e in enumerate(entries) if e[TOUCH : TOUCHER + 1] != e[:2]]
+    kinds = {*map(type, values)}
+    packed = bytes([value.__class__ is Packed for value in values]) if Packed in kinds and len(kinds) > 1 else None
+    return (
+        list(table),
+        bytes(makers) if makers is not None and len(table) < 256 else makers,
+        encode_column(array("Q", stamps)),
+        encode_column(array("Q", expires)) if any(expires) else None,
+        touched,
+        bytes([min(state, 255) for state in states]) if any(states) else None,
+        True if kinds == {Packed} else packed,
+        values,
+        *(([stamp - begin for stamp, begin in zip(stamps, begins, strict=True)],) if begins != stamps else ()),
+    )
+
+
+def encode_column(numbers: array[int]) -> bytes:
+    """Numbers of 64 bits, big-endian. The array is spoiled."""
+    if sys.byteorder == "little":
+        numbers.byteswap()
+    return numbers.tobytes()
+
+
+def decode_entries(keys: object, columns: object, limits: Limits) -> tuple[list[Key], list[Entry]]:
+    """The keys and the entries, from their columns."""
+    table, makers, stamps, expires, touched, states, packed, values, *loads = as_list(columns)
+    names = as_keys(keys, limits)
+    count = len(names)
+    origins = [as_origin(origin) for origin in as_list(table)]
+    makers = bytes(count) if makers is None else makers
+    if not (len(makers) == len(as_list(values)) == count) or (count and not origins):
+        raise FrameError("columns of different lengths")
+    values = _unpacked(values, packed)
+    versions = decode_column(stamps, count)
+    ends: Sequence[int] = decode_column(expires, count) if expires is not None else bytes(count)
+    if touched is states is None and not loads and _short(values, limits.value_bytes):  # the case of nearly all slices
+        writers = [origins[as_number(maker)] for maker in makers] if any(makers) else origins[:1] * count
+        times = versions.tolist()
+        return names, list(zip(times, writers, times, writers, ends, times, [LIVE] * count, values, strict=True))
+    if states is not None and (states.__class__ is not bytes or len(states) != count):
+        raise FrameError("a state column of the wrong length")
+    begins = _load_times(loads, versions)
+    leases = {i: (as_number(touch), as_origin(toucher)) for i, touch, toucher in as_list(touched)} if touched else {}
+    entries: list[Entry] = []
+    for i, value in enumerate(values):
+        stamp, origin = versions[i], origins[as_number(makers[i])]
+        touch, toucher = leases.get(i, (stamp, origin)) if leases else (stamp, origin)
+        state = states[i] if states is not None else LIVE
+        kind = value.__class__
+        if kind is tuple:  # the version that a dead entry removed, or the size and hash of a ghost's value
+            if state not in (DEAD, GHOST):
+                raise FrameError("two numbers as a value")
+            first, second = value
+            value = as_number(first), as_origin(second)
+            if state == DEAD and value >= (stamp, origin):
+                raise FrameError("a removal of what was written after it")
+            if state == GHOST and not first:
+                raise FrameError("a large value of 0 bytes")
+        elif kind not in _VALUES:
+            raise FrameError(f"a {kind.__name__} as a value")
+        elif state == DEAD or (state == GHOST and kind is not int):  # the ghost of a number keeps it, for counters
+            value = None
+        elif kind in _SIZED and len(value) > limits.value_bytes and (state != LOADING or kind is not bytes):
+            state, value = GHOST, announced(value)  # larger than this replica keeps; the version counts all the same
+        entries.append((stamp, origin, touch, toucher, ends[i], begins[i], state, value))
+    return names, entries
+
+
+def _unpacked(values: tuple[Any, ...], packed: Any) -> Sequence[Any]:
+    """The values, of which those that `packed` marks (True: all) are encoded. It checks before it copies."""
+    if packed is None:
+        return values
+    marks = b"\1" * len(values) if packed is True else packed
+    if marks.__class__ is not bytes or len(marks) != len(values):
+        raise FrameError("a column of codecs of the wrong length")
+    if {value.__class__ for value, mark in zip(values, marks, strict=True) if mark} - {bytes}:
+        raise FrameError("an encoded value that is not of bytes")
+    return [Packed(value) if mark else value for value, mark in zip(values, marks, strict=True)]
+
+
+def _load_times(spans: list[object], stamps: array[int]) -> Sequence[int]:
+    """When the load of each value began. `spans` has the time from then to the stamp; it is 0 for plain writes."""
+    if not spans:
+        return stamps
+    begins = [stamp - span for stamp, span in zip(stamps, as_numbers(spans[0]), strict=True)]
+    if begins and min(begins) <= 0:
+        raise FrameError("a load that began before all time")
+    return begins
+
+
+def _short(values: Sequence[Any], longest: int) -> bool:
+    """Whether all values are scalars, and none is too long to keep."""
+    kinds = {*map(type, values)}
+    sized = values if kinds <= _SIZED else [value for value in values if value.__class__ in _SIZED]
+    return kinds <= _VALUES and max(map(len, sized), default=0) <= longest
+
+
+def decode_column(column: object, count: int) -> array[int]:
+    """The inverse of `encode_column`."""
+    if column.__class__ is not bytes or len(column) != 8 * count:
+        raise FrameError(f"a column that is not {count} numbers")
+    numbers = array("Q", column)
+    if sys.byteorder == "little":
+        numbers.byteswap()
+    return numbers
+
+
+def _one_write(part: tuple[Any, ...], limits: Limits) -> Slice | None:
+    """As `decode_slice`, for a valid slice of one live write without a request for receipts. Otherwise None."""
+    match part:
+        case (
+            _, origin, lo, hi, last, (at, by), (), (key,),
+            ((maker,), None, column, ends, None, None, packed, (value,)), (), *flags,
+        ):  # fmt: skip
+            numbers = origin, maker, lo, hi, last, at, by
+        case _:
+            return None
+    if len(flags) > 1 or {*map(type, numbers)} != _INT or min(numbers) < 0 or not origin == maker > 0:
+        return None
+    if packed is True and value.__class__ is bytes:
+        value = Packed(value)
+    elif packed is not None or value.__class__ not in _VALUES:
+        return None
+    stamp, end = decode_column(column, 1)[0], decode_column(ends, 1)[0] if ends is not None else 0
+    if not lo < stamp <= hi >= last or (value.__class__ in _SIZED and len(value) > limits.value_bytes):
+        return None
+    items = ItemColumns([as_key(key, limits)], [(stamp, origin, stamp, origin, end, stamp, LIVE, value)], {})
+    return Slice(origin, lo, hi, last, part[5], (), items, bool(flags) and flags[0] is True)
+
+
+def decode_slice(part: tuple[Any, ...], limits: Limits) -> Slice:
+    """A slice, from its type and its fields."""
+    if single := _one_write(part, limits):
+        return single
+    _, origin, lo, hi, last, mark, clears, keys, columns, odd, *more = part
+    origin, lo, hi = as_origin(origin), as_number(lo), as_number(hi)
+    if lo > hi:
+        raise FrameError("a slice that ends before it begins")
+    stamps = as_list(clears)
+    if stamps and not (lo < min(map(as_number, stamps)) and max(stamps) <= hi and sorted(stamps) == list(stamps)):
+        raise FrameError("a clear outside its slice")
+    names, entries = decode_entries(keys, columns, limits)
+    spans: dict[int, tuple[int, int, Order | None]] = {}
+    for i, first, latest, base in as_list(odd):
+        if base is not None:
+            as_of, stamp, maker = map(as_number, as_list(base))
+            if not as_of <= stamp <= latest or (stamp == latest and as_origin(maker) != origin):
+                raise FrameError("a touch of what was written after it")
+            as_origin(maker)
+        if not lo < as_number(first) <= as_number(latest) <= hi:
+            raise FrameError("an item outside its slice")
+        spans[as_number(i, len(names) - 1)] = first, latest, base
+    written = [entry[STAMP] for i, entry in enumerate(entries) if i not in spans] if spans else [*map(_STAMP, entries)]
+    if written and not (lo < min(written) and max(written) <= hi):
+        raise FrameError("an item outside its slice")
+    items = ItemColumns(names, entries, spans)
+    gateway, ack, *_ = *(flag is True for flag in more), False, False
+    return Slice(origin, lo, hi, as_number(last, hi), as_pair(mark), stamps, items, gateway, ack)

@@ -1,0 +1,113 @@
+"""Checks of single fields of foreign messages. Each returns the field with its type, or raises `FrameError`."""
+# ruff: noqa: D103
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from crdtcache.core.entry import Key, key_bytes
+from crdtcache.core.table.digest import apart
+from crdtcache.core.wire.messages import MemberRow, Row
+from crdtcache.errors import CrdtCacheError
+
+_MAX64 = (1 << 64) - 1
+
+
+class FrameError(Exception):
+    """Fault: the sender's. State: nothing of the frame was applied. Do: close the link with this reason."""
+
+
+class Limits(NamedTuple):
+    """The limits of a receiver. A key above `key_bytes` is refused; a value above `value_bytes` is kept as a ghost."""
+
+    key_bytes: int
+    value_bytes: int
+
+
+def as_number(value: object, most: int = _MAX64) -> int:
+    if value.__class__ is not int:
+        raise FrameError(f"a {type(value).__name__} where a number of 0..{most} is due")
+    if not 0 <= value <= most:
+        raise FrameError(f"{value} where a number of 0..{most} is due")
+    return value
+
+
+def as_origin(value: object) -> int:
+    if value == 0:  # no process has this origin, and its writes could not be forwarded
+        raise FrameError("an origin of 0")
+    return as_number(value)
+
+
+def as_text(value: object) -> str:
+    if value.__class__ is not str or len(value) > 255:
+        raise FrameError("a name is a str of at most 255 characters")
+    return value
+
+
+def as_list(value: object) -> tuple[Any, ...]:
+    if value.__class__ is not tuple:
+        raise FrameError(f"a {type(value).__name__} where a list is due")
+    return value
+
+
+def as_pair(value: object) -> tuple[int, int]:
+    stamp, origin = as_list(value)
+    return as_number(stamp), as_number(origin)
+
+
+def as_rows(value: object) -> list[Row]:
+    rows = [Row(as_origin(o), as_number(last), as_number(now)) for o, last, now, *_ in as_list(value)]
+    for row in rows:
+        if row.last > row.now:
+            raise FrameError("a row with a last write after its now")
+    return rows
+
+
+def as_key(key: object, limits: Limits) -> Key:
+    """Checks a key, also with `key_bytes`. Numbers and short texts need only a check of their type."""
+    kind = key.__class__
+    if kind is int or (kind is str and len(key) * 4 < limits.key_bytes):  # type: ignore[arg-type]
+        return key  # type: ignore[return-value]
+    try:
+        size = len(key_bytes(key))  # type: ignore[arg-type]
+    except CrdtCacheError as error:
+        raise FrameError(str(error)[:200]) from None
+    if size > limits.key_bytes:
+        raise FrameError(f"a key of {size} bytes, the limit is {limits.key_bytes}")
+    return key  # type: ignore[return-value]
+
+
+def as_keys(keys: object, limits: Limits) -> list[Key]:
+    names = list(as_list(keys))
+    short = names and {*map(type, names)} == {str} and max(map(len, names)) * 4 < limits.key_bytes
+    if not short:
+        names = [as_key(key, limits) for key in names]
+    if len(frozenset(names)) != len(names):
+        raise FrameError("a key that is named twice")
+    return names
+
+
+@lru_cache(4_096)
+def as_member(row: object) -> MemberRow:
+    # All members name the same members again and again. So each row is checked once and cached.
+    origin, born, name, region, zone, address, down_ms, *more = as_list(row)
+    texts = as_text(name), as_text(region), as_text(zone), as_text(address)
+    return MemberRow(as_number(origin), as_number(born), *texts, as_number(down_ms), more[:1] == [True])
+
+
+def as_numbers(values: object) -> tuple[int, ...]:
+    return tuple(map(as_number, as_list(values)))
+
+
+def as_bytes(value: object) -> bytes:
+    if value.__class__ is not bytes:
+        raise FrameError(f"a {type(value).__name__} where bytes are due")
+    return value
+
+
+def as_nodes(values: object) -> tuple[int, ...]:
+    nodes = as_numbers(values)
+    if not apart(nodes):
+        raise FrameError("nodes that are not of the digest, named twice, or within each other")
+    return nodes

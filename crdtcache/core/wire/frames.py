@@ -1,0 +1,139 @@
+"""Encodes messages as frames, and decodes frames. Every length is checked before it is used.
+
+A frame is `[monotonic ms of the sender, message, message, ...]` in msgpack. A message is `[type, field, ...]`. The
+annotation of a field selects its check (`_CHECKS`), so a new message with usual fields needs no code here.
+
+Decision: all foreign bytes go through `decode`. It returns messages made of checked types, or raises `FrameError`. Any
+other surprise after that is a bug of this package. Messages of unknown types are skipped, and so are unknown fields.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgpack
+
+from crdtcache.core.entry import pack
+from crdtcache.core.table.digest import LEAF
+from crdtcache.core.wire import columns, fields
+from crdtcache.core.wire.fields import FrameError, Limits, as_key, as_list, as_number, as_numbers, as_pair
+from crdtcache.core.wire.messages import KINDS, Answer, List, Message, Nodes, Offer, Slice, Statement
+
+__all__ = ["FrameError", "Limits", "decode", "encode", "frame"]
+
+_CODES = {kind: code for code, kind in enumerate(KINDS, 1)}
+_SMALL = 512
+
+
+def frame(mono_ms: int, messages: Sequence[bytes]) -> bytes:
+    """Joins messages that `encode` made to one frame."""
+    count = len(messages) + 1
+    head = bytes((0x90 | count,)) if count < 16 else b"\xdc" + count.to_bytes(2, "big")
+    return b"".join((head, pack(mono_ms), *messages))
+
+
+def encode(message: Message) -> bytes:
+    """Encodes one message. The same bytes can go into the frames of many links."""
+    code = _CODES[message.__class__]
+    if message.__class__ is Slice:
+        return pack((code, *columns.encode_slice(message)))
+    if message.__class__ is Offer or message.__class__ is List or message.__class__ is Answer:
+        at = message._fields.index("entries")
+        keys, entries = [key for key, _ in message.entries], [entry for _, entry in message.entries]
+        flags = filter(None, message[at + 1 :])  # left out if they are false
+        return pack((code, *message[:at], keys, columns.encode_entries(entries), *flags))
+    if message.__class__ is Nodes:
+        return pack((code, *message[:2], columns.encode_column(array("Q", message.sums)), message.counts))
+    return pack((code, *message))
+
+
+def decode(data: bytes, limits: Limits) -> tuple[int, list[Message], int]:
+    """Returns (sender's monotonic ms, messages, number of skipped messages). Raises only `FrameError`.
+
+    The link limits the size of `data`. Every length in it is compared with the bytes that are there before memory is
+    reserved. So memory stays within a small multiple of the size.
+    """
+    try:
+        # The head of an array reserves memory for the length that it announces. 5 kB of nested heads took 65 MB. So a
+        # frame is checked first. A small one skips the check, because its heads reserve less than 1 MB.
+        if len(data) > _SMALL:
+            walker = msgpack.Unpacker(max_buffer_size=len(data))
+            walker.feed(data)
+            walker.skip()
+        parts = msgpack.unpackb(data, use_list=False, raw=False, strict_map_key=True, max_map_len=0, max_ext_len=0)
+    except Exception as error:  # noqa: BLE001 - msgpack raises a dozen kinds, all of them mean bad bytes
+        raise FrameError(f"not msgpack: {type(error).__name__}: {error}"[:200]) from None
+    if parts.__class__ is not tuple or not parts:
+        raise FrameError("a frame is a list that begins with a time")
+    mono_ms = as_number(parts[0])
+    messages: list[Message] = []
+    skipped = 0
+    for part in parts[1:]:
+        if part.__class__ is not tuple or not part or part[0].__class__ is not int:
+            raise FrameError("a message is a list that begins with its type")
+        if not 0 < part[0] <= len(KINDS):
+            skipped += 1
+            continue
+        try:
+            messages.append(_parse(KINDS[part[0] - 1], part, limits))
+        except (IndexError, ValueError, TypeError) as error:
+            raise FrameError(f"message {part[0]}: {error}"[:200]) from None
+    return mono_ms, messages, skipped
+
+
+def _parse(kind: Any, part: tuple[Any, ...], limits: Limits) -> Message:
+    """One message. A missing field takes its default, or raises TypeError."""
+    if kind is Slice:
+        return columns.decode_slice(part, limits)
+    if kind is Nodes:
+        return _parse_nodes(part)
+    if "entries" in kind._fields:  # one field here, and two on the wire
+        at = kind._fields.index("entries") + 1
+        entries = list(zip(*columns.decode_entries(part[at], part[at + 1], limits), strict=True))
+        part = (*part[:at], entries, *part[at + 2 :])
+    message: Message = _record(kind, part[1:], limits)
+    return message
+
+
+def _record(kind: Any, values: tuple[Any, ...], limits: Limits) -> Any:
+    return kind(*[check(value, limits) for check, value in zip(_LAYOUTS[kind], values, strict=False)])
+
+
+def _parse_nodes(part: tuple[Any, ...]) -> Nodes:
+    _, session, nodes, sums, counts, *_ = part
+    nodes, counts = fields.as_nodes(nodes), as_numbers(counts)
+    if len(counts) not in (16 * len(nodes), 256 * len(nodes)) or any(
+        len(counts) // len(nodes) * n >= 2 * LEAF for n in nodes
+    ):
+        raise FrameError(f"{len(counts)} children of {len(nodes)} nodes")
+    return Nodes(as_number(session), nodes, tuple(columns.decode_column(sums, len(counts))), counts)
+
+
+_CHECKS: dict[str, Callable[[Any, Limits], object]] = {
+    "int": lambda value, _: as_number(value),
+    "bool": lambda value, _: value is True,
+    "bytes": lambda value, _: fields.as_bytes(value),
+    "Key": as_key,
+    "DigestNodes": lambda value, _: fields.as_nodes(value),
+    "RetryMs": lambda value, _: as_number(value, 3_600_000),
+    "tuple[int, int]": lambda value, _: as_pair(value),
+    "tuple[int, ...]": lambda value, _: as_numbers(value),
+    "list[tuple[int, int]]": lambda value, _: list(map(as_pair, as_list(value))),
+    "list[Row]": lambda value, _: fields.as_rows(value),
+    "list[MemberRow]": lambda value, _: list(map(fields.as_member, as_list(value))),
+    "list[Statement]": lambda value, limits: [_record(Statement, as_list(row), limits) for row in as_list(value)],
+    "list[Key]": lambda value, limits: [as_key(key, limits) for key in as_list(value)],
+    "list[tuple[Key, int, int]]": lambda value, limits: [
+        (as_key(key, limits), as_number(stamp), as_number(origin)) for key, stamp, origin in as_list(value)
+    ],
+    "list[tuple[Key, Entry]]": lambda value, _: value,  # `_parse` has checked them
+}
+"""The check of a field, by its annotation as it is written in `messages`."""
+
+_LAYOUTS = {
+    kind: [_CHECKS[hint.__forward_arg__] for hint in kind.__annotations__.values()]
+    for kind in (*KINDS, Statement)
+    if kind is not Slice
+}

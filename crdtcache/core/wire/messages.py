@@ -1,0 +1,401 @@
+"""All messages of the protocol, and the conversations in which they are sent.
+
+joining             HELLO <-> HELLO                           `network.handshake` checks the secret
+                    PROGRESS <->                              from a node that was not ready (`members.joining`)
+                    REACHED ->                                whether the receiver answers where it advertises
+spreading           SLICE ->   SLICE ->                       from the link's cursor to the end of the log
+                    CONTEXT(one row) ->                       shows the receiver whether it has missed a write
+                    <- CONTEXT(one row) | RECEIPT             from each member to a writer in `wait_replicated`
+repairing           CONTEXT ->   <- PULL   SLICE -> | TOO_OLD ->
+a session           OPEN ->      <- EQUAL | BUSY | READY      READY begins the first turn
+                    NODES, LIST, WANT, TURN  <->              turn by turn, down to where the digests differ
+                    OFFER(n) ->  <- GONE, OFFER(0)..., ANSWERED(n)     both sides at once; 0: a greater entry
+                    END ->       <- ANSWERED(end)             C3, once both ends are settled
+a large value       FETCH ->     <- PART                      its version came without it, by a slice or a session
+a partial node      QUESTION ->  <- ANSWER                    only of release 0.2.0 (`exchange.compat`)
+keeping alive       CONTEXT(one row) ->                       when there was nothing else to send
+membership          CLAIMS ->                                 the standing of members, when it changes
+                    PROBE ->     <- HEARD                     asks whether others hear a silent member
+leaving             LEAVING ->                                a peer that leaves, too, hands over to another member
+
+Decision: a message is a `NamedTuple`, and its field order is its wire order. A newer version appends fields, and an
+older one skips them. An entry is never skipped: if one cannot be parsed, the link is closed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple, get_args, overload
+
+from crdtcache.core.entry import AS_OF, STAMP, Entry, Key, Order, order_of
+
+DigestNodes = tuple[int, ...]  # nodes of the digest's tree, none of them below another
+RetryMs = int  # at most an hour
+
+
+class Hello(NamedTuple):
+    """Introduces a node. Both sides of a link exchange it before the link carries anything else.
+
+    The greeting has the fields in this order. A later version may only add some at the end.
+    """
+
+    wire_min: int
+    wire_max: int
+    cluster: str
+    digest_version: int  # two nodes compare their digests only if this is equal
+    name: str
+    region: str
+    zone: str
+    origin: int
+    generation: int  # process start, Unix ms; a later one of the same name succeeds the earlier
+    advertise: str  # "host:port" where others may dial it, "" if it only dials out
+    clock_ms: int
+    partial: bool  # only in release 0.2.0: it holds only some keys (`exchange.compat`)
+    joining: bool = False  # it is not ready, so it cannot make another node ready
+    at: str = ""  # its end of this connection; behind a virtual IP, that is not the dialled address
+    calls: str = ""  # the name of the member that a caller expects; "" at a seed, where any node will do
+    seed: str = ""  # one of its seeds: nodes with a common seed belong together
+    max_bytes: int = 0  # its limit of memory; NEVER if it has none; 0 from release 0.2.0, which tells none
+    leads: bool = False  # it serves followers, which release 0.2.0 does not
+    follows: bool = False  # the caller is a follower; its origin is 0, as that of a probe
+
+
+class Row(NamedTuple):
+    """`(origin, last, now)`: the origin wrote nothing in `(last, now]`."""
+
+    origin: int
+    last: int
+    now: int
+
+
+class MemberRow(NamedTuple):
+    """A member as another member describes it. So a node that knows one seed learns of all members."""
+
+    origin: int
+    generation: int
+    name: str
+    region: str
+    zone: str
+    advertise: str
+    down_ms: int  # how long no node has been connected to it, as far as the sender knows; 0: the sender is connected
+    partial: bool = False  # as in HELLO
+
+
+class Item(NamedTuple):
+    """One key of a slice: its first and latest stamps in the log, the base of the latest, the entry. See `map.log`."""
+
+    first: int
+    latest: int
+    base: Order | None
+    key: Key
+    entry: Entry
+
+
+class ItemColumns(Sequence[Item]):
+    """The items of a slice as columns, from the log to the table. An `Item` is made only when one is asked for.
+
+    `odd` has (first, latest, base) of the items that do not stand for one plain write of their entry.
+    """
+
+    __slots__ = ("entries", "keys", "odd")
+
+    def __init__(self, keys: list[Key], entries: list[Entry], odd: dict[int, tuple[int, int, Order | None]]) -> None:
+        self.keys = keys
+        self.entries = entries
+        self.odd = odd
+
+    @classmethod
+    def of(cls, items: Sequence[Item]) -> ItemColumns:
+        """The same items as columns."""
+        if isinstance(items, ItemColumns):
+            return items
+        odd = {i: item[:3] for i, item in enumerate(items) if item[:3] != span_of(item.entry)}
+        return cls([item.key for item in items], [item.entry for item in items], odd)
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    @overload
+    def __getitem__(self, index: int) -> Item: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[Item]: ...
+    def __getitem__(self, index: int | slice) -> Item | list[Item]:
+        if isinstance(index, slice):
+            return [self[i] for i in range(len(self))[index]]
+        entry = self.entries[index]
+        return Item(*(self.odd.get(range(len(self))[index]) or span_of(entry)), self.keys[index], entry)
+
+    def __eq__(self, other: object) -> bool:
+        return list(self) == list(other) if isinstance(other, Sequence) else NotImplemented
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __repr__(self) -> str:
+        return repr(list(self))
+
+
+def span_of(entry: Entry) -> tuple[int, int, Order | None]:
+    """(first, latest, base) of an item that stands for the write of its entry and for no other."""
+    stamp = entry[STAMP]
+    return stamp, stamp, order_of(entry) if entry[AS_OF] != stamp else None
+
+
+class Slice(NamedTuple):
+    """The log of `origin` in `(lo, hi]`. It carries the current entries, in the order of `first`."""
+
+    origin: int
+    lo: int
+    hi: int
+    last: int
+    clear_mark: tuple[int, int]
+    clears: tuple[int, ...]  # the stamps of keyless records (clears of `origin`) in the slice
+    items: Sequence[Item]
+    gateway: bool = False  # the receiver forwards it as the gateway of its region
+    ack: bool = False  # a caller waits at `origin`: the receiver sends it its row at once
+
+
+class ContextMessage(NamedTuple):
+    """The state of the sender: the writes it has accounted for, its clock, the members it has met, its digest."""
+
+    rows: list[Row]
+    clock_ms: int
+    clear_mark: tuple[int, int]
+    members: list[MemberRow]
+    root: int  # of the digest; 0 in a keepalive, which has one row or is a frame without messages
+    wall_ms: int = 0  # the sender's clock without correction
+    heard_ms: int = 0  # the monotonic time in the last frame from the receiver, 0 if there was none
+    ago_ms: int = 0  # how long ago that frame came; the receiver computes the round trip from it
+    prune_mark: int = 0  # the sender's; 0 in a keepalive
+
+
+class Pull(NamedTuple):
+    """Requests the slice of `origin` after `lo`."""
+
+    origin: int
+    lo: int
+
+
+class TooOld(NamedTuple):
+    """Refuses a pull: the log of `origin` begins at `floor`, which is above `lo`. Only a session can help."""
+
+    origin: int
+    floor: int
+
+
+class Open(NamedTuple):
+    """Requests a session. Every later message of the session describes this state or a newer one."""
+
+    session: int
+    lasts: int  # a hash of the last write of each origin that is accounted for
+    slowest_ms: int  # the slowest clock that the sender has heard (D2); 0: it has heard none
+    clear_mark: tuple[int, int]
+    root: int
+    size: int  # entries below the root, tombstones included
+
+
+class Equal(NamedTuple):
+    """Answers OPEN if the digests and the last writes are equal. The session is over."""
+
+    session: int
+
+
+class Ready(NamedTuple):
+    """Begins the first turn of a side. The opener sends its rows as of OPEN, the other side its current ones."""
+
+    session: int
+    rows: list[Row]
+    slowest_ms: int
+    clear_mark: tuple[int, int]
+    size: int  # entries held, tombstones included
+    adopts: tuple[int, ...]  # origins for which a pull was answered TOO_OLD: the sender will adopt their rows (C3)
+    prune_mark: int = 0  # origins without a row are accounted for up to this stamp
+
+
+class Nodes(NamedTuple):
+    """The children of digest nodes that differ: a sum and a count for each of the 16 (or 256) children."""
+
+    session: int
+    nodes: DigestNodes
+    sums: tuple[int, ...]
+    counts: tuple[int, ...]
+
+
+class List(NamedTuple):
+    """All entries below some nodes, tombstones included. Visible entries are sent without their values, as ghosts."""
+
+    session: int
+    nodes: DigestNodes
+    entries: list[tuple[Key, Entry]]
+
+
+class Want(NamedTuple):
+    """Requests entries that the peer has listed and that the sender has not accounted for."""
+
+    session: int
+    keys: list[Key]
+
+
+class Turn(NamedTuple):
+    """Ends the turn of the sender. `last`: it sent neither NODES nor LIST, so there is nothing left to compare."""
+
+    session: int
+    streams: DigestNodes  # nodes below which both sides offer all that they hold, without a list
+    last: bool
+
+
+class Busy(NamedTuple):
+    """Declines a session for now. The receiver waits at least `retry_ms`."""
+
+    session: int
+    retry_ms: RetryMs
+
+
+class Offer(NamedTuple):
+    """Offers entries (O1 to O5). `window` > 0 requests ANSWERED; 0 marks an answer."""
+
+    session: int
+    window: int
+    entries: list[tuple[Key, Entry]]
+    used: bool = False  # the sender has these values in use, the most recently used first (V3)
+
+
+class End(NamedTuple):
+    """The sender has made all its offers. `window` is one above that of the last offer."""
+
+    session: int
+    window: int
+    limited: bool  # more entries differ than fit one session: rows may not be adopted
+
+
+class Answered(NamedTuple):
+    """Follows all answers to one window: every GONE and every greater entry was sent before it."""
+
+    session: int
+    window: int
+    complete: bool  # False: an entry of the window was parked, rejected or not applied
+
+
+class Gone(NamedTuple):
+    """Names live versions that were offered and are known to be removed. A receiver that holds one forgets it."""
+
+    versions: list[tuple[Key, int, int]]
+
+
+class Statement(NamedTuple):
+    """The sender's claim about one process. `claims.Claim` says which of two claims wins."""
+
+    origin: int
+    generation: int
+    incarnation: int
+    standing: int
+    witness: bool  # the sender has checked: it does not hear the process
+
+
+class Fetch(NamedTuple):
+    """Requests up to `length` bytes of one version's value, from `offset` on.
+
+    With `length` 0 it requests nothing: the sender has the value now.
+    """
+
+    key: Key
+    stamp: int
+    origin: int
+    offset: int
+    length: int
+
+
+class Part(NamedTuple):
+    """Answers FETCH: some bytes of a value, of `size` bytes in all."""
+
+    key: Key
+    stamp: int
+    origin: int
+    offset: int
+    size: int
+    kind: int  # see `content`; 255: the sender does not have the value
+    data: bytes
+
+
+class Question(NamedTuple):
+    """Asks for the entries of a key that the sender, a partial member of 0.2.0, does not hold."""
+
+    key: Key
+    number: int  # the answer repeats it
+    forgotten: list[tuple[int, int]]  # origin -> its latest stamp that the sender has heard of and forgotten
+
+
+class Answer(NamedTuple):
+    """Answers QUESTION: all entries of the key, with the registers of a counter."""
+
+    key: Key
+    number: int
+    behind: bool  # the sender has not accounted for all of `forgotten`: a newer entry may exist
+    entries: list[tuple[Key, Entry]]
+
+
+class Claims(NamedTuple):
+    """The sender's claims about some processes."""
+
+    statements: list[Statement]
+
+
+class Probe(NamedTuple):
+    """Asks whether the receiver hears `origin`, which may be itself. A receiver that does not hear it is silent."""
+
+    origin: int
+
+
+class Heard(NamedTuple):
+    """Answers a probe: the sender heard `origin` that long ago."""
+
+    origin: int
+    ago_ms: int
+
+
+class Receipt(NamedTuple):
+    """Tells `origin` that `member` has accounted for its writes up to `upto`. Sent if the two have no link."""
+
+    member: int
+    origin: int
+    upto: int
+
+
+class Leaving(NamedTuple):
+    """The sender hands over what it has, and will leave. A peer that leaves as well needs another member for that."""
+
+
+class Progress(NamedTuple):
+    """The sender greeted as a node that is not ready, and has this `JoinStage` now."""
+
+    stage: int
+
+
+class Reached(NamedTuple):
+    """The sender has called the address that the receiver advertises. `answered`: the receiver answered there."""
+
+    answered: bool
+
+
+class HasFollowers(NamedTuple):
+    """Whether the sender has `any` followers. If so, it answers a waiting writer with a receipt once they show it."""
+
+    any: bool
+
+
+class InUse(NamedTuple):
+    """The keys of the most recently used values of a sender that leaves. The receiver fetches those that it lacks."""
+
+    keys: list[Key]
+
+
+InSession = Equal | Busy | Ready | Nodes | List | Want | Turn | Offer | End | Answered
+
+# The position in this union is the type on the wire, so a new message goes to its end.
+# fmt: off
+Message = (
+    ContextMessage | Slice | Pull | TooOld | Open | Ready | Busy | Offer | End | Answered | Gone
+    | Equal | Nodes | List | Want | Turn | Claims | Probe | Heard | Receipt
+    | Fetch | Part | Question | Answer | Leaving | Progress | Reached | HasFollowers | InUse
+)
+# fmt: on
+KINDS: tuple[Any, ...] = get_args(Message)

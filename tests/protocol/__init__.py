@@ -1,0 +1,1 @@
+"""The rules of the protocol, on replicas that are joined in memory."""

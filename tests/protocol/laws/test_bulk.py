@@ -1,0 +1,113 @@
+"""Taking many new entries at once leaves the same map as offering each by itself."""
+
+from __future__ import annotations
+
+from operator import itemgetter
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import DEAD, LIVE, Entry, Key
+from crdtcache.core.map.bulk import take_new, take_slice
+from crdtcache.core.map.keys import space_key
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.slices import apply_slice
+from crdtcache.core.table.policies import POLICIES
+from crdtcache.core.wire.messages import ItemColumns, Slice
+from crdtcache.tuning import Tuning
+from sim.engine.manual import WALL_MS
+
+OWN, OTHERS = 3, (1, 2)
+NOW = Reading(WALL_MS, 1)
+AT = WALL_MS << 16
+KEYS: list[Key] = ["a", "b", "c", "d", "room:a", ("room", 1), 7, b"a"]
+
+
+@st.composite
+def offers(draw: st.DrawFn) -> tuple[Key, Entry]:
+    """Mostly plain values, and now and then everything that is not plain. No two keys have the same version."""
+    number = draw(st.integers(0, len(KEYS) - 1))
+    stamp, origin = AT + 10 * draw(st.integers(1, 6)) + number, draw(st.sampled_from([*OTHERS, *OTHERS, OWN]))
+    touch, begin, expires = draw(st.sampled_from([(0, 0, 0)] * 6 + [(1, 0, 0), (0, 1, 0), (0, 0, -1), (0, 0, 900)]))
+    state = draw(st.sampled_from([LIVE] * 6 + [DEAD]))
+    far = draw(st.sampled_from([0] * 9 + [1 << 40]))  # its clock is ahead of this one
+    stamp += far
+    lease = stamp + touch, origin, WALL_MS + expires if expires else 0
+    return KEYS[number], (stamp, origin, *lease, stamp - begin, state, "v" if state == LIVE else None)
+
+
+many = st.lists(offers(), max_size=6, unique_by=itemgetter(0))
+before = st.tuples(many, st.sampled_from([0, 0, 25, 45]), st.booleans(), st.booleans())
+
+
+def a_map(policy: str, earlier: list[tuple[Key, Entry]], frontier: int, clear: bool, cleared: bool) -> LWWMap:
+    """A map that holds something, has accounted for more, and may know of a clear."""
+    held = LWWMap(OWN, Tuning(), 7, policy=policy)
+    held.journal.listening = True
+    for key, entry in earlier:
+        held.offer(key, entry, NOW, None)
+    if frontier:
+        held.context.know(1)
+        held.context.advance(1, AT + frontier)
+    if clear:
+        held.raise_clear_mark((AT + 25, 1))
+    if cleared:
+        held.offer(space_key("room"), (AT + 39, 1, AT + 39, 1, 0, AT + 39, DEAD, None), NOW, None)
+    return held
+
+
+def contents(held: LWWMap) -> tuple[object, ...]:
+    """Everything that a later message or a lookup could tell."""
+    held.table.check()
+    context = held.context
+    shown = {key: held.visible(key, NOW) for key in held.table.entries}
+    known = context.rows(), context.dots(), held.clock.last
+    changes = sorted(held.journal.changes, key=repr)
+    return held.table.entries, shown, known, changes, held.table.digest.root()
+
+
+@given(st.sampled_from(list(POLICIES)), before, many)
+def test_many_offers_at_once_do_the_same_as_each_by_itself(
+    policy: str, state: tuple[list[tuple[Key, Entry]], int, bool, bool], offered: list[tuple[Key, Entry]]
+) -> None:
+    together, single = a_map(policy, *state), a_map(policy, *state)
+    for key, entry in offered:
+        single.offer(key, entry, NOW, None)
+    for key, entry in take_new(together, offered, NOW)[1]:
+        together.offer(key, entry, NOW, None)
+    assert contents(together) == contents(single)
+
+
+def test_plain_values_of_new_keys_are_taken_at_once() -> None:
+    held = a_map("lru", [("old", (AT, 1, AT, 1, 0, AT, LIVE, "v"))], 0, clear=False, cleared=False)
+    plain = (AT + 1, 1, AT + 1, 1, WALL_MS + 9, AT + 1, LIVE, "v")
+    assert take_new(held, [("new", plain), ("old", plain)], NOW) == (["new"], [("old", plain)])
+
+
+@given(st.sampled_from(list(POLICIES)), many, st.integers(0, 60), st.integers(0, 60), st.data())
+def test_a_plain_slice_does_the_same_by_the_short_path(policy, earlier, frontier, mark, data) -> None:
+    """Held entries are covered or not, older or newer. The slice may follow a gap, overlap, or have odd entries."""
+    drawn = data.draw(st.lists(offers(), min_size=1, max_size=3, unique_by=itemgetter(0)))
+    shift = data.draw(st.sampled_from([20, 70, 70]))
+    entries = [(s + shift, 1, t + shift, 1, end, a + shift, *rest) for _, (s, _, t, _, end, a, *rest) in drawn]
+    order = sorted(range(len(drawn)), key=entries.__getitem__)
+    items = ItemColumns([drawn[i][0] for i in order], [entries[i] for i in order], {})
+    hi, lo = items.entries[-1][0], AT + data.draw(st.sampled_from([0, frontier, frontier + 1]))
+    part = Slice(1, lo, hi, hi, (0, 0), (), items)
+    short, general = (a_map(policy, earlier, frontier, clear=mark > 50, cleared=mark == 1) for _ in range(2))
+    for held in (short, general):
+        held.context.advance(2, AT + mark)
+    taken = take_slice(short, part, NOW)
+    if taken is not None:
+        assert apply_slice(general, part, NOW, None) == (True, True, taken, [], [], 0, 0)
+    assert contents(short) == contents(general)
+    assert (short.log.records(1), short.table.recent()) == (general.log.records(1), general.table.recent())
+
+
+def test_new_keys_and_overwrites_of_covered_entries_take_the_short_path() -> None:
+    held = a_map("lru", [("old", (AT, 1, AT, 1, 0, AT, LIVE, "v"))], 5, clear=False, cleared=False)
+    entries = [(stamp, 1, stamp, 1, 0, stamp, LIVE, "w") for stamp in (AT + 8, AT + 9)]
+    part = Slice(1, AT, AT + 9, AT + 9, (0, 0), (), ItemColumns(["old", "new"], entries, {}))
+    assert take_slice(held, part, NOW) == ["new", "old"]
+    assert dict(held.table.entries) == {"old": entries[0], "new": entries[1]}

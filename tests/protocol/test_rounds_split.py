@@ -1,0 +1,89 @@
+"""F2 to F5 across long partitions, and beside a node of 0.2.0. The nodes are those of `test_rounds`."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from itertools import product
+
+import pytest
+
+from crdtcache.core.entry import DEAD, STATE
+from tests.protocol.test_rounds import FLAGS, OTHERS, SMALL, TUNING, Cluster
+
+
+@pytest.mark.parametrize("gc_hold_ms", [TUNING.gc_hold_ms, 1_000], ids=["short", "five times gc_hold"])
+def test_both_halves_of_a_split_overflow_and_keep_the_keys_that_both_use(gc_hold_ms):
+    world = Cluster("abcd", tuning=replace(TUNING, gc_hold_ms=gc_hold_ms))
+    world.write("a", FLAGS, "abcd")
+    world.write("a", OTHERS, "c")
+    world.stream("a", 400)
+    for near, far in product("ab", "cd"):
+        world.cut(near, far)
+    for key in OTHERS[:5]:
+        world.delete("a", key)
+    world.stream("ad", 1_000)
+    world.heal()
+    assert [world.values(name, FLAGS) for name in "abcd"] == [10] * 4
+    assert world.known("c", OTHERS[:5]) == 0
+    if gc_hold_ms == TUNING.gc_hold_ms:
+        assert world.values("c", OTHERS[5:]) == 5
+
+
+def test_an_older_write_from_beyond_a_split_stays_if_all_that_forgot_the_newer_one_were_replaced():
+    """The known limit of F5, which the guarantees name: its table is neither sent nor saved."""
+    world = Cluster()
+    world.cut_off("c")
+    world.write("c", FLAGS, "c", value="old")
+    world.write("a", FLAGS, value="new")
+    world.stream("a", 1_000)
+    world.add("n", **SMALL)
+    world.link("n", "a")
+    world.run(2_000)
+    world.end("a")
+    world.end("b")
+    world.heal()
+    assert [world.get(name, key) for name in "cn" for key in FLAGS if world.get(name, key)] == ["old"] * 20
+
+
+def test_rounds_and_names_pass_through_a_node_of_the_release():
+    world = Cluster("ab")
+    world.add("old", released=True, maxsize=None, max_bytes=None)
+    world.cut("a", "b")
+    world.link("a", "old")
+    world.link("b", "old")
+    world.write("a", FLAGS, "b")
+    world.stream("a", 1_000)
+    assert world["a"].report.stats()["forgotten"] > 0
+    assert all(key.__class__ is str for key in world["old"].table.keys())  # noqa: SIM118 - a store is no dict
+    world.heal()
+    assert world.values("b", FLAGS) == 10
+
+
+def stale_keys(seed):
+    """Three partitions with random writes and deletes, and clocks 80 ms apart. The keys that end stale."""
+    world, rng, newest, stale = Cluster(seed=seed), random.Random(seed), {}, []
+    world.offset_ms |= {"a": 80, "b": 40}
+    for _ in range(3):
+        world.cut_off(rng.choice("abc"))
+        busy = rng.choice(["a", "b", "c", "ab"])
+        for step in range(rng.randrange(50, 170)):
+            if rng.random() < 0.4:
+                name, key = rng.choice("abc"), f"k{rng.randrange(40)}"
+                version = world.delete(name, key) if rng.random() < 0.3 else world.put(name, key, step)
+                newest[key] = max(version, newest.get(key, version))
+            world.stream(busy, 4)
+        world.heal()
+        held = {key: world.held("a", key) for key in newest}
+        stale += [key for key, entry in held.items() if entry and entry[STATE] < DEAD and entry[:2] < newest[key]]
+    return stale
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_key_ends_with_an_older_write_after_random_partitions(seed):
+    assert stale_keys(seed) == []
+
+
+def test_random_partitions_leave_older_writes_without_f5(monkeypatch):
+    monkeypatch.setattr("crdtcache.core.map.horizon.Horizon.refuses", lambda *_: False)
+    assert any(map(stale_keys, range(3)))

@@ -1,0 +1,198 @@
+"""Whom to call when: a link that never lasts is called less and less, and who has gone for good costs nothing."""
+
+from __future__ import annotations
+
+import random
+from itertools import pairwise
+
+from crdtcache.core.members.claims import Standing
+from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.members import Members
+from crdtcache.core.wire.messages import Hello, MemberRow
+from crdtcache.tuning import Tuning
+
+_MS = 1_000_000
+_S = 1_000 * _MS
+
+
+def hello(origin: int, name: str = "", generation: int = 1) -> Hello:
+    return Hello(1, 1, "c", 1, name or f"n{origin}", "r", "", origin, generation, f"10.0.0.{origin}:2738", 1, False)
+
+
+def called(directory: Directory, now: int) -> tuple[int, str]:
+    """The next call from `now` on: when, and where to."""
+    while not (addresses := directory.book.calls(now)):
+        now = directory.book.next_call_ns
+    (address,) = addresses
+    return now, address
+
+
+def calls_in(directory: Directory, origin: int, lasts_ns: int, seconds: int) -> int:
+    """How often this member is called in `seconds` if each link ends `lasts_ns` after it came up."""
+    now, calls = _S, 0
+    directory.up(hello(origin), 1, now, None)
+    while now < (seconds + 1) * _S:
+        now += lasts_ns
+        directory.down(directory.members.known[origin], now)
+        now, address = called(directory, now)
+        calls += 1
+        directory.up(hello(origin), calls + 1, now, address)
+    return calls
+
+
+def test_links_that_end_at_once_are_called_less_and_less():
+    tuning = Tuning()
+    directory = Directory(Members(99, tuning), random.Random(1))
+    first = calls_in(directory, 5, _MS, 60)
+    assert first <= 60 * 1_000 / (tuning.redial_ms / 2) + 10
+    later = Directory(Members(99, tuning), random.Random(1))
+    total = calls_in(later, 5, _MS, 1_200)
+    patience_s = tuning.redial_patience_ms // 1_000
+    assert total <= patience_s * 2 + 10 + (1_200 - patience_s) * 1_000 / (tuning.redial_slow_ms / 2)
+
+
+def test_a_link_that_lasted_is_called_again_at_once():
+    directory = Directory(Members(99, Tuning()), random.Random(1))
+    calls_in(directory, 5, _MS, 10)
+    member = directory.members.known[5]
+    now = 100 * _S
+    directory.up(hello(5), 1_000, now, None)
+    now += Tuning().silent_ms * _MS
+    directory.down(member, now)
+    due, _ = called(directory, now)
+    assert due - now <= Tuning().redial_ms * _MS / 10
+
+
+def test_a_new_process_at_an_address_owes_nothing_for_the_old_one():
+    directory = Directory(Members(99, Tuning()), random.Random(1))
+    calls_in(directory, 5, _MS, 10)
+    address = hello(5).advertise
+    directory.up(hello(6)._replace(advertise=address), 1_000, 20 * _S, address)
+    directory.down(directory.members.known[6], 20 * _S)
+    due, _ = called(directory, 20 * _S)
+    assert due - 20 * _S <= Tuning().redial_ms * _MS / 16
+
+
+def test_who_was_cut_off_does_not_wait_for_its_turn_behind_those_that_have_left() -> None:
+    """Each worker that left had put off all later calls by a minute. After a day, these were hours."""
+    directory, now = Directory(Members(99, Tuning()), random.Random(1)), _S
+    for origin in range(100, 600):
+        worker = directory.up(hello(origin)._replace(advertise="10.0.0.9:2738"), 1, now, None)
+        worker.claim = worker.claim._replace(standing=Standing.LEFT)
+        directory.down(worker, now)
+    lost = directory.up(hello(5), 2, now, None)
+    directory.down(lost, now)
+    until = now + 2 * Tuning().redial_patience_ms * _MS
+    calls = []
+    while now < until:
+        now, address = called(directory, now)
+        calls.append(now)
+        directory.book.failed(address, now)
+    assert max(b - a for a, b in pairwise(calls)) <= 2 * Tuning().redial_slow_ms * _MS
+
+
+def test_of_one_name_only_the_latest_process_is_in_use_and_called():
+    directory = Directory(Members(99, Tuning()), random.Random(1))
+    for generation in (2, 3, 1):
+        directory.up(hello(generation, "web", generation), generation, _S, None)
+    assert [m.row.generation for m in directory.members.in_use(_S) if not directory.members.succeeded(m)] == [3]
+    for origin in (1, 2, 3):
+        directory.down(directory.members.known[origin], _S)
+    assert directory.book.calls(10 * _S) == ["10.0.0.3:2738"]
+
+
+def test_of_thousands_of_invented_addresses_only_some_are_dialled_and_a_seed_comes_first() -> None:
+    """A peer can name addresses of others, which all nodes would then call."""
+    directory = Directory(Members(5, Tuning(), "me"), random.Random(1))
+    for number in range(1, 2_000):
+        directory.learn(MemberRow(10 + number, 1, f"m{number}", f"r{number}", "", f"10.0.0.1:{number}", 0), _MS)
+    directory.book.learn_seeds(["seed:1"], _MS)
+    first = directory.book.calls(2 * _MS)
+    assert len(first) == 64
+    assert "seed:1" in first
+    for address in first:
+        directory.book.failed(address, 3 * _MS)
+    assert directory.book.calls(500 * _MS) == []
+    assert directory.book.next_call_ns >= Tuning().redial_ms * _MS
+    later = directory.book.calls((2 + Tuning().redial_ms) * _MS)
+    assert len(later) == 64
+    assert set(first) & set(later) == {"seed:1"}, "all have their turn"
+
+
+def test_a_seed_is_called_again_after_its_member_has_left_even_if_only_some_links_are_useful() -> None:
+    """The process that has the address now may know no other one, such as a new worker with peers=["localhost"]."""
+    directory = Directory(Members(99, Tuning()), random.Random(1))
+    directory.book.learn_seeds(["10.0.0.1:2738"], _S)
+    for origin in (1, 2):
+        directory.up(hello(origin), origin, _S, hello(origin).advertise)
+    directory.linked_anew({1: None, 2: None}, _S)
+    first = directory.members.known[1]
+    first.claim = first.claim._replace(standing=Standing.LEFT)
+    directory.down(first, 10 * _S)
+    directory.linked_anew({2: None}, 10 * _S)
+    assert directory.book.calls(10 * _S + Tuning().redial_ms * _MS) == ["10.0.0.1:2738"]
+
+
+def test_a_node_at_the_address_of_one_that_has_left_is_called_at_once() -> None:
+    """That one was called every minute, in turn with all others that had left."""
+    for learn in (
+        lambda directory, now: directory.book.learn_seeds(["10.0.0.1:2738"], now),
+        lambda directory, now: directory.learn(MemberRow(7, 2, "n7", "r", "", "10.0.0.1:2738", 0), now),
+    ):
+        directory = Directory(Members(5, Tuning()), random.Random(1))
+        for origin in (1, 2):
+            directory.up(hello(origin), origin, _S, hello(origin).advertise)
+        left = directory.members.known[1]
+        left.claim = left.claim._replace(standing=Standing.LEFT)
+        directory.down(left, _S)
+        assert directory.book.calls(50 * _S) == []
+        learn(directory, 50 * _S)
+        assert directory.book.calls(50 * _S) == ["10.0.0.1:2738"]
+
+
+def test_an_address_that_another_cluster_has_now_is_forgotten() -> None:
+    directory = Directory(Members(5, Tuning()), random.Random(1))
+    for origin in (1, 2, 3):
+        directory.up(hello(origin), origin, _S, hello(origin).advertise)
+    for origin in (1, 2):
+        directory.down(directory.members.known[origin], _S)
+    left = directory.members.known[1]
+    left.claim = left.claim._replace(standing=Standing.LEFT)
+    for origin in (1, 2, 3):
+        directory.book.refused(hello(origin).advertise, 0)
+    assert list(directory.book.addresses) == ["10.0.0.2:2738", "10.0.0.3:2738"]
+    assert [directory.misses(hello(origin).advertise, _S) for origin in (1, 2, 3)] == [False, True, False]
+
+
+def dials_after_losses(lost: dict[int, bool], seed: int) -> dict[int, list[int]]:
+    """When each member is dialled in the second minute after its loss. `lost`: whether its address is vacant."""
+    directory, now = Directory(Members(999, Tuning()), random.Random(1)), _S
+    directory.book.learn_seeds([hello(seed).advertise], now)
+    origins = {hello(origin).advertise: origin for origin in lost}
+    for origin in lost:
+        member = directory.up(hello(origin), origin, now, None)
+        member.claim = member.claim._replace(standing=Standing.DOWN)
+        directory.down(member, now)
+    dials = {origin: [] for origin in lost}
+    while (now := max(now, directory.book.next_call_ns)) < 120 * _S:
+        for address in directory.book.calls(now):
+            directory.book.failed(address, now, vacant=lost[origins[address]])
+            if now > 60 * _S:
+                dials[origins[address]].append(now)
+    return dials
+
+
+def test_killed_workers_share_their_dials_and_delay_neither_a_seed_nor_a_member_that_is_cut_off() -> None:
+    seed, cut_off, workers = 1, 2, range(10, 50)
+    dials = dials_after_losses({seed: True, cut_off: False, **dict.fromkeys(workers, True)}, seed)
+    assert all(dials[worker] for worker in workers)
+    assert sum(len(dials[worker]) for worker in workers) <= 2 * 60
+    for origin in (seed, cut_off):
+        assert max(b - a for a, b in pairwise(dials[origin])) <= Tuning().redial_ms * _MS
+
+
+def test_of_many_members_behind_a_partition_some_are_dialled_in_each_second() -> None:
+    dials = dials_after_losses(dict.fromkeys(range(1, 42), False), 1)
+    times = sorted(time for origin in range(2, 42) for time in dials[origin])
+    assert len(times) <= 8 * 60
+    assert max(b - a for a, b in pairwise(times)) <= 2 * Tuning().redial_ms * _MS
