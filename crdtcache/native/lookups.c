@@ -1,0 +1,84 @@
+/* `get` and `in`. They take no lock. */
+#include "front.h"
+
+/* A change has several steps, and may hide a key between two of them. While one is under way, only a value that is in
+ * use is certain, as in `Node.get`. For all else, the Python method waits for the lock. */
+static bool is_certain(const Front *front, const Record *record)
+{
+    return LOCK_OF(front)->depth == 0 || (record != NULL && record->group == YOUNG);
+}
+
+/* The stored value that `key` shows, or MISSING. */
+static PyObject *find_value(Front *front, PyObject *key, bool is_use)
+{
+    int64_t now_ms = 0;
+    if (front->is_follower && (!front_now(front, &now_ms) || (uint64_t)now_ms >= front->lease_ms))
+        return NULL;
+    Table *table = table_of(front);
+    Record *record;
+    if (table == NULL || !(PyUnicode_CheckExact(key) || is_key(key)) || table_find(table, key, &record) < 0
+        || !is_certain(front, record))
+        return NULL;
+    if (record == NULL || record->group == HIDDEN) {
+        bool is_miss = !front->is_follower && front_takes_key(front, key)
+                       && (PyDict_GET_SIZE(table->pinned) == 0 || PyDict_Contains(table->pinned, key) == 0);
+        return is_miss ? Py_NewRef(front->objects[MISSING]) : NULL;
+    }
+    if (record->state != LIVE)
+        return NULL;
+    if (is_use)
+        table_use(table, record);
+    uint64_t expires = record->expires;
+    PyObject *value = Py_NewRef(record_value(record));
+    if (expires && !now_ms && !front_now(front, &now_ms))
+        Py_CLEAR(value);
+    else if (expires && now_ms > 0 && expires <= (uint64_t)now_ms)
+        Py_SETREF(value, Py_NewRef(front->objects[MISSING]));
+    return value;
+}
+
+/* Whether `key` shows an entry of exactly this version. That counts as a use. */
+static bool shows_version(void *front, PyObject *key, uint64_t stamp, uint64_t origin)
+{
+    Table *table = table_of(front);
+    Record *record;
+    if (table == NULL || table_find(table, key, &record) < 0 || record == NULL || record->group == HIDDEN
+        || !is_certain(front, record) || record->state != LIVE || record->stamp != stamp || record->origin != origin)
+        return false;
+    table_use(table, record);
+    return true;
+}
+
+static unsigned char format_of(PyObject *packed) { return PyBytes_AS_STRING(packed)[0]; }
+
+/* A fresh copy of what `packed` holds; MISSING if Python finds that it is invalid or unreadable. */
+static PyObject *open_value(Front *front, PyObject *packed, PyObject *key)
+{
+    Plain *plain = (Plain *)front->objects[PLAIN];
+    PyObject *value = format_of(packed) == front->tagged ? plain_decode_tagged(plain, packed, shows_version, front)
+                                                         : plain_decode(plain, packed);
+    if (value != NULL || PyErr_Occurred())
+        return value;
+    return PyObject_CallFunctionObjArgs(front->objects[OPEN], packed, key, NULL);
+}
+
+PyObject *front_get(Front *front, PyObject *key)
+{
+    PyObject *value = front->is_sampling ? NULL : find_value(front, key, true);
+    if (value != NULL && Py_IS_TYPE(value, ((Plain *)front->objects[PLAIN])->packed))
+        Py_SETREF(value, open_value(front, value, key));
+    if (value != NULL)
+        ++*(value == front->objects[MISSING] ? &front->misses : &front->hits);
+    return value;
+}
+
+PyObject *front_contains(Front *front, PyObject *key)
+{
+    Plain *plain = (Plain *)front->objects[PLAIN];
+    PyObject *value = find_value(front, key, false);
+    if (value != NULL && Py_IS_TYPE(value, plain->packed) && format_of(value) != plain->format)
+        Py_SETREF(value, open_value(front, value, key));
+    if (value != NULL)
+        Py_SETREF(value, PyBool_FromLong(value != front->objects[MISSING]));
+    return value;
+}

@@ -1,0 +1,30 @@
+/* The module `crdtcache.native._compiled`: it collects the types of the other files. */
+#include "front.h"
+
+static struct PyModuleDef definition = {
+    PyModuleDef_HEAD_INIT,
+    .m_name = "crdtcache.native._compiled",
+    .m_doc = "The parts of crdtcache that exist in C, too. Import `crdtcache.native` instead.",
+    .m_size = -1,
+};
+
+/* The build defines FINGERPRINT; see sources.py. */
+static int add_fingerprint(PyObject *module)
+{
+    PyObject *number = PyLong_FromUnsignedLong(FINGERPRINT);
+    int result = PyModule_AddObjectRef(module, "FINGERPRINT", number); /* which fails if `number` is NULL */
+    Py_XDECREF(number);
+    return result;
+}
+
+PyMODINIT_FUNC PyInit__compiled(void)
+{
+    PyObject *module = PyModule_Create(&definition);
+    if (module == NULL)
+        return NULL;
+    if (add_fingerprint(module) < 0 || table_add_types(module) < 0 || PyModule_AddType(module, &PlainType) < 0
+        || PyModule_AddType(module, &LockType) < 0 || PyModule_AddType(module, &FrontType) < 0
+        || PyModule_AddType(module, &ShortcutType) < 0 || PyModule_AddType(module, &CachedCallType) < 0)
+        Py_CLEAR(module);
+    return module;
+}

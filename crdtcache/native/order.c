@@ -1,0 +1,231 @@
+/* The order of use, with both policies of eviction. `crdtcache.core.table.lru` and `.sieve` explain them.
+ *
+ * A shown record is in one of three groups. With SIEVE it is also in one of two queues, ahead of the hand or behind it.
+ * A hidden record is in no queue, so its `BY_HAND` links hold the generation in which its value was evicted, or 0.
+ */
+#include "parts.h"
+
+#define AGING 64       /* after so many new values, four times as many young ones may become old */
+#define MOST_SPARED 64 /* by the hand, in a row */
+
+#define EVICTED_IN(record) ((record)->links[BY_HAND].earlier)
+
+static Record *first_of(const Table *table, List list) { return list.first ? record_at(table, list.first) : NULL; }
+
+/* Make a record the last of `group`, or its first. */
+static void move_to_group(Table *table, Record *record, Group group, bool at_front)
+{
+    if (record->group != HIDDEN) {
+        list_remove(table, &table->groups[record->group], BY_USE, record);
+        table->group_size[record->group]--;
+    }
+    if ((group == UNUSED) != (record->group == UNUSED))
+        table->unused_bytes += (group == UNUSED ? 1 : -1) * weight(record_value(record));
+    record->group = group;
+    if (group != HIDDEN) {
+        List *list = &table->groups[group];
+        list_insert(table, list, BY_USE, record, at_front ? (Links){NO_RECORD, list->first} : (Links){list->last});
+        table->group_size[group]++;
+    }
+}
+
+static void make_young(Table *table, Record *record)
+{
+    if (record->group != YOUNG || table->is_exact)
+        move_to_group(table, record, YOUNG, false);
+}
+
+/* Make the earliest young values old. There are at least `count`. */
+void order_make_old(Table *table, int64_t count)
+{
+    while (count-- > 0)
+        move_to_group(table, first_of(table, table->groups[YOUNG]), OLD, false);
+}
+
+/* Make values old while the young ones take more than a quarter of the limit. */
+static void age(Table *table)
+{
+    table->new_values = 0;
+    if (table->is_sieve || table->is_exact)
+        return;
+    int64_t fit = table->maxsize, young = table->group_size[YOUNG];
+    if (table->max_bytes != NO_LIMIT) { /* values of today's size, in the memory that the index leaves */
+        int64_t values = budget_value_bytes(table), spare = table->max_bytes - table->bytes;
+        double growth = (double)(values + Py_MAX(spare, 0)) / (double)Py_MAX(values, 1);
+        double fitting = (double)budget_live(table) * growth;
+        fit = fitting < (double)fit ? (int64_t)fitting : fit;
+    }
+    if (4 * young > fit)
+        order_make_old(table, Py_MIN(4 * AGING, young - fit / 4));
+}
+
+/* So many values are new or much larger, and take `size` more bytes. */
+void order_grew(Table *table, int64_t count, int64_t size)
+{
+    table->new_values += count;
+    if (table->new_values >= AGING || size > table->max_bytes / (16 * AGING))
+        age(table);
+}
+
+void order_promote(Table *table, Record *record)
+{
+    make_young(table, record);
+    if (++table->new_values % AGING == 0 && budget_is_filled(table, 7))
+        age(table);
+}
+
+void table_use(Table *table, Record *record)
+{
+    if (record->group == YOUNG)
+        make_young(table, record);
+    else
+        order_promote(table, record);
+}
+
+static void join_queue(Table *table, Record *record, int side)
+{
+    record->side = side;
+    list_append(table, &table->queues[side], BY_HAND, record);
+    table->queue_size[side]++;
+}
+
+static void leave_queue(Table *table, Record *record)
+{
+    list_remove(table, &table->queues[record->side], BY_HAND, record);
+    table->queue_size[record->side]--;
+}
+
+static void pass_over(Table *table, Record *record)
+{
+    leave_queue(table, record);
+    join_queue(table, record, !table->ahead);
+}
+
+/* The hand begins again at the oldest key. At most two keys are ahead of it. */
+static void turn_hand(Table *table)
+{
+    while (table->queue_size[table->ahead])
+        pass_over(table, first_of(table, table->queues[table->ahead]));
+    table->ahead = !table->ahead;
+}
+
+/* Show a record that was just written. The write of another node is no use: a value in use keeps its place. */
+void order_enter(Table *table, Record *record, bool used)
+{
+    if (table->is_sieve && record->group == HIDDEN) {
+        used = used && EVICTED_IN(record) && table->generation - EVICTED_IN(record) <= 1;
+        join_queue(table, record, table->ahead);
+        move_to_group(table, record, used ? YOUNG : OLD, false);
+    } else if (used) {
+        make_young(table, record);
+    } else if (record->group == HIDDEN || record->group == UNUSED) {
+        move_to_group(table, record, UNUSED, false);
+    }
+}
+
+/* Show a record as one that was just used. */
+void order_show(Table *table, Record *record)
+{
+    if (table->is_sieve && record->group == HIDDEN)
+        join_queue(table, record, table->ahead);
+    make_young(table, record);
+}
+
+/* Returns whether the record was shown. `evicted`: a ghost takes the place of its value. */
+bool order_hide(Table *table, Record *record, bool evicted)
+{
+    bool was_shown = record->group != HIDDEN;
+    if (table->is_sieve) {
+        if (evicted && table->noted++ >= budget_live(table)) {
+            table->generation++;
+            table->noted = 1;
+        }
+        if (was_shown)
+            leave_queue(table, record);
+        EVICTED_IN(record) = evicted ? table->generation : 0;
+        if (!table->queue_size[table->ahead])
+            turn_hand(table);
+    }
+    move_to_group(table, record, HIDDEN, false);
+    return was_shown;
+}
+
+void order_hide_all(Table *table)
+{
+    int64_t shown = table->group_size[YOUNG] + table->group_size[OLD] + table->group_size[UNUSED];
+    if (shown < table->count / 8) { /* a series of clears must not look at all records each time */
+        for (List *group = &table->groups[YOUNG]; group <= &table->groups[UNUSED]; group++)
+            while (group->first)
+                order_hide(table, first_of(table, *group), false);
+    } else { /* in the order of memory, which is several times as fast */
+        for (Number number = 1; number <= table->count; number++) {
+            Record *record = record_at(table, number);
+            record->group = HIDDEN;
+            if (table->is_sieve)
+                EVICTED_IN(record) = 0;
+        }
+    }
+    memset(table->groups, 0, sizeof table->groups);
+    memset(table->group_size, 0, sizeof table->group_size);
+    memset(table->queues, 0, sizeof table->queues);
+    memset(table->queue_size, 0, sizeof table->queue_size);
+    table->unused_bytes = table->noted = 0;
+    table->generation += 2; /* so no eviction is recent */
+}
+
+/* A shown value came from another table, and is to be evicted before all that came earlier. */
+void order_inherit(Table *table, Record *record, bool used)
+{
+    if (!table->is_sieve) {
+        if (record->group == UNUSED)
+            move_to_group(table, record, used ? OLD : UNUSED, true);
+    } else if (used) {
+        order_promote(table, record);
+    } else if (record->side == table->ahead) {
+        List *queue = &table->queues[table->ahead];
+        list_remove(table, queue, BY_HAND, record);
+        list_insert(table, queue, BY_HAND, record, (Links){NO_RECORD, queue->first});
+    }
+}
+
+bool order_is_used(const Table *table, const Record *record)
+{
+    return record->group == YOUNG || (record->group == OLD && !(table->is_sieve && record->side == table->ahead));
+}
+
+static Record *oldest_by_hand(Table *table)
+{
+    for (int spared = 0;; spared++) {
+        if (table->queue_size[table->ahead] < 2) /* the newest key has just come, and is not to go at once */
+            turn_hand(table);
+        Record *record = first_of(table, table->queues[table->ahead]);
+        if (record->group != YOUNG || spared == MOST_SPARED) {
+            if (table->queue_size[table->ahead] == 2)
+                turn_hand(table);
+            return record;
+        }
+        move_to_group(table, record, OLD, false);
+        pass_over(table, record);
+    }
+}
+
+/* Whether unused values have more than a quarter of the limit that is reached. One may have just come. */
+static bool has_many_unused(const Table *table)
+{
+    int64_t count = table->group_size[UNUSED];
+    if (table->bytes > table->max_bytes)
+        return count > 1 && 4 * (table->unused_bytes + table->index_bytes[LIVE] * count) > budget_value_bytes(table);
+    return count > 1 && 3 * count > table->group_size[YOUNG] + table->group_size[OLD];
+}
+
+Record *order_oldest(Table *table)
+{
+    int64_t young = table->group_size[YOUNG], old = table->group_size[OLD];
+    if (young + old == 0 || has_many_unused(table))
+        return first_of(table, table->groups[UNUSED]);
+    if (table->is_sieve)
+        return oldest_by_hand(table);
+    if (!table->is_exact && young > old) /* they were all read while the cache had room */
+        order_make_old(table, Py_MIN(4 * AGING, (young - old + 1) / 2));
+    return first_of(table, table->groups[table->group_size[OLD] ? OLD : YOUNG]);
+}

@@ -1,0 +1,109 @@
+/* What the files of the table use of each other. Other files need only `table.h`. */
+#ifndef CRDTCACHE_PARTS_H
+#define CRDTCACHE_PARTS_H
+
+#include "table.h"
+
+#define CHUNK_BITS 9 /* records are allocated 512 at a time, so growth never copies them */
+#define CHUNK_MASK ((1u << CHUNK_BITS) - 1)
+
+static inline Record *record_at(const Table *table, Number number)
+{
+    return (Record *)(table->chunks[number >> CHUNK_BITS] + (number & CHUNK_MASK) * table->record_size);
+}
+
+static inline PyObject *record_former(const Record *record) { return record->has_annex ? record->annex->former : NULL; }
+
+/* Put a record that is in no list of this order between two neighbours. NO_RECORD stands for an end of the list. */
+static inline void list_insert(Table *table, List *list, Order order, Record *record, Links between)
+{
+    record->links[order] = between;
+    *(between.earlier ? &record_at(table, between.earlier)->links[order].later : &list->first) = record->number;
+    *(between.later ? &record_at(table, between.later)->links[order].earlier : &list->last) = record->number;
+}
+
+static inline void list_append(Table *table, List *list, Order order, Record *record)
+{
+    list_insert(table, list, order, record, (Links){list->last, NO_RECORD});
+}
+
+static inline void list_remove(Table *table, List *list, Order order, Record *record)
+{
+    Links links = record->links[order];
+    *(links.earlier ? &record_at(table, links.earlier)->links[order].later : &list->first) = links.later;
+    *(links.later ? &record_at(table, links.later)->links[order].earlier : &list->last) = links.earlier;
+}
+
+/* records.c */
+int records_load_salt(void);
+int records_open(Table *table);
+void records_close(Table *table);
+Record *records_add(Table *table, PyObject *key);
+void records_remove(Table *table, Record *record);
+int keys_append(Table *table, PyObject *keys, List list, Order order, bool backwards, Py_ssize_t most);
+
+/* entries.c */
+int entry_parse(PyObject *tuple, Entry *entry);
+PyObject *entry_tuple(const Entry *entry);
+PyObject *record_entry(const Record *record);
+PyObject *record_shown(const Record *record);
+int number_parse(PyObject *object, uint64_t *number);
+PyObject *raise_key_error(PyObject *key);
+bool has_arguments(const char *name, Py_ssize_t given, Py_ssize_t least, Py_ssize_t most);
+
+/* budget.c */
+int64_t budget_count(Table *table, uint64_t state, int64_t weights, int sign);
+int64_t budget_live(const Table *table);
+int64_t budget_value_bytes(const Table *table);
+bool budget_is_filled(const Table *table, int64_t eighths);
+
+/* order.c */
+void order_enter(Table *table, Record *record, bool used);
+void order_show(Table *table, Record *record);
+bool order_hide(Table *table, Record *record, bool evicted);
+void order_hide_all(Table *table);
+void order_promote(Table *table, Record *record);
+void order_grew(Table *table, int64_t count, int64_t size);
+void order_inherit(Table *table, Record *record, bool used);
+void order_make_old(Table *table, int64_t count);
+bool order_is_used(const Table *table, const Record *record);
+
+/* expiry.c */
+int expiry_reserve(Table *table);
+void expiry_set(Table *table, Record *record, uint64_t expires, bool is_scheduled);
+List *expiry_list(Table *table, const Record *record);
+void expiry_reset(Table *table);
+PyObject *expiry_due(Table *table, uint64_t now_ms, Py_ssize_t most);
+
+/* digest.c */
+typedef struct { uint64_t delta; uint16_t leaf; } Difference;
+int digest_load_hash(void);
+int digest_open(Table *table);
+void digest_reset(Table *table);
+int digest_compare(const Table *table, PyObject *key, const Record *held, const Entry *entry, Difference *difference);
+void digest_follow(Table *table, Record *record, Difference difference, int arrivals);
+List *digest_list(Table *table, const Record *record);
+
+/* changes.c */
+int table_put(Table *table, PyObject *key, Record *held, const Entry *entry, bool used, int64_t *grown);
+int table_show(Table *table, Record *record, PyObject *entry);
+bool table_hide(Table *table, Record *record);
+void table_hide_all(Table *table);
+int table_rebuild(Table *table, bool forget);
+
+/* columns.c */
+PyObject *columns_add(Table *table, PyObject *pairs);
+
+/* views.c: an object that shows one part of a table. */
+typedef struct {
+    PyObject_HEAD
+    Table *table;
+    int part; /* of a `View` */
+} Part;
+
+#define TABLE_OF(part) (((Part *)(part))->table)
+#define METHOD(function) ((PyCFunction)(void (*)(void))(function))
+
+extern PyTypeObject PartType, ViewType, BudgetType, WheelType, DigestType;
+
+#endif

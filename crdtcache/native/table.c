@@ -1,0 +1,241 @@
+/* The type `Table`. Its methods are documented in `crdtcache.core.table.table`; `.native` adds the rare ones. */
+#include "parts.h"
+
+#include <structmember.h>
+
+static PyObject *table_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
+{
+    Table *table = (Table *)type->tp_alloc(type, 0);
+    if (table == NULL)
+        return NULL;
+    table->maxsize = table->max_bytes = NO_LIMIT;
+    table->record_size = sizeof(Record) + BY_HAND * sizeof(Links);
+    table->generation = 1;
+    if ((table->pinned = PyDict_New()) == NULL || records_open(table) < 0)
+        Py_CLEAR(table);
+    return (PyObject *)table;
+}
+
+/* Table(is_sieve, is_exact, seed or None, index bytes by state) */
+static int table_init(Table *table, PyObject *arguments, PyObject *keywords)
+{
+    int is_sieve, is_exact, index[STATES];
+    PyObject *seed;
+    if (!PyArg_ParseTuple(arguments, "ppO(iiiii)", &is_sieve, &is_exact, &seed, &index[LIVE], &index[GHOST],
+                          &index[DEAD], &index[LOADING], &index[COUNT]))
+        return -1;
+    if (table->chunk_count || table->tree != NULL) {
+        PyErr_SetString(PyExc_RuntimeError, "this table is in use");
+        return -1;
+    }
+    if (seed != Py_None && (number_parse(seed, &table->seed) < 0 || digest_open(table) < 0))
+        return -1;
+    table->is_sieve = is_sieve;
+    table->is_exact = is_exact;
+    table->record_size = sizeof(Record) + (BY_HAND + is_sieve) * sizeof(Links);
+    for (int state = 0; state < STATES; state++)
+        table->index_bytes[state] = index[state];
+    return 0;
+}
+
+static int table_traverse(Table *table, visitproc visit, void *arg)
+{
+    Py_VISIT(table->pinned);
+    Py_VISIT(table->watcher);
+    return 0;
+}
+
+static int table_clear(Table *table)
+{
+    Py_CLEAR(table->watcher);
+    return 0;
+}
+
+static void table_dealloc(Table *table)
+{
+    PyObject_GC_UnTrack(table);
+    table_clear(table);
+    Py_XDECREF(table->pinned);
+    records_close(table);
+    expiry_reset(table);
+    PyMem_Free(table->buckets);
+    PyMem_Free(table->tree);
+    Py_TYPE(table)->tp_free(table);
+}
+
+static PyObject *none_unless_failed(int status) { return status < 0 ? NULL : Py_NewRef(Py_None); }
+
+static PyObject *replace(Table *table, PyObject *const *arguments, Py_ssize_t count)
+{
+    if (!has_arguments("replace", count, 3, 4))
+        return NULL;
+    PyObject *key = arguments[0];
+    bool forgets = arguments[1] == Py_None;
+    int used = count == 4 ? PyObject_IsTrue(arguments[3]) : true;
+    Entry entry;
+    Record *held;
+    if (used < 0 || (!forgets && entry_parse(arguments[1], &entry) < 0) || table_find(table, key, &held) < 0)
+        return NULL;
+    if (forgets && held == NULL)
+        Py_RETURN_NONE;
+    bool keys_change = forgets || held == NULL;
+    int status = forgets ? table_forget(table, held) : table_store(table, key, held, &entry, used);
+    return none_unless_failed(status == 0 && keys_change ? table_tell(table, key, !forgets) : status);
+}
+
+static PyObject *rebuild(Table *table, PyObject *forget)
+{
+    return none_unless_failed(table_rebuild(table, forget == Py_True));
+}
+
+static PyObject *look_up(Table *table, PyObject *key, bool promotes)
+{
+    Record *record;
+    if (table_find(table, key, &record) < 0)
+        return NULL;
+    if (record == NULL || record->group == HIDDEN) {
+        PyObject *pinned = PyDict_GET_SIZE(table->pinned) ? PyDict_GetItemWithError(table->pinned, key) : NULL;
+        return pinned != NULL ? Py_NewRef(pinned) : none_unless_failed(PyErr_Occurred() ? -1 : 0);
+    }
+    if (promotes)
+        order_promote(table, record);
+    return record_shown(record);
+}
+
+static PyObject *shown(Table *table, PyObject *key) { return look_up(table, key, false); }
+
+static PyObject *promote(Table *table, PyObject *key) { return look_up(table, key, true); }
+
+static PyObject *show(Table *table, PyObject *const *arguments, Py_ssize_t count)
+{
+    Entry entry;
+    Record *record;
+    if (!has_arguments("show", count, 2, 2) || entry_parse(arguments[1], &entry) < 0
+        || table_find(table, arguments[0], &record) < 0)
+        return NULL;
+    return record != NULL ? none_unless_failed(table_show(table, record, arguments[1])) : raise_key_error(arguments[0]);
+}
+
+static PyObject *hide(Table *table, PyObject *key)
+{
+    Record *record;
+    return table_find(table, key, &record) < 0 ? NULL : PyBool_FromLong(record != NULL && table_hide(table, record));
+}
+
+static PyObject *hide_all(Table *table, PyObject *unused)
+{
+    table_hide_all(table);
+    PyDict_Clear(table->pinned);
+    Py_RETURN_NONE;
+}
+
+static PyObject *is_used(Table *table, PyObject *key)
+{
+    Record *record;
+    return table_find(table, key, &record) < 0 ? NULL : PyBool_FromLong(record != NULL && order_is_used(table, record));
+}
+
+/* The keys of up to `most` shown values: the latest used first (`backwards`), or last. */
+static PyObject *keys_by_use(Table *table, PyObject *arguments)
+{
+    Py_ssize_t most;
+    int backwards;
+    PyObject *keys = PyArg_ParseTuple(arguments, "np", &most, &backwards) ? PyList_New(0) : NULL;
+    for (int i = 0; keys != NULL && i <= UNUSED - YOUNG; i++)
+        if (keys_append(table, keys, table->groups[backwards ? YOUNG + i : UNUSED - i], BY_USE, backwards, most) < 0)
+            Py_CLEAR(keys);
+    return keys;
+}
+
+static PyObject *oldest(Table *table, PyObject *unused)
+{
+    Record *record = order_oldest(table);
+    return record != NULL ? Py_NewRef(record->key) : PyErr_Format(PyExc_KeyError, "no value can be evicted");
+}
+
+static PyObject *inherit(Table *table, PyObject *arguments, PyObject *keywords)
+{
+    PyObject *given;
+    int used;
+    if (!PyArg_ParseTupleAndKeywords(arguments, keywords, "Op", (char *[]){"keys", "used", NULL}, &given, &used))
+        return NULL;
+    PyObject *keys = PySequence_Tuple(given);
+    int status = keys != NULL ? 0 : -1;
+    for (Py_ssize_t i = 0; status == 0 && i < PyTuple_GET_SIZE(keys); i++) {
+        Record *record;
+        status = table_find(table, PyTuple_GET_ITEM(keys, i), &record);
+        if (record != NULL && record->group != HIDDEN)
+            order_inherit(table, record, used);
+    }
+    Py_XDECREF(keys);
+    return none_unless_failed(status);
+}
+
+static PyObject *rest(Table *table, PyObject *unused)
+{
+    order_make_old(table, table->group_size[YOUNG]);
+    Py_RETURN_NONE;
+}
+
+static PyObject *due(Table *table, PyObject *arguments)
+{
+    long long now_ms;
+    Py_ssize_t most;
+    return PyArg_ParseTuple(arguments, "Ln", &now_ms, &most) ? expiry_due(table, now_ms > 0 ? now_ms : 0, most) : NULL;
+}
+
+static PyObject *schedule(Table *table, PyObject *key)
+{
+    Record *record;
+    if (table_find(table, key, &record) < 0 || expiry_reserve(table) < 0)
+        return NULL;
+    if (record != NULL && record->expires && record->state != DEAD)
+        expiry_set(table, record, record->expires, true);
+    Py_RETURN_NONE;
+}
+
+static PyMethodDef table_methods[] = {
+    {"replace", METHOD(replace), METH_FASTCALL},
+    {"_add", METHOD(columns_add), METH_O},
+    {"_rebuild", METHOD(rebuild), METH_O},
+    {"shown", METHOD(shown), METH_O},
+    {"promote", METHOD(promote), METH_O},
+    {"show", METHOD(show), METH_FASTCALL},
+    {"hide", METHOD(hide), METH_O},
+    {"hide_all", METHOD(hide_all), METH_NOARGS},
+    {"is_used", METHOD(is_used), METH_O},
+    {"_keys_by_use", METHOD(keys_by_use), METH_VARARGS},
+    {"oldest", METHOD(oldest), METH_NOARGS},
+    {"inherit", METHOD(inherit), METH_VARARGS | METH_KEYWORDS},
+    {"rest", METHOD(rest), METH_NOARGS},
+    {"due", METHOD(due), METH_VARARGS},
+    {"schedule", METHOD(schedule), METH_O},
+    {NULL},
+};
+
+PyTypeObject TableType = {
+    PyVarObject_HEAD_INIT(NULL, 0)
+    .tp_name = "crdtcache.native.Table",
+    .tp_doc = "The entries of one process.",
+    .tp_basicsize = sizeof(Table),
+    .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC,
+    .tp_new = table_new,
+    .tp_init = (initproc)table_init,
+    .tp_traverse = (traverseproc)table_traverse,
+    .tp_clear = (inquiry)table_clear,
+    .tp_dealloc = (destructor)table_dealloc,
+    .tp_methods = table_methods,
+    .tp_members = (PyMemberDef[]){{"_pinned", T_OBJECT_EX, offsetof(Table, pinned), READONLY},
+                                  {"watcher", T_OBJECT, offsetof(Table, watcher)}, {NULL}},
+};
+
+int table_add_types(PyObject *module)
+{
+    PyTypeObject *types[] = {&TableType, &PartType, &ViewType, &BudgetType, &WheelType, &DigestType};
+    if (digest_load_hash() < 0 || records_load_salt() < 0)
+        return -1;
+    for (size_t i = 0; i < sizeof types / sizeof types[0]; i++)
+        if (PyModule_AddType(module, types[i]) < 0)
+            return -1;
+    return 0;
+}

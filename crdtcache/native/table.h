@@ -1,0 +1,139 @@
+/* The table of `crdtcache.core.table`, in C: the records of one process and the lists that run through them.
+ *
+ * The Python table is the reference. Given the same calls, this one gives the same answers in the same order.
+ *
+ * Every function needs the GIL. A change is atomic: it allocates first, and runs no Python code before it is complete.
+ * A `Record *` is valid only until a record is forgotten, or until Python code runs. Note that making a tuple, list or
+ * dict may start the collector, which runs Python code.
+ */
+#ifndef CRDTCACHE_TABLE_H
+#define CRDTCACHE_TABLE_H
+
+#define PY_SSIZE_T_CLEAN
+#include <Python.h>
+#include <stdbool.h>
+#include <stdint.h>
+
+enum { LIVE, GHOST, DEAD, LOADING, COUNT, STATES }; /* of an entry, as in `crdtcache.core.entry` */
+
+/* The fields of the tuple `Entry`. `value` is borrowed. */
+typedef struct {
+    uint64_t stamp, origin, touch, toucher, expires, as_of, state;
+    PyObject *value;
+} Entry;
+
+/* Records refer to each other by number, which takes half the bytes of a pointer. The numbers are 1 to `count`. */
+typedef uint32_t Number;
+#define NO_RECORD 0
+
+typedef struct { Number earlier, later; } Links;
+typedef struct { Number first, last; } List;
+
+typedef enum { BY_USE, BY_EXPIRY, BY_ARRIVAL, BY_DIGEST, BY_HAND } Order; /* only SIEVE has the last one */
+typedef enum { HIDDEN, YOUNG, OLD, UNUSED, GROUPS } Group;                /* see `crdtcache.core.table.lru` */
+typedef enum { NO_RING, NEAR_RING, FAR_RING, RINGS } RingName;            /* see `crdtcache.core.table.expiry` */
+
+/* What few entries have. */
+typedef struct {
+    PyObject *value;
+    PyObject *former; /* the entry that lookups find in the place of this ghost, or NULL */
+    uint64_t touch, toucher;
+} Annex;
+
+typedef struct {
+    PyObject *key;
+    union { PyObject *value; Annex *annex; }; /* read it with `record_value` */
+    uint32_t hash;
+    Number chain; /* the next record in the same bucket of the index */
+    uint64_t expires;
+    uint8_t state;
+    uint8_t group : 2, ring : 2, has_annex : 1, side : 1; /* `side`: which of SIEVE's two queues it is in */
+    uint16_t leaf;                                        /* its bucket in the digest */
+    Number number;
+    uint64_t stamp, origin, as_of;
+    Links links[]; /* by `Order` */
+} Record;
+
+typedef struct { uint64_t number; List records; } Slot;
+typedef struct { Slot *slots; size_t count, room; } Ring; /* sorted by number; no slot is empty */
+
+typedef struct {
+    PyObject_HEAD
+    /* records.c */
+    char **chunks;
+    size_t chunk_count, chunk_room, record_size;
+    Number count;
+    Number *buckets;
+    size_t bucket_count, bucket_room, bucket_mask;
+    uint64_t changes; /* of the set of keys */
+    List arrivals;
+    /* budget.c */
+    int64_t maxsize, max_bytes; /* NO_LIMIT for none */
+    int64_t bytes, overhead, bytes_of[STATES], index_bytes[STATES];
+    /* order.c */
+    bool is_sieve, is_exact;
+    List groups[GROUPS];
+    int64_t group_size[GROUPS], unused_bytes, new_values;
+    List queues[2];
+    int64_t queue_size[2], noted;
+    uint8_t ahead; /* the queue that is ahead of the hand */
+    uint32_t generation;
+    /* expiry.c */
+    Ring rings[RINGS];
+    uint64_t moved;
+    Py_ssize_t expiring;
+    /* digest.c */
+    struct Tree *tree; /* NULL without a seed */
+    uint64_t seed;
+    /* changes.c */
+    Py_ssize_t former_count;
+    PyObject *pinned;  /* a dict: key -> entry */
+    PyObject *watcher; /* NULL or None, or called by `table_tell` */
+} Table;
+
+#define NO_LIMIT ((int64_t)1 << 52)
+
+extern PyTypeObject TableType;
+
+/* Add the types of the table to the module. 0, or -1 with an exception. */
+int table_add_types(PyObject *module);
+
+/* Whether `key` has exactly the types and the depth of keys. Only those can be stored. */
+bool is_key(PyObject *key);
+
+/* The accounted bytes of a key or value. */
+int64_t weight(PyObject *object);
+
+/* Set `*found` to the record of `key`, or to NULL. 0, or -1 with an exception. `key` may be any object, as for a dict.
+ * Its `__hash__` and `__eq__` may run Python code; those of an exact str, bytes or int do not. */
+int table_find(Table *table, PyObject *key, Record **found);
+
+/* Borrowed. A lookup may return it if the record is `LIVE`, is not `HIDDEN`, and has not expired. */
+static inline PyObject *record_value(const Record *record)
+{
+    return record->has_annex ? record->annex->value : record->value;
+}
+
+void record_read(const Record *record, Entry *entry);
+
+/* Count a use of a record that is not `HIDDEN`: what `young[key]` does for a young one, and `promote` for others. */
+void table_use(Table *table, Record *record);
+
+/* `Table.replace`: hold `entry` for `key`. `held` is what `table_find` gave. 0, or -1 with an exception and no change.
+ * `used`: this process has written the entry. */
+int table_store(Table *table, PyObject *key, Record *held, const Entry *entry, bool used);
+
+/* `Table.replace` by None. 0, or -1 with an exception and no change. */
+int table_forget(Table *table, Record *record);
+
+/* Call this after `key` was stored without a `held` record, and after it was forgotten. If the table has a `watcher`
+ * (the index of prefixes), it runs Python code. 0, or -1 with an exception. */
+int table_tell(Table *table, PyObject *key, bool is_new);
+
+bool budget_over(const Table *table);   /* `Budget.over` */
+bool budget_evicts(const Table *table); /* `Budget.evicts` */
+
+/* `Table.oldest`; NULL if no value is shown. It may reorder values, as in Python. */
+Record *order_oldest(Table *table);
+
+#endif

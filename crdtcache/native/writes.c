@@ -1,0 +1,269 @@
+/* `set` on the terms that Python has given: it stamps a write, stores it, and notes it in the batch. */
+#include "front.h"
+
+#define WORTH_TERMS 4 /* fewer writes do not pay for the calls that begin and settle a batch */
+#define LONGEST_SPAN_S ((int64_t)1 << 32) /* 136 years */
+#define LONGEST_WIDE_TEXT 8192 /* characters */
+
+static bool has_terms(const Front *front)
+{
+    return front->terms_turn == LOCK_OF(front)->turns && LOCK_OF(front)->depth == 0 && front->batch != NULL
+           && front->batch->count < BATCH && table_of(front) != NULL;
+}
+
+/* Whether Python must be told of each key that comes or goes. */
+static bool is_watched(const Table *table) { return table->watcher != NULL && table->watcher != Py_None; }
+
+/* Ask Python for terms. If the last ones were of little use, it is not asked for the next `patience` writes. */
+static bool get_terms(Front *front)
+{
+    if (has_terms(front))
+        return true;
+    if (front->served < WORTH_TERMS)
+        front->pause = front->patience;
+    front->served = WORTH_TERMS;
+    if (front->pause > 0 && front->pause--)
+        return false;
+    front->served = 0;
+    return LOCK_OF(front)->depth == 0 && succeeded(PyObject_CallNoArgs(front->objects[BEGIN])) && has_terms(front);
+}
+
+/* The time to live in ms, or 0 for ever. Negative to decline, and with an exception. */
+static int64_t span_of(Front *front, PyObject *ttl)
+{
+    if (ttl == front->objects[DEFAULT_TTL]) {
+        if (!front->jitter || !front->default_span)
+            return front->default_span;
+        PyObject *random = Py_NewRef(front->objects[RANDOM]);
+        Py_SETREF(random, PyObject_CallNoArgs(random));
+        double share = random != NULL && PyFloat_CheckExact(random) ? PyFloat_AS_DOUBLE(random) : -1;
+        Py_XDECREF(random);
+        int64_t span = front->default_span;
+        return 0 <= share && share < 1 ? span - (int64_t)(span * front->jitter * share) : -1;
+    }
+    int overflow;
+    double seconds = PyFloat_CheckExact(ttl) ? PyFloat_AS_DOUBLE(ttl)
+                     : PyLong_CheckExact(ttl) ? PyLong_AsLongLongAndOverflow(ttl, &overflow) : 0;
+    if (ttl == Py_None || (0 < seconds && seconds < LONGEST_SPAN_S && seconds == (int64_t)seconds))
+        return (int64_t)seconds * 1000;
+    if (ttl == front->objects[LAST_TTL])
+        return front->last_span;
+    PyObject *told = PyObject_CallOneArg(front->objects[SPAN_OF], ttl);
+    int64_t span = told != NULL ? PyLong_AsLongLong(told) : -1;
+    Py_XDECREF(told);
+    if (span <= 0 || span >= 1000 * LONGEST_SPAN_S)
+        return -1;
+    front->last_span = span;
+    Py_XSETREF(front->objects[LAST_TTL], Py_NewRef(ttl));
+    return span;
+}
+
+/* Whether Python stores `text` as it is: it is ASCII, or short and without half an emoji. */
+static bool is_plain_text(PyObject *text)
+{
+    bool is_plain = PyUnicode_IS_ASCII(text) || PyUnicode_GET_LENGTH(text) <= LONGEST_WIDE_TEXT;
+    for (Py_ssize_t i = 0; is_plain && PyUnicode_KIND(text) > 1 && i < PyUnicode_GET_LENGTH(text); i++)
+        is_plain = !Py_UNICODE_IS_SURROGATE(PyUnicode_READ_CHAR(text, i));
+    return is_plain;
+}
+
+/* It runs no code of the application. The write may still be declined, and a codec must see each value only once. */
+static PyObject *stored_form(Front *front, PyObject *value)
+{
+    if (PyDict_CheckExact(value) || PyList_CheckExact(value))
+        return plain_encode((Plain *)front->objects[PLAIN], value, front->largest_value);
+    int overflow = 0;
+    if (PyLong_CheckExact(value))
+        PyLong_AsLongLongAndOverflow(value, &overflow);
+    bool is_scalar = (PyUnicode_CheckExact(value) && is_plain_text(value)) || PyBytes_CheckExact(value)
+                     || value == Py_None || PyBool_Check(value) || PyFloat_CheckExact(value)
+                     || (PyLong_CheckExact(value) && !overflow);
+    return is_scalar && weight(value) <= front->largest_value ? Py_NewRef(value) : NULL;
+}
+
+/* Whether Python wants to make each change of `key` itself. True with an exception, too. */
+static bool is_special(const Front *front, PyObject *key)
+{
+    PyObject *special = front->objects[SPECIAL], *heard = front->objects[HEARD];
+    for (Py_ssize_t i = 0; PyUnicode_CheckExact(key) && i < PyTuple_GET_SIZE(heard); i++)
+        if (PyUnicode_Tailmatch(key, PyTuple_GET_ITEM(heard, i), 0, PY_SSIZE_T_MAX, -1))
+            return true;
+    return PyDict_GET_SIZE(special) && PyDict_Contains(special, key);
+}
+
+/* Prepare the next note of the batch. It counts once `displaced_count` has grown. */
+static Displaced *displaced_of(Front *front, const Record *record, bool was_evicted)
+{
+    Displaced *displaced = &front->batch->displaced[front->batch->displaced_count];
+    record_read(record, &displaced->entry);
+    displaced->entry.value = Py_NewRef(was_evicted && front->terms.keeps_values ? displaced->entry.value : Py_None);
+    displaced->key = Py_NewRef(record->key);
+    displaced->was_evicted = was_evicted;
+    return displaced;
+}
+
+/* Keep the note, if there is one, only if the change has succeeded. Returns whether it has. */
+static bool conclude(Front *front, Displaced *displaced, int status)
+{
+    if (displaced != NULL && status == 0) {
+        front->batch->displaced_count++;
+    } else if (displaced != NULL) {
+        Py_DECREF(displaced->key);
+        Py_DECREF(displaced->entry.value);
+    }
+    return status == 0;
+}
+
+static bool may_be_number(PyObject *value)
+{
+    if (PyUnicode_CheckExact(value) && 0 < PyUnicode_GET_LENGTH(value) && PyUnicode_GET_LENGTH(value) <= 20)
+        return PyUnicode_READ_CHAR(value, 0) <= '9';
+    return PyLong_CheckExact(value);
+}
+
+/* Evict the oldest value if the terms cover it. A ghost is left without a value, so Python evicts all numbers. */
+static bool evict(Front *front, Table *table)
+{
+    Terms *terms = &front->terms;
+    bool may_evict = terms->evictions > 0 && (terms->frees_bytes || table->bytes <= table->max_bytes);
+    Record *victim = may_evict && budget_evicts(table) ? order_oldest(table) : NULL;
+    if (victim == NULL || victim->state != LIVE || victim->has_annex || weight(victim->value) > terms->largest_victim
+        || (terms->forgets ? is_watched(table) : may_be_number(victim->value)) || is_special(front, victim->key))
+        return false;
+    bool is_covered = terms->oldest_victim <= victim->stamp && victim->stamp <= terms->newest_victim;
+    if (victim->origin == terms->origin ? !is_covered : terms->forgets)
+        return false;
+    terms->evictions--;
+    Displaced *displaced = displaced_of(front, victim, true);
+    Entry ghost = displaced->entry;
+    ghost.state = GHOST;
+    ghost.value = Py_None;
+    int status = terms->forgets ? table_forget(table, victim) : table_store(table, victim->key, victim, &ghost, true);
+    return conclude(front, displaced, status);
+}
+
+/* Store and note one write. No Python code runs between the last look at the terms and the end. */
+static bool store(Front *front, PyObject *key, Entry *entry, int64_t now_ms)
+{
+    Record *held;
+    if (!has_terms(front) || is_special(front, key) || table_find(table_of(front), key, &held) < 0 || !has_terms(front))
+        return false;
+    Table *table = table_of(front);
+    Terms *terms = &front->terms;
+    uint64_t stamp = Py_MAX((terms->last | (terms->step - 1)) + 1, (uint64_t)now_ms << terms->shift);
+    if (stamp <= terms->last || (held == NULL && is_watched(table)))
+        return false;
+    entry->stamp = entry->touch = entry->as_of = stamp;
+    entry->origin = entry->toucher = terms->origin;
+    bool is_noted = held != NULL && (held->origin != terms->origin || held->state != LIVE);
+    Displaced *displaced = is_noted ? displaced_of(front, held, false) : NULL;
+    if (!conclude(front, displaced, table_store(table, key, held, entry, true)))
+        return false;
+    Batch *batch = front->batch;
+    batch->keys[batch->count] = Py_NewRef(key);
+    batch->stamps[batch->count++] = terms->last = stamp;
+    LOCK_OF(front)->is_in_debt = true;
+    front->served++;
+    return true;
+}
+
+/* What follows a write: make room, and wake the driver. False with an exception. */
+static bool follow_write(Front *front)
+{
+    Table *table = (Table *)front->objects[TABLE];
+    while (budget_over(table) && evict(front, table))
+        continue;
+    if (PyErr_Occurred() || (budget_over(table) && !succeeded(PyObject_CallNoArgs(front->objects[MAKE_ROOM]))))
+        return false;
+    if (front->objects[DRIVER] == Py_None)
+        return true;
+    PyObject *driver = Py_NewRef(front->objects[DRIVER]);
+    PyObject *asleep = PyObject_GetAttr(driver, front->objects[ASLEEP_NAME]);
+    bool is_done = asleep != NULL && (asleep == Py_False || succeeded(PyObject_CallMethod(driver, "wake", NULL)));
+    Py_XDECREF(asleep);
+    Py_DECREF(driver);
+    return is_done;
+}
+
+PyObject *front_set(Front *front, PyObject *key, PyObject *value, PyObject *ttl, bool wants_version)
+{
+    int64_t span, now_ms;
+    if (!get_terms(front) || (span = span_of(front, ttl)) < 0)
+        return NULL;
+    key = front_takes_key(front, key) ? Py_NewRef(key) : PyObject_CallOneArg(front->objects[AS_KEY], key);
+    Entry entry = {.state = LIVE, .value = key != NULL && is_key(key) ? stored_form(front, value) : NULL};
+    bool is_stored = entry.value != NULL && front_now(front, &now_ms) && 0 < now_ms && now_ms < 1000 * LONGEST_SPAN_S;
+    entry.expires = is_stored && span ? now_ms + span : 0;
+    is_stored = is_stored && store(front, key, &entry, now_ms);
+    Py_XDECREF(key);
+    Py_XDECREF(entry.value);
+    if (!is_stored || !follow_write(front))
+        return NULL;
+    if (!wants_version)
+        Py_RETURN_NONE;
+    PyObject *fields = Py_BuildValue("((KK))", (unsigned long long)entry.stamp, (unsigned long long)entry.origin);
+    PyObject *version = fields ? PyTuple_Type.tp_new((PyTypeObject *)front->objects[VERSION], fields, NULL) : NULL;
+    Py_XDECREF(fields);
+    return version;
+}
+
+/* Take terms. They hold from the end of this turn of the lock until the next one begins. */
+PyObject *front_allow(Front *front, PyObject *arguments)
+{
+    Terms terms;
+    PyObject *given[LAST_TTL];
+    if (!PyArg_ParseTuple(arguments, "(KKKiO!iKKLppp)O!OO:allow", &terms.origin, &terms.last, &terms.step, &terms.shift,
+                          &PyDict_Type, &given[SPECIAL], &terms.evictions, &terms.oldest_victim, &terms.newest_victim,
+                          &terms.largest_victim, &terms.forgets, &terms.frees_bytes, &terms.keeps_values, &PyTuple_Type,
+                          &given[HEARD], &given[DRIVER], &given[RANDOM]))
+        return NULL;
+    if (LOCK_OF(front)->depth == 0 || LOCK_OF(front)->is_in_debt)
+        return PyErr_Format(PyExc_RuntimeError, "terms are given under the lock, after the last batch is settled");
+    if (front->batch == NULL && (front->batch = PyMem_Malloc(sizeof(Batch))) == NULL)
+        return PyErr_NoMemory();
+    front->batch->count = front->batch->displaced_count = 0;
+    terms.evictions = Py_MIN(terms.evictions, BATCH);
+    front->terms = terms;
+    for (int i = SPECIAL; i <= RANDOM; i++)
+        Py_XSETREF(front->objects[i], Py_NewRef(given[i]));
+    front->terms_turn = LOCK_OF(front)->turns + 1;
+    Py_RETURN_NONE;
+}
+
+static bool append(PyObject *list, PyObject *item)
+{
+    bool is_appended = item != NULL && PyList_Append(list, item) == 0;
+    Py_XDECREF(item);
+    return is_appended;
+}
+
+/* The lists of `crdtcache.core.batches.Batch`. The lock is held, so the batch does not change meanwhile. */
+PyObject *front_batch(Front *front, PyObject *unused)
+{
+    enum { STAMPS, KEYS, REPLACED_KEYS, REPLACED, EVICTED_KEYS, EVICTED };
+    const Batch *batch = front->batch;
+    PyObject *lists = Py_BuildValue("([][][][][][])");
+    bool is_made = lists != NULL;
+    for (int i = 0; is_made && batch != NULL && i < batch->count; i++)
+        is_made = append(PyTuple_GET_ITEM(lists, STAMPS), PyLong_FromUnsignedLongLong(batch->stamps[i]))
+                  && append(PyTuple_GET_ITEM(lists, KEYS), Py_NewRef(batch->keys[i]));
+    for (int i = 0; is_made && batch != NULL && i < batch->displaced_count; i++) {
+        const Displaced *each = &batch->displaced[i];
+        PyObject *keys = PyTuple_GET_ITEM(lists, each->was_evicted ? EVICTED_KEYS : REPLACED_KEYS);
+        PyObject *entries = PyTuple_GET_ITEM(lists, each->was_evicted ? EVICTED : REPLACED);
+        is_made = append(keys, Py_NewRef(each->key)) && append(entries, entry_tuple(&each->entry));
+    }
+    if (!is_made)
+        Py_CLEAR(lists);
+    return lists;
+}
+
+PyObject *front_end_batch(Front *front, PyObject *unused)
+{
+    for (Batch *batch = front->batch; batch != NULL && batch->count > 0;)
+        Py_DECREF(batch->keys[--batch->count]);
+    for (Batch *batch = front->batch; batch != NULL && batch->displaced_count > 0;)
+        conclude(front, &batch->displaced[--batch->displaced_count], -1);
+    LOCK_OF(front)->is_in_debt = false;
+    Py_RETURN_NONE;
+}

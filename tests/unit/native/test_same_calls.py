@@ -1,0 +1,187 @@
+"""Two nodes get the same calls. One has the shortcuts in C, and the other runs only the Python methods.
+
+Each call must give the same answer. At random moments, all that the replicas know must be the same, too.
+`python -m tests.unit.native.test_same_calls SEEDS` runs more seeds.
+"""
+
+from __future__ import annotations
+
+import operator
+import random
+import sys
+from datetime import timedelta
+from decimal import Decimal
+from enum import StrEnum
+from random import Random
+
+import pytest
+
+from crdtcache import MISSING, MsgpackCodec, Node, Tuning
+from crdtcache.cache import shortcuts
+from crdtcache.core.entry import LIVE
+from crdtcache.node import parts_of
+from crdtcache.roles import backends
+from crdtcache.testing import FakeClock
+from tests.unit.native import needs_extension
+
+pytestmark = needs_extension
+
+OWN, OTHER = 0xABCD << 48, 0x1234 << 48
+Name = StrEnum("Name", "k1")
+KEYS = [*(f"k{number}" for number in range(40)), *(f"user:{number}" for number in range(5))]
+KEYS += [1, -5, 2**63, b"k1", ("a", 1), ("a", ("b", b"c")), (), "", "é", "x" * 900, "y" * 2_000, "half \ud83d"]
+WRONG_KEYS = [True, 1.0, None, [1], ("a", [1]), 2**64, Name.k1, (b"clear", "user"), (b"count", "k1", 1)]
+VALUES = ["text", "", "12", "-3", "é€", b"raw", 7, 2**63, 2**70, 1.5, None, True, "x" * 700, "half \ud83d"]
+VALUES += [{"id": 70_000, "tags": ["a", "b"]}, [], [1, (2, 3)], {1, 2}, Decimal(3), ["x" * 900], "x" * 9_000, object()]
+VALUES += ["€" * 8_192, "😀" * 8_193]
+TTLS = [None, 1, 3, 60, 0.5, 2.0, 1.1, "2s", timedelta(seconds=1), 0, -1, True, "soon", float("nan"), 2**62, 2**80]
+
+
+class Codec(MsgpackCodec):
+    tag, all_values = 200, True
+
+
+SETTINGS = [
+    {},
+    {"ttl": 2, "ttl_jitter": 0.5},
+    {"maxsize": 12},
+    {"maxsize": 12, "policy": "sieve", "ttl": 5},
+    {"max_bytes": 1_000_000, "maxsize": 30, "peers": "127.0.0.1:1"},  # never started; it leaves ghosts
+    {"maxsize": 8, "peers": "127.0.0.1:1", "tuning": Tuning(inline_bytes=512, log_records=64)},
+    {"maxsize": None, "max_bytes": 100_000},
+    {"max_value_bytes": 800, "loader": lambda key: "loaded"},
+    {"codec": Codec(), "maxsize": 20},
+]
+
+
+class Twin:
+    def __init__(self, clock, settings, *, native):
+        self.node = Node(listen=None, clock=clock, **settings)
+        if not native:
+            self.node._front = None
+        self.state = parts_of(self.node).state
+        self.map = self.state.replica.map
+        self.events, self.spilled = [], []
+
+    def answer(self, call):
+        try:
+            return repr(call(self))
+        except Exception as error:  # noqa: BLE001 - both must raise the same
+            return type(error), str(error)
+
+    def receive(self, key, ahead_ms):
+        """The write of another node arrives after a gap."""
+        with self.state.lock:
+            reading = self.state.clock.reading()
+            stamp = (reading.wall_ms + ahead_ms) << 16
+            return self.map.offer(key, (stamp, OTHER, stamp, OTHER, 0, stamp, LIVE, "theirs"), reading, None)
+
+    def listen(self, kind, prefix):
+        self.node.on(kind, prefix=prefix, call=lambda event: self.events.append((event.kind, event.key, event.version)))
+
+    def use_disk(self):
+        with self.state.lock:
+            self.state.replica.persistence.track()
+            self.map.journal.spill = lambda *evicted: not self.spilled.append(evicted)
+
+    def fork(self):
+        with self.state.lock:
+            self.state.replica.persistence.shared()
+
+    def knowledge(self):
+        assert self.node.wait_handled(30)
+        held, stats = self.map, self.node.stats()
+        with self.state.lock:
+            held.check()
+            floor = held.log.floor(OWN)
+            return {
+                "entries": dict(held.table.entries),
+                "order": held.table.recent(),
+                "clock": held.clock.last,
+                "context": (held.context.rows(), sorted(held.context.dots())),
+                "log": list(held.log.after(OWN, floor)) if held.log.cap > 64 else None,  # else it is trimmed in steps
+                "tombstones": [dict(queue) for queue in held.tombstones.queues],
+                "changes": [held.loads.changed(key) for key in KEYS[:45]],
+                "journal": (held.journal.replaced, held.journal.unsaved, self.spilled, self.events),
+                "stats": {name: count for name, count in stats.items() if name != "log_records"},
+            }
+
+
+def usual_call(rng):
+    key = rng.choice(WRONG_KEYS if rng.random() < 0.04 else KEYS)
+    value, ttl = rng.choice(VALUES[:1] if rng.random() < 0.5 else VALUES), rng.choice(TTLS)
+    return (key, value, ttl), rng.choice(
+        [
+            lambda twin: twin.node.get(key),
+            lambda twin: twin.node.get(key, MISSING),
+            lambda twin: twin.node.get(key, default=5),
+            lambda twin: twin.node[key],
+            lambda twin: key in twin.node,
+            lambda twin: twin.node.set(key, value),
+            lambda twin: twin.node.put(key, value, ttl),
+            lambda twin: twin.node.set(key, value, ttl=ttl),
+            *[lambda twin: operator.setitem(twin.node, key, value)] * 3,
+        ]
+    )
+
+
+def other_call(rng):
+    key, value, tag = rng.choice(KEYS[:45]), rng.choice(VALUES), rng.choice("ab")
+    ahead_ms, kind = rng.randrange(-20, 20), rng.choice(["set", "evicted", "deleted"])
+    often = [
+        lambda twin: twin.node.delete(key),
+        lambda twin: twin.node.touch(key, 30),
+        lambda twin: twin.node.evict(key),
+        lambda twin: twin.node.incr(key),
+        lambda twin: twin.node.get_or_set(key, lambda: value),
+        lambda twin: twin.node.set(key, value, if_absent=True),
+        lambda twin: twin.node.set(key, value, tags=[tag, "c"]),
+        lambda twin: twin.node.invalidate_tags(tag),
+        lambda twin: twin.receive(key, ahead_ms),
+        lambda twin: len(twin.node),
+    ]
+    rare = [
+        lambda twin: twin.node.clear(),
+        lambda twin: twin.node.namespace("user").clear(),
+        lambda twin: twin.listen(kind, "user:"),
+        lambda twin: twin.listen(kind, ""),
+        Twin.use_disk,
+        Twin.fork,
+    ]
+    return (key, value), rng.choice(rare if rng.random() < 0.04 else often)
+
+
+def run(seed, patch, calls=1_500):
+    """Returns the shares of the writes and of the lookups that were done in C."""
+    rng, clock, batches = Random(seed), FakeClock(1_800_000_000), []
+    number = 0
+    # If the C code leaves a victim to Python, that asks for the oldest again, and SIEVE's hand may have turned since.
+    others = 0 if SETTINGS[seed % len(SETTINGS)].get("policy") == "sieve" else 0.06
+    patch.setattr(backends, "new_origin", lambda: OWN)
+    patch.setattr(shortcuts, "PATIENCE", 0)
+    patch.setattr(random, "random", lambda: number % 10 / 10)  # for the jitter
+    fast, plain = (Twin(clock, SETTINGS[seed % len(SETTINGS)], native=native) for native in (True, False))
+    settle = fast.state.replica.batches.settle
+    fast.state.replica.batches.settle = lambda batch: (batches.append(len(batch.keys)), settle(batch))
+    for number in range(calls):
+        if rng.random() < 0.05:
+            clock.tick(rng.choice([0.001, 0.3, 1]))
+        arguments, call = (other_call if rng.random() < others else usual_call)(rng)
+        assert fast.answer(call) == plain.answer(call), (number, call.__code__, arguments)
+        if rng.random() < 0.01 or number == calls - 1:
+            assert fast.knowledge() == plain.knowledge(), number
+    front = fast.state.front
+    return sum(batches) / fast.state.writes, (front.hits + front.misses) / sum(fast.state.lookups())
+
+
+@pytest.mark.parametrize("seed", range(len(SETTINGS)))
+def test_the_same_answers_and_the_same_knowledge(seed, monkeypatch):
+    writes, lookups = run(seed, monkeypatch)
+    assert writes > 0.1 or "codec" in SETTINGS[seed]
+    assert lookups > 0.6
+
+
+if __name__ == "__main__":
+    for each in range(100, 100 + int(sys.argv[1])):
+        with pytest.MonkeyPatch.context() as context:
+            print(each, run(each, context), flush=True)
