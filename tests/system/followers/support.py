@@ -1,17 +1,25 @@
-"""A process with a node that shares the copy of its host. The test tells it what to compute."""
+"""Followers in the process of the test, and processes with a node that compute what the test tells them."""
 
 from __future__ import annotations
 
 import json
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-__all__ = ["Worker", "eventually"]
+import trio
+
+from crdtcache import Node
+from crdtcache.testing.proxy import Relay
+
+__all__ = ["Worker", "address_of", "distant", "eventually", "following", "led", "upstream_of"]
 
 PROGRAM = """
 import json, os, sys, time
@@ -58,6 +66,53 @@ class Worker:
     def role(self) -> str:
         """Its part in sharing the copy."""
         return str(self("cache.status()['host']['role']"))
+
+
+def address_of(node: Node) -> str:
+    """Where a replica listens."""
+    return str(node.status()["address"])
+
+
+def upstream_of(node: Node) -> str:
+    """The name of the replica that `node` follows; "" without one."""
+    return str((node.status()["host"] or {}).get("full_node", ""))
+
+
+@contextmanager
+def following(*peers: str, **settings: Any) -> Iterator[Node]:
+    """A ready follower."""
+    with Node(list(peers), follow=True, control=False, **settings) as follower:
+        assert follower.wait_ready(20)
+        yield follower
+
+
+@contextmanager
+def led(**settings: Any) -> Iterator[tuple[Node, Node]]:
+    """A replica, and a ready follower of it that has these `settings`."""
+    with Node(listen="127.0.0.1:0", control=False) as replica, following(address_of(replica), **settings) as follower:
+        yield replica, follower
+
+
+@contextmanager
+def distant(address: str, delay_s: float) -> Iterator[str]:
+    """Another address of a replica without a secret, at which each byte takes `delay_s` in each direction."""
+    name, _, port = address.rpartition(":")
+    relay = Relay({"far": "default"}, field="region", target=lambda _: (name, int(port)), delay=lambda *_: delay_s)
+    opened: Future[tuple[int, Callable[[], None]]] = Future()
+
+    async def carry() -> None:
+        async with trio.open_nursery() as nursery:
+            ports, token = await relay.listen(nursery), trio.lowlevel.current_trio_token()
+            opened.set_result((ports["far"], lambda: token.run_sync_soon(nursery.cancel_scope.cancel)))
+
+    thread = threading.Thread(target=trio.run, args=(carry,), daemon=True)
+    thread.start()
+    own_port, end = opened.result(20)
+    try:
+        yield f"127.0.0.1:{own_port}"
+    finally:
+        end()
+        thread.join()
 
 
 def eventually(done: Callable[[], object], limit_s: float = 20) -> None:

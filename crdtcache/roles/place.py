@@ -1,9 +1,9 @@
-"""The lock and the socket that the processes of one host share. The process with the lock is the full node.
+"""The lock and the socket that the processes of one host share. The process with the lock is the replica.
 
 The kernel releases the lock when its process ends, also after `kill -9`. Only the process with the lock touches the
 socket. Both are in the directory of the control sockets, which only the user of the processes may open.
 
-Decision: the operating system decides which process is the full node. Refused: a vote of the members. They need seconds
+Decision: the operating system decides which process that is. Refused: a vote of the members. They need seconds
 to agree that a process is down, and the kernel needs none.
 """
 
@@ -14,16 +14,12 @@ import os
 import threading
 from pathlib import Path
 
-from crdtcache.host.frames import FORMAT
-from crdtcache.process.own_sockets import check_own, directory
-
-try:
-    import fcntl
-except ImportError:  # Windows
-    fcntl = None  # type: ignore[assignment]
+from crdtcache.process.own_sockets import directory, own_directory
+from crdtcache.process.system import lock_for_file
 
 __all__ = ["Place"]
 
+FORMAT = 2  # of the frames at the socket; processes of release 0.2.0 have 1, and share a copy of their own
 _LONGEST = 103  # bytes of the path of a Unix socket; Linux takes 107
 _NAME_BYTES = 1_024
 
@@ -34,12 +30,13 @@ class Place:
     def __init__(self, name: str) -> None:
         self._name = f"host-{name}-{FORMAT}"
         self._file = -1
+        self._holder = ""
         self.former = ""  # the name of the process that had the lock before, if that has ended without `release`
         self.still = threading.Lock()  # held while files are opened, and while this process forks
 
     @property
     def socket(self) -> Path:
-        """Where the full node answers."""
+        """Where the replica answers."""
         return directory() / f"{self._name}.full"
 
     @property
@@ -51,19 +48,18 @@ class Place:
 
         Raises OSError if there can be no lock, such as in a directory that other users may write.
         """
-        if fcntl is None:
-            raise OSError("this system has no file locks that end with their process")
+        if self._file >= 0:
+            return True
+        self._holder = holder
         if len(os.fsencode(self.socket)) > _LONGEST:
             raise OSError(f"the path of the socket, {self.socket}, is too long: set a TMPDIR with a shorter one")
-        place = directory()
-        place.mkdir(mode=0o700, exist_ok=True)
-        check_own(place)
+        own_directory()
         with self.still:
             file = os.open(self._lock, os.O_RDWR | os.O_CREAT, 0o600)
             try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                lock_for_file(file)
                 self._file = file
-                with contextlib.suppress(OSError):  # on a full disk, the full node has no name
+                with contextlib.suppress(OSError):  # on a full disk, the replica has no name
                     self.former = os.pread(file, _NAME_BYTES, 0).decode("utf-8", "replace")
                     os.ftruncate(file, 0)
                     os.pwrite(file, holder.encode("utf-8", "replace"), 0)
@@ -76,8 +72,25 @@ class Place:
                     os.close(file)
             return self._file == file
 
+    def keep(self) -> bool:
+        """In the replica: take the lock again if a cleaner of temporary files has removed it.
+
+        Returns whether this process has the lock. It has not after `release`, or if another process was faster.
+        """
+        with self.still:
+            if self._file < 0:
+                return False
+            with contextlib.suppress(OSError):
+                if os.fstat(self._file).st_nlink:
+                    return True
+            self._close()
+        try:
+            return self.take(self._holder)
+        except OSError:
+            return False
+
     def release(self) -> None:
-        """Let another process be the full node."""
+        """Let another process be the replica."""
         with self.still:
             if self._file >= 0:
                 with contextlib.suppress(OSError):
@@ -95,7 +108,7 @@ class Place:
             os.close(file)
 
     def holder(self) -> str:
-        """The name of the full node; "" if none is known."""
+        """The name of the replica; "" if none is known."""
         with contextlib.suppress(OSError):
             return self._lock.read_text("utf-8", "replace")
         return ""

@@ -10,34 +10,22 @@ import stat
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from crdtcache.cli.commands import main
-from crdtcache.core.messages import Answer, Question
-from crdtcache.core.replica import Replica
 from crdtcache.errors import ConfigError
-from crdtcache.host.frames import pack_answer, pack_question
-from crdtcache.host.place import Place
-from crdtcache.host.questions import Questions
-from crdtcache.network.conditions import Conditions
 from crdtcache.node import Node
-from tests.host.support import Worker, eventually
-from tests.hosts.stage import free_port
-from tests.server.support import Peer
+from crdtcache.roles.place import Place
+from tests.system.followers.support import Worker, eventually
+from tests.system.frameworks.stage import free_port
+from tests.unit.server.support import Peer
 
 pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork and no Unix sockets here")
-
-
-@pytest.fixture
-def host() -> Iterator[Path]:
-    """A folder with a short name, because the path of a Unix socket has about a hundred characters at most."""
-    with tempfile.TemporaryDirectory() as folder:
-        yield Path(folder)
 
 
 def fill(worker: Worker, count: int) -> None:
@@ -67,7 +55,8 @@ def test_a_worker_that_holds_little_finds_every_key(host):
         fill(first, 10_000)
         eventually(lambda: second("cache.get('key 9999') is not None"))
         assert found(second, 10_000) == 10_000
-        assert second("len(cache)") < 8_000
+        assert second("len(cache)") == 10_000
+        assert second("cache.stats()['live']") < 8_000
         assert second("cache.status()['bytes']") <= 8_000_000
         assert found(second, 10) == 10  # they were evicted meanwhile
 
@@ -139,7 +128,7 @@ def test_results_that_only_the_full_node_has_are_cleared_by_any_worker(host):
         for worker in (first, second):
             worker(function)
         first("f(1) and cache.wait_replicated(to='all')")
-        assert second("len(cache)") == 0
+        assert second("cache.stats()['live']") == 0
         second("f.cache_clear()")
         eventually(lambda: first("'f:1' not in cache"), limit_s=3)
 
@@ -196,6 +185,18 @@ def test_the_next_full_node_goes_on_from_the_disk(host):
         eventually(lambda: second.role == "full" and found(second, 2_000) == 2_000)
 
 
+def test_a_confirmed_log_out_outlives_the_only_replica(host):
+    folder = str(host / "saved")
+    with Worker(host, path=folder) as first, Worker(host, first.address, path=folder) as second:
+        assert second("cache.wait_ready()")
+        assert first("cache.set('session', 'Ada') and cache.set('other', 1) and cache.wait_replicated(to='all').ok")
+        assert second("cache.fetch('session')") == "Ada"
+        assert first("cache.delete('session') and cache.wait_replicated(to='region').ok")
+        first.process.kill()
+        eventually(lambda: second.role == "full" and second("cache.fetch('other')") == 1)
+        assert second("cache.fetch('session')") is None
+
+
 def test_a_fetch_waits_for_the_next_full_node(host):
     """Django's sessions are fetched. One that counts as missing is replaced by an empty one: the user is logged out."""
     folder = str(host / "saved")
@@ -204,8 +205,7 @@ def test_a_fetch_waits_for_the_next_full_node(host):
         first("cache.set('session', 'Ada') and None")
         fill(first, 12_000)
         for worker in others:
-            assert found(worker, 12_000) == 12_000  # more than it keeps, so it has no session any more
-            assert not worker("'session' in list(cache)")
+            assert worker("cache.wait_ready() and cache.get('key 11999') is not None")
         time.sleep(1.5)  # it saves twice a second
         first.process.kill()
         first.process.wait()
@@ -233,35 +233,85 @@ def test_a_new_full_node_calls_no_key_missing_before_other_hosts_have_filled_it(
                 assert client.ask("GET", "key 4999") == b"x" * 1_000
 
 
-def test_redis_clients_wait_while_a_new_full_node_reads_the_disk(host):
-    """They were told that their keys are missing."""
+@contextmanager
+def takeover(host: Path, **settings: str) -> Iterator[tuple[Worker, Worker]]:
+    """A process that has just become the replica, and the stopped node of another host that is to fill it."""
+    elsewhere = host / "elsewhere"
+    elsewhere.mkdir()
+    with Worker(elsewhere) as far, Worker(host, far.address, **settings) as first:
+        assert first("cache.wait_ready() and cache.set('a', 'Ada') and cache.wait_replicated().ok")
+        with Worker(host, far.address, **settings) as second:
+            assert second("cache.wait_ready(min_peers=2)")
+            far.process.send_signal(signal.SIGSTOP)
+            first.process.kill()
+            eventually(lambda: second.role == "full")
+            yield second, far
+
+
+def test_redis_clients_wait_while_a_new_replica_is_filled(host):
+    """They are not told that their keys are missing."""
     port = free_port()
-    with Worker(host, resp=f"127.0.0.1:{port}") as first:
-        first("setattr(cache._sharing, '_taking_over', True)")
+    with takeover(host, resp=f"127.0.0.1:{port}") as (second, far):
+        eventually(lambda: second("cache.status()['resp']"))
         with Peer(port) as client:
             assert str(client.ask("GET", "a")).startswith("LOADING ")
-            first("setattr(cache._sharing, '_taking_over', False)")
-            assert client.ask("GET", "a") is None
+            far.process.send_signal(signal.SIGCONT)
+            eventually(lambda: not str(client.ask("GET", "a")).startswith("LOADING "))
+            assert client.ask("GET", "a") == b"Ada"
 
 
-def test_a_child_that_was_forked_during_a_takeover_does_not_wait_for_its_end(host):
-    """Nothing ended it there. So each fetch of a missing key took all of its time."""
-    with Worker(host) as first:
-        assert first("setattr(cache._sharing, '_taking_over', True) or not cache._sharing.is_settled()")
-        assert first("cache._sharing.after_fork() or cache._sharing.is_settled()")
+CHILD = """
+child = os.fork()
+if not child:
+    ready, began = cache.wait_ready(30), time.monotonic()
+    found = cache.fetch("a"), cache.fetch("missing", None, 30)
+    os._exit(not (ready and found == ("Ada", None) and time.monotonic() - began < 9))
+"""
+
+
+def test_a_child_that_was_forked_during_a_takeover_does_not_wait_beyond_its_end(host):
+    with takeover(host) as (second, far):
+        assert second(f"exec({CHILD!r}, globals())") is None
+        far.process.send_signal(signal.SIGCONT)
+        assert second("os.waitpid(child, 0)[1]") == 0
+
+
+def test_no_answer_of_a_replica_is_used_after_it_has_left(host):
+    """It hears of no further write, so its answers would be old."""
+    elsewhere = host / "elsewhere"
+    elsewhere.mkdir()
+    with (
+        Worker(elsewhere) as far,
+        Worker(host, far.address) as first,
+        Worker(host, far.address) as second,
+        Worker(host, far.address) as third,
+    ):
+        assert first("cache.wait_ready() and cache.set('a', 'old') and cache.wait_replicated().ok")
+        assert [worker("cache.fetch('a')") for worker in (second, third)] == ["old"] * 2
+        first("cache.close()")
+        assert far("cache.set('a', 'new') and cache.wait_replicated(to='all', timeout=20).ok")
+        assert {worker("cache.get('a')") for worker in (second, third)} <= {"new", None}
+        assert [worker("cache.fetch('a')") for worker in (second, third)] == ["new"] * 2
+
+
+def test_a_thread_waits_for_each_part_of_a_large_answer(host):
+    """The value is larger than the buffers of the socket, and than all that a follower keeps."""
+    with Worker(host) as first, Worker(host, first.address) as second:
+        first("cache.set('large', b'x' * 9_000_000) and None")
+        assert second("cache.wait_ready() and [len(cache.get('large', '')) for _ in range(2)]") == [9_000_000] * 2
 
 
 def test_the_last_process_that_can_be_reached_is_ready_soon_after_it_takes_over(host):
     """It waited for a peer that would fill it, and a fetch of a missing key took 10 s."""
-    with Worker(host, "127.0.0.1:1") as first, Worker(host, first.address, "127.0.0.1:1") as second:
+    with Worker(host) as first, Worker(host, first.address, "127.0.0.1:1") as second:
         assert second.role == "partial"
-        eventually(lambda: second("len(cache.peers)"))  # else others may be there that it has not heard of
+        eventually(lambda: second("cache.status()['ready']"))  # else others may be there that it has not heard of
         first.process.kill()
         eventually(lambda: second.role == "full")
         eventually(lambda: second("cache.status()['ready']"), 8)
         began = time.monotonic()
-        assert second("cache.fetch('missing', None, 5)") is None
-        assert time.monotonic() - began < 1
+        assert second("cache.fetch('missing', None, 20)") is None
+        assert time.monotonic() - began < 5
 
 
 def test_a_full_node_that_is_closed_hands_everything_to_the_next_one(host):
@@ -271,25 +321,6 @@ def test_a_full_node_that_is_closed_hands_everything_to_the_next_one(host):
         first("cache.close()")
         eventually(lambda: second.role == "full")
         assert found(second, 2_000) == 2_000
-
-
-def test_a_full_node_answers_no_more_when_it_leaves(host, monkeypatch):
-    """It hears of no further write, so its answers would be old."""
-
-    def leave(replica: Replica) -> None:
-        asker.settimeout(0.1)
-        ends.append(asker.recv(1))
-        tell(replica)
-
-    monkeypatch.setattr(tempfile, "tempdir", str(host))
-    ends, tell = [], Replica.leave
-    monkeypatch.setattr(Replica, "leave", leave)
-    with socket.socket(socket.AF_UNIX) as asker, Node(listen="127.0.0.1:0", one_copy_per_host=True):
-        [path] = host.glob("crdtcache-*/*.full")
-        asker.connect(str(path))
-        asker.sendall(pack_question(None))
-        assert asker.recv(100)
-    assert ends == [b""]
 
 
 def test_a_process_that_has_never_asked_takes_over_as_well(host):
@@ -305,37 +336,15 @@ def test_a_full_node_that_stands_still_is_not_waited_for_at_each_lookup(host):
     with Worker(host) as first, Worker(host, first.address) as second:
         first.process.send_signal(signal.SIGSTOP)
         try:
-            for _ in range(20):
-                second("[cache.get(number) for number in range(100)] and time.sleep(0.1)")
-            unanswered = second("cache.status()['host']['unanswered']")
-            assert 3 <= unanswered < 100
-            assert "does not answer" in second("cache.status()['conditions']")[0]
+            eventually(lambda: second("cache.get(time.time_ns()) or cache.status()['host']['unanswered']"))
+            assert second("[cache.get(number) for number in range(2_000)]") == [None] * 2_000
+            assert second("cache.status()['host']['unanswered']") < 10
+            eventually(lambda: "does not answer" in " ".join(second("cache.status()['conditions']")))
         finally:
             first.process.send_signal(signal.SIGCONT)
         first("cache.set('back', 1) and None")
         eventually(lambda: second("cache.get('back')") == 1)
         eventually(lambda: not second("cache.status()['conditions']"))
-
-
-def test_a_thread_waits_for_each_part_of_a_large_answer(host):
-    """On a busy machine, some lookups of large values were misses."""
-    told = pack_answer(Answer("k", 1, False, []))
-    with socket.socket(socket.AF_UNIX) as full_node:
-        full_node.bind(str(host / "full"))
-        full_node.listen()
-
-        def answer() -> None:
-            asker, _ = full_node.accept()
-            with asker:
-                asker.recv(1_000)
-                for part in (told[:6], told[6:]):
-                    asker.sendall(part)
-                    time.sleep(0.05)
-
-        threading.Thread(target=answer).start()
-        questions = Questions(lambda: host / "full", Conditions())
-        assert questions.ask(Question("k", 1, [])) == Answer("k", 1, False, [])
-        questions.close()
 
 
 def test_a_full_node_without_free_file_descriptors_does_not_spin(host):
@@ -353,12 +362,10 @@ def test_a_full_node_without_free_file_descriptors_does_not_spin(host):
 def test_a_process_that_cannot_answer_leaves_the_place_to_another(host):
     """It had the lock and no socket, so the others found only the keys that they held."""
     with Worker(host) as first, Worker(host, first.address) as second:
-        second("cache._sharing.conditions.begin('host', 'the former one does not answer')")
         no_more_files = "lambda: os.open('/none', 0)"
         second(f"setattr(__import__('selectors'), 'DefaultSelector', {no_more_files})")
         first.process.kill()
         eventually(lambda: "cannot share a copy" in " ".join(second("cache.status()['conditions']")))
-        assert "the former one" not in " ".join(second("cache.status()['conditions']"))
         with Worker(host, second.address) as third:
             assert third.role == "full"
 

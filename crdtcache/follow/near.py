@@ -1,0 +1,102 @@
+"""The entries that a follower holds: values in their order of use, and a few keys that are known to have none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from crdtcache.core.clock import NEVER
+from crdtcache.core.entry import AS_OF, LIVE, STATE, Entry, Key
+from crdtcache.core.table.table import Table
+
+__all__ = ["Near"]
+
+_MOST_BLANK: Final = 4_096  # keys without a value; a load needs its key for as long as it runs
+_SPARE_BYTES: Final = 4_096
+
+
+class Near:
+    """A table that forgets whole keys when it is full.
+
+    `dropped`: forgotten keys of which the upstream is still to be told. `sums`: the keys that hold the sum of a
+    counter, which is no entry of the map. `forgotten`: the latest `as_of` among all forgotten entries.
+    """
+
+    __slots__ = ("_blank", "dropped", "evicted", "forgotten", "sums", "table")
+
+    def __init__(self, table: Table) -> None:
+        self.table = table
+        self.dropped: dict[Key, None] = {}
+        self.sums: dict[Key, None] = {}
+        self._blank: dict[Key, None] = {}
+        self.evicted = self.forgotten = 0
+
+    def hold(self, key: Key, entry: Entry, *, used: bool, is_sum: bool = False) -> list[Key]:
+        """Hold the entry of `key`. Returns the keys that were forgotten to make room."""
+        table = self.table
+        try:
+            table.replace(key, entry, table.entries.get(key), used)
+        except BaseException:  # of a signal handler, between two steps that belong together
+            self.forget_all()
+            raise
+        self.dropped.pop(key, None)
+        if is_sum:
+            self.sums[key] = None
+        elif self.sums:
+            self.sums.pop(key, None)
+        if entry[STATE] != LIVE:
+            self._blank[key] = None
+        elif self._blank:
+            self._blank.pop(key, None)
+        return self._make_room() if table.budget.over() or len(self._blank) > _MOST_BLANK else []
+
+    def spare(self) -> list[Key]:
+        """If the next entry may not fit, forget a key and return it. A lookup does that while it waits anyway."""
+        table = self.table
+        nearly_full = (
+            table.budget.max_bytes is not None
+            and table.budget.bytes + _SPARE_BYTES > table.budget.max_bytes > 64 * _SPARE_BYTES
+        )
+        return [self._forget_one()] if nearly_full or len(self._blank) == _MOST_BLANK else []
+
+    def _make_room(self) -> list[Key]:
+        gone = []
+        while self.table.budget.over() or len(self._blank) > _MOST_BLANK:
+            gone.append(self._forget_one())
+        return gone
+
+    def _forget_one(self) -> Key:
+        table = self.table
+        many = len(self._blank) >= _MOST_BLANK
+        many = many or (
+            bool(self._blank)
+            and 4 * (table.budget.bytes - table.budget.value_bytes) > (table.budget.max_bytes or NEVER)
+        )
+        if self._blank and (many or not table.budget.live):
+            key = next(iter(self._blank))
+        else:
+            key = table.oldest()
+            self.evicted += 1
+        self.forget([key])
+        return key
+
+    def forget(self, keys: Iterable[Key]) -> None:
+        """Do not hold these keys any more."""
+        table = self.table
+        for key in keys:
+            entry = table.entries.get(key)
+            if entry is not None:
+                self.dropped[key] = None
+                self.forgotten = max(self.forgotten, entry[AS_OF])
+                table.replace(key, None, entry)
+                self.sums.pop(key, None)
+                self._blank.pop(key, None)
+
+    def forget_all(self) -> None:
+        """Hold nothing any more."""
+        table = self.table
+        self.dropped.update(dict.fromkeys(table.entries))
+        self.forgotten = max([self.forgotten, *(entry[AS_OF] for entry in table.entries.values())])
+        for each in (self.sums, self._blank):
+            each.clear()
+        table.rebuild(None)

@@ -1,0 +1,111 @@
+"""Frames over a socket that never blocks, so that any thread can use it while it holds the lock of the node.
+
+That lock keeps the frames in order, and is held during a fork, as calls of OpenSSL require.
+
+Decision: no trio stream. A lookup that misses sends and reads in its own thread. Handing the question to the network
+thread and the answer back would take longer than the round trip.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import socket
+import ssl
+from typing import Final
+
+import trio
+
+from crdtcache.network.link import HEADER, FrameTooLong, Splitter, joined
+from crdtcache.network.tls import TlsStream
+from crdtcache.process.forks import close_in_children
+
+__all__ = ["Channel"]
+
+_READ_BYTES: Final = 262_144
+_READS: Final = 16  # in one turn of the lock
+
+
+class Channel:
+    """One connection between a follower and its upstream. Its methods raise OSError when that has ended.
+
+    `limit`: the greatest accepted frame in bytes. `tls`: the stream whose encryption it continues.
+    """
+
+    __slots__ = ("_splitter", "_tls", "socket", "unsent")
+
+    def __init__(self, connection: socket.socket, limit: int, tls: TlsStream | None = None) -> None:
+        connection.setblocking(False)
+        close_in_children(connection)
+        self.socket = connection
+        self.unsent = bytearray()
+        self._splitter = Splitter(limit)
+        self._tls = tls
+
+    @classmethod
+    def after_greeting(cls, stream: trio.abc.Stream, limit: int) -> Channel:
+        """Take over a stream on which nothing follows the HELLOs yet."""
+        tls = stream if isinstance(stream, TlsStream) else None
+        plain = tls.stream if tls is not None else stream
+        if not isinstance(plain, trio.SocketStream):
+            raise OSError("followers need a socket")
+        trio.lowlevel.notify_closing(plain.socket)
+        return cls(socket.socket(fileno=plain.socket.detach()), limit, tls)
+
+    def send(self, frames: list[bytes]) -> None:
+        """Send frames. Bytes that the kernel does not take stay in `unsent`."""
+        data = joined(frames) if len(frames) > 1 else len(frames[0]).to_bytes(HEADER, "big") + frames[0]
+        if self._tls is not None:
+            data = self._tls.encrypted(data)
+        try:
+            sent = 0 if self.unsent else self.socket.send(data)
+        except BlockingIOError:
+            sent = 0
+        if sent < len(data):
+            self.unsent += data[sent:]
+
+    def flush(self) -> bool:
+        """Send as much of `unsent` as possible. Returns whether that was all."""
+        if self.unsent:
+            try:  # noqa: SIM105 - `suppress` takes as long as the rest
+                del self.unsent[: self.socket.send(self.unsent)]
+            except BlockingIOError:
+                pass
+        return not self.unsent
+
+    def receive(self) -> list[bytes]:
+        """The frames that have come, perhaps none. The end of the stream raises only after the last of them."""
+        frames: list[bytes] = []
+        for _ in range(_READS):
+            try:
+                data = self.socket.recv(_READ_BYTES)
+                if not data:
+                    raise ConnectionResetError("closed by the other side")
+                frames += self._splitter.feed(self._tls.decrypted(data) if self._tls is not None else data)
+            except BlockingIOError:
+                break
+            except (OSError, FrameTooLong, ssl.SSLError, trio.BrokenResourceError) as error:
+                if frames:
+                    self.end()
+                    break
+                raise ConnectionResetError(str(error)) from None
+            if len(data) < _READ_BYTES:
+                break
+        return frames
+
+    def wait(self, seconds: float) -> None:
+        """Sleep until there is something to read, or room for `unsent`. Needs no lock."""
+        try:
+            if not hasattr(select, "poll"):
+                select.select([self.socket], [self.socket] if self.unsent else [], [], seconds)
+                return
+            poll = select.poll()  # `select` fails for descriptors above 1,024
+            poll.register(self.socket, select.POLLIN | (select.POLLOUT if self.unsent else 0))
+            poll.poll(1_000 * seconds)
+        except (OSError, ValueError):  # another thread has closed it
+            return
+
+    def end(self) -> None:
+        """End the stream in both directions. That wakes whoever waits for the socket, and who then closes it."""
+        with contextlib.suppress(OSError):
+            self.socket.shutdown(socket.SHUT_RDWR)

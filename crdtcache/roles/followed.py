@@ -1,0 +1,288 @@
+"""The cluster as a follower sees it (`view.Cluster`): its upstream does the work, in `local.Local`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from functools import cache
+from typing import Any, Final, Generic, TypeVar
+
+from crdtcache.cluster.election import add_here
+from crdtcache.cluster.local import Changer
+from crdtcache.cluster.receipts import Reach, Replicated, check_reach
+from crdtcache.cluster.repair import RepairReport
+from crdtcache.cluster.view import Cluster, Trace
+from crdtcache.core.clock import NEVER
+from crdtcache.core.entry import Key, Value, Version
+from crdtcache.core.map.keys import text_of
+from crdtcache.core.report import Peer
+from crdtcache.errors import JoinRefused
+from crdtcache.follow.messages import portable_value
+from crdtcache.follow.waits import Done, Until, Wait
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wait import now
+from crdtcache.roles.line import Line
+
+__all__ = ["Followed"]
+
+T = TypeVar("T")
+
+_YEAR_S: Final = 31e6
+_TAKEOVER_S: Final = 3.0  # by then, another replica has the place of one that has ended
+_FILL_S: Final = 10.0  # the longest that lookups wait for that one to be filled
+
+
+class Followed:
+    """`successor` is set when this process has become a replica. Waits that have begun here then go on there."""
+
+    def __init__(
+        self,
+        line: Line,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        change: Changer,
+        refusal: Callable[[], str],
+    ) -> None:
+        self.successor: Cluster | None = None
+        self.was_ready = False
+        self.line, self.lock, self.clock = line, lock, clock
+        self._change, self._refusal = change, refusal
+        self._unsure_s: float | None = None  # since when it has found itself without a current, ready upstream
+        self._began_s = now()
+
+    def peers(self, *, fresh: bool = True) -> list[Peer]:
+        """The upstream, its peers, and the other followers of its host. Only the upstream is linked."""
+        attachment = self.line.attachment
+        told = self.line.inquire("peers") if fresh and attachment.welcomed else None
+        peers = [Peer(*each[: len(Peer._fields)]) for each in told] if told else attachment.peers
+        others = [peer for peer in peers if peer.origin != attachment.identity.number]
+        return others if attachment.welcomed else [peer._replace(connected=False, lag_ms=None) for peer in others]
+
+    def voters(self) -> list[int]:
+        """A follower leaves such handlers to the replicas, as long as it has one."""
+        return [] if self.line.attachment.welcomed else [self.line.follower.origin]
+
+    def digest(self) -> int:
+        """That of the upstream, after the writes of this process; 0 without one."""
+        return int(self.line.inquire("digest") or 0)
+
+    def count(self) -> int:
+        """That of the upstream; without one, of the values that are held here."""
+        told = self.line.inquire("count", lists=True)
+        return len(self._held("")) if told is None else int(told)
+
+    def keys(self) -> list[Key]:
+        """Those of the upstream; without one, those that are held here."""
+        told = self.line.inquire("keys", "", False, lists=True)
+        return self._held("") if told is None else list(told)
+
+    def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
+        """Those of `keys` that begin with one of `prefixes`."""
+        told = self.line.inquire("keys_in", *prefixes, lists=True)
+        return self._held(prefixes) if told is None else list(told)
+
+    def known_keys(self) -> list[Key] | None:
+        """Those of the upstream; None without one."""
+        told = self.line.inquire("keys", "", True, lists=True)
+        return None if told is None else list(told)
+
+    def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
+        """All replicas have the same cursors, so a scan goes on after a change of upstream."""
+        told = self.line.inquire("scan", cursor, count, prefix, lists=True)
+        return (0, self._held(prefix)) if told is None else (told[0], list(told[1]))
+
+    def _held(self, prefixes: str | tuple[str, ...]) -> list[Key]:
+        follower = self.line.follower
+        with self.lock:
+            follower.check_lease(self.clock.reading().wall_ms)
+            return [key for key in follower.table.keys() if text_of(key).startswith(prefixes)]  # noqa: SIM118
+
+    def trace(self, key: Key) -> Trace:
+        """The state of `key` at the upstream; without one, the entry that is held here."""
+        told = self.line.inquire("trace", key)
+        if told is None:
+            entry = self.line.follower.table.entries.get(key)
+            return Trace(entry if entry and entry[0] else None, Version(0, 0), 0, self.peers(fresh=False), 0, None)
+        entry, mark, seen, peers, evicted, here = told[:6]
+        return Trace(entry, Version(*mark), seen, [Peer(*each[: len(Peer._fields)]) for each in peers], evicted, here)
+
+    def conflicts(self) -> list[tuple[Key, Version, Version]]:
+        """Those that the upstream has noted."""
+        return [(key, Version(*kept), Version(*lost)) for key, kept, lost in self.line.inquire("conflicts") or ()]
+
+    def conditions(self) -> list[str]:
+        """None: a follower that is full forgets keys, and asks for them again."""
+        return []
+
+    # ---- readiness ------------------------------------------------------------------------------------------------
+
+    def _is_fresh(self) -> bool:
+        """Whether the upstream has answered since the last keepalive but one."""
+        follower = self.line.follower
+        tuning = follower.tuning
+        left_ms = follower.lease_ms - self.clock.reading().wall_ms
+        return follower.lease_ms != NEVER and left_ms > tuning.silent_ms - 3 * tuning.keepalive_ms // 2
+
+    def _is_ready(self) -> bool:
+        ready = self.line.running and self._is_fresh() and self.line.attachment.ready
+        if ready:
+            self.was_ready, self._unsure_s = True, None
+        return ready
+
+    def _unsure_for(self) -> float:
+        """For how many seconds it has not been ready, as far as anybody has looked."""
+        self._unsure_s = self._unsure_s or now()
+        return now() - self._unsure_s
+
+    def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
+        """N8: a follower is ready as soon as it is attached to a ready replica."""
+
+        @cache
+        def moved() -> Wait[bool]:
+            assert self.successor is not None
+            return self.successor.ready(min_peers, coverage)
+
+        def is_ready() -> bool:
+            if self.successor is not None:
+                return False
+            enough = sum(peer.connected for peer in self.peers(fresh=False)) >= (min_peers or 0)
+            return enough and (self._is_ready() or (min_peers == 0 and not self.line.attachment.welcomed))
+
+        def ends() -> bool:
+            return bool(self._refusal()) if self.successor is None else moved().step()
+
+        def otherwise() -> bool:
+            if self.successor is not None:
+                return moved().result()
+            if not (ready := is_ready()) and (refusal := self._refusal()):
+                raise JoinRefused(refusal)
+            return ready
+
+        return Until(is_ready, ends, otherwise)
+
+    def can_serve(self) -> bool:
+        """Whether it is ready, or was and still runs."""
+        return self._is_ready() or (self.was_ready and self.line.running)
+
+    def is_filling(self) -> bool:
+        """Whether clients of its ports should wait."""
+        return (now() - self._began_s < _FILL_S and not self.can_serve()) or not self.is_settled()
+
+    def is_behind(self) -> bool:
+        """Whether it has lost touch with its upstream, and may be back in a moment."""
+        if self.successor is not None:
+            return self.successor.is_behind()
+        return self.line.running and not self._is_ready() and not self._is_fresh() and self._unsure_for() < _TAKEOVER_S
+
+    def is_settled(self) -> bool:
+        """Whether a key that was not found is missing."""
+        if self.successor is not None:
+            return self.successor.is_settled()
+        if not self.line.running or self._is_ready():
+            return True
+        if not self._is_fresh():
+            return self._unsure_for() >= _TAKEOVER_S
+        return not self.line.attachment.was_ready or self._unsure_for() >= _FILL_S
+
+    # ---- waits ----------------------------------------------------------------------------------------------------
+
+    def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Wait[Replicated]:
+        """As `Node.wait_replicated`. The upstream stores the writes, so it counts as one node."""
+        check_reach(to)
+        began, follower = now(), self.line.follower
+        version = version if version is not None and version.origin != follower.logged.origin else None
+
+        def result(told: Any, _sent: bool) -> Replicated:
+            upstream = [peer.name for peer in self.line.attachment.peers[:1]]
+            if told is not None:
+                return Replicated(told[0], [*upstream, *told[1]], list(told[2]), now() - began, told[4])
+            why = f"not yet heard from {upstream[0]}" if upstream else "no other node is known to be up"
+            why = why if self.line.running else "this node does not run: call start()"
+            return Replicated(False, [], upstream, now() - began, why)
+
+        def again(cluster: Cluster) -> Wait[Replicated]:
+            return cluster.replicated(version, to, seconds, skips=skips)
+
+        return _Asking(self, "replicated", (version, follower.logged, to, skips), seconds, result, again, skips=skips)
+
+    def seen(self, version: Version, seconds: float) -> Wait[bool]:
+        """As `Node.wait_seen`. The changes of the held keys come before the reply."""
+        logged = self.line.follower.logged
+        if version.origin == logged.origin and version.stamp <= logged.stamp:
+            return Done(True)
+        return _Asking(self, "seen", version, seconds, lambda told, _: bool(told), lambda to: to.seen(version, seconds))
+
+    def repair(self, peer: str | None, seconds: float) -> Wait[RepairReport]:
+        """As `Node.repair`, at the upstream."""
+        began = now()
+
+        def result(told: Any, _sent: bool) -> RepairReport:
+            return RepairReport(*told[:5]) if told is not None else RepairReport(False, 0, 0, 0, now() - began)
+
+        return _Asking(self, "repair", (peer,), seconds, result, lambda to: to.repair(peer, seconds))
+
+    def elect(self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool) -> Wait[bool]:
+        """As `Node.add` with `confirm="region"`: the upstream is the candidate. Without one, this process decides."""
+
+        def result(told: Any, sent: bool) -> bool:
+            if told is not None or sent:
+                return bool(told)
+            follower = self.line.follower
+            return self._change(lambda at: add_here(follower, key, value, expires_at, at, counter=counter), False)
+
+        def again(cluster: Cluster) -> Wait[bool]:
+            return cluster.elect(key, value, expires_at, seconds, counter=counter)
+
+        arguments = (key, portable_value(value), expires_at, counter)
+        return _Asking(self, "elect", arguments, seconds, result, again, skips=True, once=True)
+
+
+class _Asking(Generic[T]):
+    """A wait that the upstream makes.
+
+    `result` gets its reply or None, and whether the call was sent. `again` begins the same wait at the successor.
+    `skips`: it ends at once while the upstream is stalled.
+    """
+
+    def __init__(
+        self,
+        cluster: Followed,
+        name: str,
+        arguments: Sequence[object],
+        seconds: float,
+        result: Callable[[Any, bool], T],
+        again: Callable[[Cluster], Wait[T]],
+        *,
+        skips: bool = False,
+        once: bool = False,
+    ) -> None:
+        self._cluster, self._line, self._result, self._again, self._skips = cluster, cluster.line, result, again, skips
+        self._next: Wait[T] | None = None
+        with cluster.lock:
+            until_ns = cluster.clock.reading().mono_ns + int(min(seconds, _YEAR_S) * 1e9)
+            self._call = self._line.follower.call(name, arguments, until_ns, once=once)
+            if self._is_futile():
+                self._line.follower.calls.end(self._call.number)
+
+    def _is_futile(self) -> bool:
+        return not self._line.running or (self._skips and self._line.is_stalled())
+
+    def step(self) -> bool:
+        self._line.turn()
+        with self._cluster.lock:  # a takeover ends the call and names the successor in one turn
+            successor, call = self._cluster.successor, self._call
+            ended = call.done or self._is_futile()
+        if self._next is None and successor is not None and call.result is None and not call.error:
+            self._next = self._again(successor)
+        return self._next.step() if self._next is not None else ended
+
+    def result(self) -> T:
+        if not self.step() and self._next is None:
+            self._line.await_last(self._call)
+        if self._next is not None:
+            return self._next.result()
+        with self._cluster.lock:
+            self._line.follower.calls.end(self._call.number)
+        if self._call.error:
+            raise ValueError(self._call.error)
+        return self._result(self._call.result, self._call.sent)

@@ -1,0 +1,75 @@
+"""Runs the tests of a folder twice: with replicas, and with each `Node(...)` a follower of a replica in this process.
+
+A `conftest.py` imports `backend` and `pytest_generate_tests`. A test of something that differs by nature, as listed in
+docs/followers.md, has the mark `replica_only` with the reason.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+
+import pytest
+
+from crdtcache import Node, Tuning
+from crdtcache.roles import line
+
+__all__ = ["backend", "checked", "pytest_generate_tests", "storing"]
+
+_UPSTREAM = {"clock", "maxsize", "max_bytes", "max_value_bytes", "policy", "secret", "sweep_interval", "tuning"}
+_PATIENCE_NS = 20 * 10**9
+_LEASE_MS = 10**11  # a test's clock jumps by days, which is no frozen process
+
+
+def storing(node: Node) -> Node:
+    """The replica that stores the entries of `node`: itself, or its upstream."""
+    return getattr(node, "upstream", node)
+
+
+def checked(node: Node) -> None:
+    """Raise AssertionError unless the accounts of that replica are exact."""
+    parts = storing(node)._parts
+    with parts.state.lock:
+        parts.roles.replica.check()
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Add the run with followers to each test of a module that makes nodes, unless it makes a cluster of its own."""
+    if not hasattr(metafunc.module, "Node") or "LocalCluster(" in inspect.getsource(metafunc.function):
+        return
+    skips = [pytest.mark.skip(mark.args[0]) for mark in metafunc.definition.iter_markers("replica_only")]
+    follower = pytest.param("follower", marks=[pytest.mark.slow, *skips])
+    metafunc.parametrize("backend", ["replica", follower], indirect=True)
+
+
+@pytest.fixture(autouse=True)
+def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """The kind of node that `Node(...)` makes in the module of the test."""
+    kind = getattr(request, "param", "replica")
+    with ExitStack() as running:
+
+        class Follower(Node):
+            def __init__(self, peers=None, **settings):
+                if peers or settings.get("listen"):  # it is part of a cluster
+                    super().__init__(peers, **settings)
+                    return
+                if settings.get("path"):
+                    pytest.skip("a follower has no disk")
+                settings["tuning"] = replace(settings.get("tuning") or Tuning(), silent_ms=_LEASE_MS)
+                shared = {name: settings[name] for name in _UPSTREAM & settings.keys()}
+                upstream = Node(listen="127.0.0.1:0", control=False, **shared).start()
+                running.callback(upstream.close)
+                super().__init__([upstream.status()["address"]], **{**settings, "follow": True, "control": False})
+                self.upstream = upstream
+                running.callback(self.start().close)
+                assert self._parts.waiting.wait(self._parts.roles.cluster.ready(None, 1.0), 20)
+                if tick := getattr(settings.get("clock"), "tick", None):  # no write is on its way for hours
+                    settings["clock"].tick = lambda seconds: (self._parts.state.inquire("sync"), tick(seconds))
+
+        if kind == "follower":
+            monkeypatch.setattr(request.module, "Node", Follower)
+            for patience in "_THREAD_NS", "_LOOP_NS":  # on a busy machine, a late answer would be a miss
+                monkeypatch.setattr(line, patience, _PATIENCE_NS)
+        yield kind

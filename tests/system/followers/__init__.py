@@ -1,0 +1,1 @@
+"""Processes of one host that share a replica."""

@@ -1,0 +1,26 @@
+"""The folder by which processes know that they are of one host, and more time for answers."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from crdtcache import assembly
+from crdtcache.roles import line
+
+
+@pytest.fixture
+def host() -> Iterator[Path]:
+    """A folder with a short name, because the path of a Unix socket has about a hundred characters at most."""
+    with tempfile.TemporaryDirectory() as folder:
+        yield Path(folder)
+
+
+@pytest.fixture
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, an answer may take more than a second. That would be a miss, or an election passed over."""
+    monkeypatch.setattr(line, "_THREAD_NS", 8 * 10**9)
+    monkeypatch.setattr(assembly, "_ELECTION_S", 8.0)
