@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from crdtcache.config.security import TLS
     from crdtcache.config.units import DEFAULT, MISSING
     from crdtcache.core.entry import Version
-    from crdtcache.core.replica import Peer
+    from crdtcache.core.report import Peer
     from crdtcache.errors import (
         ConfigError,
         CounterError,
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from crdtcache.values.custom_codec import MsgpackCodec
     from crdtcache.values.registry import register
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "DEFAULT",
@@ -84,7 +84,7 @@ _ROOMS = {
     "Namespace": "crdtcache.loading.namespace",
     "Node": "crdtcache.node",
     "NotSaved": "crdtcache.errors",
-    "Peer": "crdtcache.core.replica",
+    "Peer": "crdtcache.core.report",
     "Region": "crdtcache.cluster.status",
     "RepairReport": "crdtcache.cluster.repair",
     "Replicated": "crdtcache.cluster.receipts",
@@ -99,6 +99,14 @@ _ROOMS = {
 
 
 def __getattr__(name: str) -> object:
+    if name == "Unknown":
+        import warnings
+
+        from crdtcache.values.unknown import Unknown
+
+        text = "crdtcache.Unknown is deprecated and never returned: a value that cannot be decoded is a miss"
+        warnings.warn(text, DeprecationWarning, stacklevel=2)
+        return Unknown
     room = _ROOMS.get(name)
     if room is None:
         raise AttributeError(f"module 'crdtcache' has no attribute {name!r}")

@@ -6,61 +6,90 @@ twice: the plain name is for threads, the name with an `a` in front for event lo
 
 Decision: one class for trio, asyncio and threads. With two classes, each library on top would have to choose one, and
 each local call would be an `await` that never waits.
-
-Above 400 lines because the whole public interface is here.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-import random
 import threading
 import time
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from dataclasses import replace
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Hashable,
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    MutableMapping,
+    Sequence,
+    ValuesView,
+)
+from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import datetime
 from functools import partial
-from pathlib import Path
 from types import TracebackType
-from typing import Any, Literal, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
+from crdtcache.assembly import Assembly
+from crdtcache.cache import shortcuts
+from crdtcache.cache.counter import Counter
 from crdtcache.cache.events import Handler, Kind, Prefix, Scope
-from crdtcache.cache.reading import K, V
+from crdtcache.cache.forms import several
 from crdtcache.cache.subscriptions import Subscription
+from crdtcache.cache.views import Items, Values
 from crdtcache.cache.watch import Watch
-from crdtcache.cache.writing import FOR_LOADERS, LocalMap
-from crdtcache.cluster.readiness import Readiness
-from crdtcache.cluster.receipts import Reach, Receipts, Replicated
-from crdtcache.cluster.repair import Repairing, RepairReport
+from crdtcache.cluster.receipts import Reach, Replicated
+from crdtcache.cluster.repair import RepairReport
 from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, portrait, regions_of, sentence, summary
+from crdtcache.cluster.waiting import as_version
 from crdtcache.config.ports import read_token
 from crdtcache.config.security import TLS
-from crdtcache.config.settings import Peers, Settings, digest_seed
+from crdtcache.config.settings import Peers, Settings
 from crdtcache.config.sources import from_env, from_url, in_variables
-from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds, seconds, span_ms
-from crdtcache.core.entry import VALUE, Packed, Version
-from crdtcache.core.replica import Peer, Replica
+from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds, milliseconds, moment, seconds, span_ms
+from crdtcache.core.entry import (
+    EXPIRES,
+    VALUE,
+    Entry,
+    Packed,
+    Version,
+    version_of,
+)
+from crdtcache.core.report import STATS, Peer
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo, check_times, make_cached
+from crdtcache.loading.keys import Tags, listed
 from crdtcache.loading.names import Names
 from crdtcache.loading.namespace import Namespace
+from crdtcache.loading.outages import Errors, checked_errors
+from crdtcache.loading.readers import Readers
 from crdtcache.loading.results import Fill, Pace, Rule, Ttl, awaited, plainly, source
-from crdtcache.loading.single_flight import Flights
-from crdtcache.loading.spans import span
-from crdtcache.loading.write_through import Target, invalidating, writing
-from crdtcache.network.lifecycle import Life
-from crdtcache.process.clocks import CorrectedClock, SystemClock, TimeSource
-from crdtcache.process.forks import abandon
+from crdtcache.loading.transactions import deferred
+from crdtcache.loading.write_through import Target, invalidate_tags, invalidating, writing
+from crdtcache.process.clocks import TimeSource
 from crdtcache.process.loops import aside, in_thread, refuse_loop
-from crdtcache.process.reloads import close_former, close_in_supervisor
+from crdtcache.process.reloads import close_in_supervisor
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.process.wake import Waiter
 from crdtcache.tuning import Tuning
 from crdtcache.values.custom_codec import Codec
+from crdtcache.values.format import PLAIN
 
-__all__ = ["MISSING", "Node"]
+if TYPE_CHECKING:  # with defaults, so that `Node()` needs no annotation; a plain TypeVar has none before 3.13
+    from typing_extensions import TypeVar as DefaultTypeVar
+
+    K = DefaultTypeVar("K", bound=Hashable, default=Any)
+    V = DefaultTypeVar("V", default=Any)
+else:
+    K = TypeVar("K")
+    V = TypeVar("V")
+
+__all__ = ["MISSING", "Node", "parts_of"]
 
 
 P = ParamSpec("P")
@@ -72,11 +101,11 @@ D = TypeVar("D")
 log = logging.getLogger("crdtcache")
 
 CLOSE_S = 10.0  # for the handover of entries to a peer; nearly always some ms
-_RESUME_S = 1.0  # the first call in a forked process waits so long until it listens; nearly always some ms
+_REQUIRED = object()  # `pop` without a default; MISSING may be one
 _REQUEST_S = 0.001  # the longest time between two looks of a wait that delays a request
 
 
-class Node(LocalMap[K, V]):
+class Node(MutableMapping[K, V]):
     """A cache in this process that shares its entries with all its peers.
 
     `peers`: one or more addresses to call first, such as "10.0.0.2", "host:2738" or "[2001:db8::1]:2738", or a function
@@ -88,8 +117,8 @@ class Node(LocalMap[K, V]):
     `listen`: "auto" (port 2738 on all addresses, or on loopback if all peers are there), "host:port" (port 0: any free
     one), or None to accept no connections. If another worker of this service has the port, this one takes a free port,
     and inherits the other when that worker ends. `advertise`: the "host:port" at which other nodes reach this one.
-    `secret`: text that all nodes share, for encrypted links (`crdtcache secret` prints one). During a change it is a
-    list: the node shows the first one and accepts all. `tls`: a `TLS` with certificates of your own instead.
+    `secret`: text that all nodes share, for encrypted links (`crdtcache secret` prints one), or the `Path` of a file
+    with it. During a change it is a list: the node accepts all. `tls`: a `TLS` with certificates of your own instead.
     `start()` requires one of them if the node listens beyond loopback, unless `insecure=True`.
 
     `path`: a folder in which the node keeps its entries, so that they are there again after a restart. Changes are
@@ -98,8 +127,9 @@ class Node(LocalMap[K, V]):
     room for values that are evicted from memory. `fetch`, cached functions and loaders find them there.
 
     `one_copy_per_host`: True if the processes of this host shall not hold a copy each, such as 48 workers. One of them
-    then holds all entries. The others keep the 8 MB that they use most. They hear of every write, and ask the first one
-    for other keys, which takes about 0.3 ms. If it ends, another process takes its place.
+    then holds all entries, and the others follow it: they keep the 8 MB that they use most, hear of changes of those,
+    and ask for other keys. If it ends, another process takes its place. `follow`: True to follow the nearest of `peers`
+    instead, for jobs and functions that live briefly. Such a node is ready at once, and has no port and no disk.
 
     `maxsize`: the greatest number of values in memory. `max_bytes`: the greatest size in memory, index included. At the
     first limit the least recently used values are evicted. `policy="sieve"` also keeps what is used often when many
@@ -113,12 +143,15 @@ class Node(LocalMap[K, V]):
     `ttl`, while one caller loads it again or if that fails. `negative_ttl`: the time to live of a loaded None.
 
     `codec`: how values other than scalars become bytes (`crdtcache.values.custom_codec`); MessagePack by default.
+    `pickle_key`: a secret of the application, not that of the cluster. Values that have no other encoding are then
+    pickled and signed with it. A pickle with another signature is a miss. Of a list, or a function that returns one,
+    the first key signs and all verify.
 
     `thread`: True to run in a thread also inside trio, False to run in trio only. `switch_interval`: how long a busy
     thread may delay the node's thread; at least 1 ms, 5 ms in plain Python. It holds for all threads of the process
     while the node runs. `control`: False to open no socket for the `crdtcache` command, which only this user may ask.
     `resp`: where Redis clients may connect, such as "127.0.0.1:6379". `http`: where web clients may, such as
-    "127.0.0.1:2739" (`crdtcache/README.md`).
+    "127.0.0.1:2739" (`docs/http.md`).
     `clock`: an object with a `reading()`, for tests. `tuning`: the numbers of the protocol.
 
     Raises `ConfigError`, the caller's fault, that names the argument.
@@ -132,17 +165,20 @@ class Node(LocalMap[K, V]):
     # With a `__dict__`, a test can replace a method of one node: `mock.patch.object(cache, "get")`.
     __slots__ = (
         "__dict__",
+        "__weakref__",
         "_flights",
-        "_keyspaces",
+        "_front",
         "_life",
+        "_loads",
         "_names",
         "_pace",
-        "_parent",
-        "_readiness",
-        "_refusal",
-        "_settings",
-        "_sharing",
+        "_parts",
+        "_reader",
+        "_readers",
+        "_state",
         "_usual_fill",
+        "_waiting",
+        "_writer",
     )
 
     def __init__(
@@ -155,13 +191,14 @@ class Node(LocalMap[K, V]):
         name: str | None = None,
         listen: str | None = "auto",
         advertise: str | None = None,
-        secret: str | bytes | Sequence[str | bytes] | None = None,
+        secret: str | bytes | os.PathLike[str] | Sequence[str | bytes | os.PathLike[str]] | None = None,
         tls: TLS | None = None,
         insecure: bool = False,
         path: str | os.PathLike[str] | None = None,
         durability: Literal["fast", "safe"] = "fast",
         max_disk_bytes: int | str | None = "1GB",
         one_copy_per_host: bool = False,
+        follow: bool = False,
         maxsize: int | None = 100_000,
         max_bytes: int | str | None = "256MB",
         max_value_bytes: int | str = "64MB",
@@ -173,6 +210,7 @@ class Node(LocalMap[K, V]):
         negative_ttl: Seconds | None = None,
         sweep_interval: Seconds | None = None,
         codec: Codec | None = None,
+        pickle_key: str | bytes | Sequence[str | bytes] | Callable[[], Sequence[str | bytes]] | None = None,
         thread: bool | None = None,
         switch_interval: Seconds | None = None,
         control: bool = True,
@@ -182,159 +220,14 @@ class Node(LocalMap[K, V]):
         tuning: Tuning | None = None,
     ) -> None:
         settings = Settings.of(locals())  # its fields are the names of the signature above
-        source = settings.clock or SystemClock()
-        reading = source.reading()
-        replica = Replica(
-            origin=int.from_bytes(os.urandom(8), "big") or 1,
-            name=settings.name,
-            cluster=settings.cluster,
-            generation=reading.wall_ms,
-            rng=random.Random(),
-            reading=reading,
-            region=settings.region,
-            zone=settings.zone,
-            advertise=settings.advertise,
-            seed=digest_seed(settings.cluster, next(iter(settings.secret), None)),
-            tuning=settings.tuning,
-            maxsize=settings.maxsize,
-            max_bytes=settings.max_bytes,
-            max_value_bytes=settings.max_value_bytes,
-            policy=settings.policy,
-            seeded=bool(settings.peers),
-            isolated=settings.listen is None and not settings.peers,
-        )
-        super().__init__(replica, CorrectedClock(source, replica.correction), settings)
-        self._settings = settings
-        self._flights = Flights()
-        self._keyspaces: list[Any] = []  # of the ports for Redis clients and web clients
+        self._parts = parts = Assembly(self, settings)
+        self._state, self._reader, self._writer, self._waiting = parts.state, parts.reader, parts.writer, parts.waiting
+        self._life, self._loads, self._flights = parts.life, parts.loads, parts.flights
+        self._front = parts.state.front
         self._names = Names()
+        self._readers = Readers()
         self._pace = Pace()
-        self._usual_fill = self._make_fill(DEFAULT, DEFAULT, single_flight=True)
-        self._life = Life(
-            self._make_driver,
-            self._attach,
-            replica.shared,
-            self._renew,
-            self._lock,
-            Flights.still,
-            settings.name,
-            settings.thread,
-            settings.switch_interval or 0,
-        )
-        if settings.secret or settings.one_copy_per_host:
-            self._life.prepare = self._prepare_workers
-        if settings.peers:
-            self._life.warn_if_unused(lambda: self.stats()["log_records"] > 0)
-        if settings.path is not None:
-            from crdtcache.storage.saver import Saver
-
-            saver = Saver(Path(settings.path), replica, self._lock, self._clock, settings.max_disk_bytes, self._changed)
-            self._life.disk = saver
-            self._overflow = saver.overflow
-
-            def wait() -> None:
-                if not self._life.inside:  # all peers would wait for the thread of the network
-                    saver.wait()
-
-            if settings.durability == "safe":
-                self._saved = wait
-        self._sharing = self._share_copy() if settings.one_copy_per_host else None
-        close_former(self._life)
-        beside = self._sharing.is_ready if self._sharing is not None else lambda: True
-        self._readiness = Readiness(replica, self._lock, self._life, has_seeds=bool(settings.peers), beside=beside)
-        self._parent = ""  # of a fork, where its parent listens
-        self._refusal = ""  # why this node could not go on after a fork
-
-    def _share_copy(self) -> Any:
-        """Let one process of this host hold all entries, and the others ask it."""
-        from crdtcache.host.sharing import Sharing
-
-        settings = self._settings
-        host = f"{settings.cluster}\0{settings.region}\0{settings.zone}"
-        name = f"{digest_seed(host, next(iter(settings.secret), None)):016x}"
-        disk, replica = self._life.disk, self._replica
-
-        def can_serve() -> bool:
-            return self._readiness.can_serve()  # made later than this
-
-        def begin(former: str) -> None:
-            self._readiness.refill(former)
-
-        sharing = Sharing(name, lambda: self.name, replica, self._lock, self._clock, disk, can_serve, begin)
-        self._life.disk, self._elsewhere, self._keys_elsewhere = sharing, sharing.ask, sharing.keys
-        return sharing
-
-    def _make_driver(self) -> Any:
-        from crdtcache.cluster.requests import answer, changes
-        from crdtcache.network.control import Control
-        from crdtcache.network.driver import Driver
-
-        self._readiness.restart()
-        settings = self._settings
-        self._replica.advertise = settings.advertise  # not where it was before, nor where the parent of a fork is
-        return Driver(
-            self._replica,
-            self._lock,
-            self._clock,
-            self._start_handlers,
-            listen=settings.listen,
-            peers=settings.peers,
-            credentials=self._credentials(),
-            exposed=settings.exposed,
-            tuning=settings.tuning,
-            parent=self._parent,
-            control=Control(partial(answer, self), partial(changes, self), self._replica.origin)
-            if settings.control
-            else None,
-            clients=self._client_ports(),
-            tick=self._sample_lookups,
-            leave=self._sharing.resign if self._sharing is not None else lambda: True,
-            left=self._sharing.silence if self._sharing is not None else lambda: None,
-        )
-
-    def _client_ports(self) -> Any:
-        from crdtcache.network.client_port import ClientPorts
-
-        settings, ports, sharing = self._settings, ClientPorts(), self._sharing
-
-        def waits() -> bool:  # Redis clients are answered under the lock, so that process must hold all keys
-            return sharing is not None and bool(sharing.asks)
-
-        def is_filling() -> bool:  # a new full node of the host reads the disk while its port is open
-            return self._readiness.is_filling() or (sharing is not None and not sharing.is_settled())
-
-        if settings.resp is not None:
-            from crdtcache.server.redis.listener import RedisPort
-
-            ports["resp"] = RedisPort(settings.resp, self._keyspace(), self._change_now, self.on, waits, is_filling)
-        if settings.http is not None:
-            app = self._web_app(settings.http.password, local=settings.http.address.loopback)
-            try:
-                from crdtcache.server.http.listener import WebPort
-            except ImportError as error:
-                raise _without_server(error) from None
-            ports["http"] = WebPort(settings.http, app, waits)
-        return ports
-
-    def _keyspace(self) -> Any:
-        from crdtcache.server.redis.keyspace import Keyspace
-
-        usual_expiry, largest = partial(self._expiry, DEFAULT, None), self._settings.max_value_bytes
-        space = Keyspace(self._replica, self._as_keys, self._open, usual_expiry, largest, self._hot_keys)
-        self._keyspaces.append(space)
-        return space
-
-    def _web_app(self, token: bytes, *, local: bool) -> Any:
-        from crdtcache.cluster.requests import answer
-
-        try:
-            from crdtcache.server.http.app import web_app
-            from crdtcache.server.http.keys import KeyResource
-        except ImportError as error:
-            raise _without_server(error) from None
-        return web_app(
-            partial(answer, self), KeyResource(self._keyspace(), self._change_now, self._recall), token, local=local
-        )
+        self._usual_fill = self._make_fill(DEFAULT, DEFAULT, Exception, single_flight=True)
 
     def web_app(self, token: str) -> Any:
         """The web pages of this node as an ASGI app, for `app.mount("/cache", cache.web_app(token))` in a service.
@@ -344,38 +237,23 @@ class Node(LocalMap[K, V]):
 
         >>> app = cache.web_app("UYSXvRbEYBgbIbGoXAxWv9tUkHj0lkNU")
         """
-        return self._web_app(read_token(token), local=False)
-
-    def _prepare_workers(self) -> None:
-        """Do before a fork what forty workers need not do each: import the network, and make the keys of the secret."""
-        import crdtcache.network.thread  # noqa: F401
-
-        if self._settings.secret:
-            self._credentials()()
-
-    def _credentials(self) -> Any:
-        settings = self._settings
-        if not settings.secret and settings.tls is None:
-            return None
-        from crdtcache.network import certificates  # takes 65 ms, for `cryptography`
-
-        if settings.tls is not None:
-            return certificates.FromFiles(settings.tls)
-        return partial(certificates.from_secrets, settings.secret, settings.cluster)
+        return self._parts.web_app(read_token(token), local=False)
 
     @classmethod
     def from_env(cls, prefix: str = "CRDTCACHE_", **overrides: Any) -> Self:
         """A node with arguments from environment variables: CRDTCACHE_PEERS, CRDTCACHE_SECRET and so on.
 
-        Times and sizes are text ("90", "90s", "256MB"), peers are separated by commas, "none" is None. `overrides`
-        replace variables. Raises `ConfigError` that names the variable, also for a name that is no argument.
+        Times and sizes are text ("90", "90s", "256MB"), peers are separated by commas, "none" is None.
+        CRDTCACHE_SECRET_FILE names a file with the secret. `overrides` replace variables.
+
+        Raises `ConfigError` that names the variable, also for a name that is no argument.
 
         >>> import os
         >>> os.environ["SHOP_CACHE_REGION"] = "eu"
         >>> Node.from_env("SHOP_CACHE_").region
         'eu'
         """
-        found = from_env(prefix, os.environ)
+        found = from_env(prefix, os.environ, overrides)
         try:
             return cls(**{**found, **overrides})
         except ConfigError as error:
@@ -403,43 +281,414 @@ class Node(LocalMap[K, V]):
             "make another Node(...) with the same arguments, or take the contents, dict(node.items())"
         )
 
-    def _renew(self, parent: str | None, half_changed: bool) -> None:
-        """In a forked child: become a new member. With a `parent`, start at the first use."""
-        inherited = self._sharing is not None and self._sharing.inherited
-        if inherited:
-            abandon(self._replica.begin_empty())
-            self._use_store(self._replica.store)
-        elif half_changed:
-            self._replica.shaken_ns = 0
-        reading = self._clock.reading()
-        name = self._settings.name.removesuffix(f"-{os.getppid()}")  # a default name ends with the pid
-        self._settings = replace(self._settings, name=f"{name}-{os.getpid()}")
-        origin = int.from_bytes(os.urandom(8), "big") or 1
-        self._replica.renamed(origin, self._settings.name, reading.wall_ms, reading)
-        self._flights.renew()
-        self._postponed.renew()
-        self._subscriptions.renew()
-        unused = isinstance(self._driver, Waiter)  # this process was itself forked, and not used yet
-        self._attach(None)
-        if parent is not None or unused:
-            self._parent = parent or self._parent
-            self._await_use(self._resume)
+    # ---- reading ----------------------------------------------------------------------------------------------------
 
-    def _resume(self) -> None:
+    @overload
+    def get(self, key: K) -> V | None: ...
+    @overload
+    def get(self, key: K, default: V | D) -> V | D: ...
+    def get(self, key: K, default: object = None) -> object:
+        """The value of `key`, or `default`. Never loads and never waits for the network.
+
+        Containers come back as a fresh copy each time. Raises `KeyTypeError` if `key` cannot be a key.
+
+        >>> cache["user:42"] = {"name": "Ada"}
+        >>> cache.get("user:42"), cache.get("user:43"), cache.get("user:43", "unknown")
+        ({'name': 'Ada'}, None, 'unknown')
+        """
+        state = self._state
         try:
-            self._life.start(None)  # the parent could listen, so what keeps this process from it will pass
-            wait_until(lambda: self.running or isinstance(self._driver, Waiter), _RESUME_S)
-        except ConfigError as error:
-            self._refusal = f"after a fork this node stays on its own: {error}"
-            log.warning("%s", self._refusal)
+            entry: Entry | None = state.young[key]  # half the time of its `get`
+        except KeyError:
+            entry = None
+        if entry is None:
+            entry = self._reader.find(key)
+        if entry is not None and (not entry[EXPIRES] or state.wall_ms() < entry[EXPIRES]):
+            value: object = entry[VALUE]
+            if type(value) is not Packed or (value := self._reader.open(value, key)) is not MISSING:
+                state.hits += 1
+                return value
+        state.misses += 1
+        return default
+
+    def __getitem__(self, key: K) -> V:
+        value: object = Node.get(self, key, MISSING)  # type: ignore[arg-type]
+        if value is MISSING:
+            return self.__missing__(key)
+        return value  # type: ignore[return-value]
+
+    @overload
+    def peek(self, key: K) -> V | None: ...
+    @overload
+    def peek(self, key: K, default: V | D) -> V | D: ...
+    def peek(self, key: K, default: object = None) -> object:
+        """As `get`, but it does not count as a use: it changes neither the order of eviction nor the statistics.
+
+        >>> cache["a"] = 1
+        >>> cache.peek("a"), cache.stats()["hits"]
+        (1, 0)
+        """
+        value = self._reader.look(key)
+        return default if value is MISSING else value
+
+    def get_many(self, keys: Iterable[K]) -> dict[K, V]:
+        """The values of those `keys` that are in memory.
+
+        >>> cache["a"] = 1
+        >>> cache.get_many(["a", "b"])
+        {'a': 1}
+        """
+        found = {key: self.get(key, MISSING) for key in self._reader.prefetched(several(keys))}
+        return {key: value for key, value in found.items() if value is not MISSING}
+
+    def __contains__(self, key: object) -> bool:
+        state = self._state
+        entry = state.young.get(key)
+        if entry is None or 0 < entry[EXPIRES] <= state.wall_ms():
+            entry = self._reader.shown(key)
+            if entry is None:
+                return False
+        value = entry[VALUE]
+        return value.__class__ is not Packed or value[0] == PLAIN or self._reader.open(value, key) is not MISSING
+
+    def __len__(self) -> int:
+        return self._reader.count()
+
+    def __iter__(self) -> Iterator[K]:
+        return iter(self._reader.snapshot())
+
+    @property
+    def maxsize(self) -> int | None:
+        """The greatest number of values in this node's memory; None for no bound.
+
+        >>> Node(maxsize=500).maxsize
+        500
+        """
+        return self._state.backend.table.budget.maxsize
+
+    def keys(self) -> KeysView[K]:
+        """A view of the keys. Iteration takes a snapshot, so the cache may change meanwhile.
+
+        >>> cache["a"] = 1
+        >>> list(cache.keys())
+        ['a']
+        """
+        return KeysView(self)
+
+    def values(self) -> ValuesView[V]:
+        """A view of the values. Iteration leaves out keys that are removed meanwhile, and does not count as a use.
+
+        >>> cache["a"] = 1
+        >>> list(cache.values())
+        [1]
+        """
+        return Values(self)
+
+    def items(self) -> ItemsView[K, V]:
+        """A view of keys and values. Iteration leaves out keys that are removed meanwhile, and does not count as a use.
+
+        >>> cache["a"] = 1
+        >>> dict(cache.items())
+        {'a': 1}
+        """
+        return Items(self, self._reader.prefetched)
+
+    # Equal only to itself: nodes are put into sets, and a comparison item by item would not show one moment.
+    __eq__ = object.__eq__
+    __hash__ = object.__hash__
+
+    def ttl(self, key: K) -> float | None:
+        """Seconds until `key` expires; None if it never does. Raises KeyError if it is not visible.
+
+        >>> cache["a"] = 1
+        >>> cache.set("b", 1, ttl="1h") and 3500 < cache.ttl("b") <= 3600
+        True
+        >>> print(cache.ttl("a"))
+        None
+        """
+        reading = self._state.clock.reading()
+        entry = self._reader.visible(key)
+        if entry is None:
+            raise KeyError(key)
+        return max(0, entry[EXPIRES] - reading.wall_ms) / 1_000 if entry[EXPIRES] else None
+
+    def expires_at(self, key: K) -> datetime | None:
+        """The moment at which `key` expires, in UTC; None if it never does. Raises KeyError if it is not visible.
+
+        >>> cache.set("a", 1, expires_at=4102444800) and cache.expires_at("a")
+        datetime.datetime(2100, 1, 1, 0, 0, tzinfo=datetime.timezone.utc)
+        """
+        entry = self._reader.visible(key)
+        if entry is None:
+            raise KeyError(key)
+        return moment(entry[EXPIRES]) if entry[EXPIRES] else None
+
+    def version(self, key: K) -> Version | None:
+        """The version of the visible entry of `key`, or None. Entries with equal versions have equal values on all
+        nodes.
+
+        >>> cache.version("a") is None
+        True
+        >>> cache.set("a", 1) == cache.version("a")
+        True
+        """
+        entry = self._reader.visible(key)
+        return version_of(entry) if entry is not None else None
+
+    # ---- writing ----------------------------------------------------------------------------------------------------
+
+    def set(
+        self,
+        key: K,
+        value: V,
+        ttl: Seconds | Default | None = DEFAULT,
+        *,
+        expires_at: datetime | float | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+        keep_ttl: bool = False,
+        tags: Iterable[str] = (),
+    ) -> Version | None:
+        """Store `value` here now, and on every other node as soon as the network allows. Returns the version of the
+        write.
+
+        `ttl`: seconds, "1h30m" or a `timedelta`; None for never; the node's `ttl=` if left out. `expires_at`: an aware
+        `datetime` or Unix seconds, instead of `ttl`. `if_absent`, `if_present`: store only if the key is missing, or
+        present, on this node; else None is returned. `keep_ttl`: the entry that is replaced, if any, gives its expiry.
+        `tags`: names by which `invalidate_tags` removes the value.
+
+        Raises `KeyTypeError`, `EncodeError`, `ValueTooLarge` or ValueError, the caller's fault. Then nothing has
+        changed.
+
+        >>> version = cache.set("session", "abc", ttl="30m")
+        >>> cache.set("session", "xyz", if_absent=True) is None
+        True
+        >>> cache["session"]
+        'abc'
+        """
+        return self._writer.set(key, value, ttl, expires_at, if_absent, if_present, keep_ttl, tags)
+
+    put = set  # noqa: A003 - the method above is meant
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self.set(key, value)
+
+    def set_many(
+        self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: Seconds | Default | None = DEFAULT
+    ) -> Version | None:
+        """Store many values. All are checked before the first is written. Returns the last version, None if there are
+        no items.
+
+        >>> version = cache.set_many({"a": 1, "b": 2}, ttl=60)
+        >>> sorted(cache)
+        ['a', 'b']
+        """
+        return self._writer.set_many(items, ttl)
+
+    def update(self, items: Any = (), /, **named: V) -> None:
+        """As `dict.update`. All values are checked before the first is written.
+
+        >>> cache.update({"a": 1}, b=2)
+        >>> sorted(cache)
+        ['a', 'b']
+        """
+        self.set_many(dict(items.items() if isinstance(items, Mapping) else items, **named))
+
+    def __ior__(self, items: Any) -> Self:
+        self.update(items)
+        return self
+
+    def delete(self, key: K) -> bool:
+        """Delete `key` on every node, also if it is missing here. Returns whether it was visible here.
+
+        >>> cache["a"] = 1
+        >>> cache.delete("a"), cache.delete("a")
+        (True, False)
+        """
+        return self._writer.delete(key)
+
+    remove = delete
+
+    def __delitem__(self, key: K) -> None:
+        if not self.delete(key):
+            raise KeyError(key)
+
+    def delete_many(self, keys: Iterable[K]) -> int:
+        """Delete many keys. All are checked first. Returns how many were visible here.
+
+        >>> cache.update(a=1, b=2)
+        >>> cache.delete_many(["a", "b", "c"])
+        2
+        """
+        return self._writer.delete_many(keys)
+
+    def evict(self, key: K) -> bool:
+        """Drop the value from this node's memory only. Returns whether there was one.
+
+        >>> cache["a"] = 1
+        >>> cache.evict("a"), "a" in cache
+        (True, False)
+        """
+        return self._writer.evict(key)
+
+    def clear(self, *, local: bool = False) -> None:
+        """Remove all entries on every node; with `local=True`, only from this node's memory.
+
+        >>> cache["a"] = 1
+        >>> cache.clear()
+        >>> len(cache)
+        0
+        """
+        self._writer.clear(local=local)
+
+    @overload
+    def pop(self, key: K) -> V: ...
+    @overload
+    def pop(self, key: K, default: V | D) -> V | D: ...
+    def pop(self, key: K, default: object = _REQUIRED) -> object:
+        """Delete `key` on every node, also if it is missing here, and return its value. If it is missing, return
+        `default` or raise KeyError.
+
+        >>> cache["a"] = 1
+        >>> cache.pop("a"), cache.pop("a", "gone")
+        (1, 'gone')
+        """
+        value = self._writer.pop(key)
+        if value is MISSING and default is _REQUIRED:
+            raise KeyError(key)
+        return default if value is MISSING else value
+
+    def popitem(self) -> tuple[K, V]:
+        """Delete the item that this node used least recently, on every node, and return it. Raises KeyError if there is
+        none. Values that cannot be read here are dropped from this node's memory only.
+
+        >>> cache["a"] = 1
+        >>> cache.popitem()
+        ('a', 1)
+        """
+        self._state.refuse_interrupt("popitem()")
+        unreadable: dict[object, None] = {}
+        while oldest := self._writer.oldest(unreadable):
+            key = oldest[0]
+            if key not in self:  # other nodes can read it, and may keep it
+                unreadable[key] = None
+                self.evict(key)
+            elif (value := self.pop(key, MISSING)) is not MISSING:
+                return key, value
+        raise KeyError("popitem(): the cache is empty")
+
+    def setdefault(
+        self,
+        key: K,
+        default: V = None,  # type: ignore[assignment]
+        ttl: Seconds | Default | None = DEFAULT,
+    ) -> V:
+        """The value of `key`. If it is missing, store `default` and return it. `ttl` as in `set`.
+
+        If the value was evicted here and another node has it, `default` is returned and not stored. `get` soon finds
+        the value then.
+
+        >>> cache.setdefault("a", 1), cache.setdefault("a", 2)
+        (1, 1)
+        """
+        value: object = self.get(key, MISSING)
+        stored = self._parts.forms.encoded(default, key=key) if value is MISSING else None
+        if self._state.interrupts():
+            self.set(key, default, ttl, if_absent=True)
+        while value is MISSING and not (self._state.disabled or self._state.interrupts()):
+            as_of = self._loads.began(key)
+            value = self.peek(key, MISSING)
+            if value is MISSING and self._loads.begin_fetch(key):
+                return default
+            if value is MISSING and self._loads.put_loaded(key, stored, ttl, as_of) is not None:
+                return default
+        return default if value is MISSING else cast("V", value)
+
+    def incr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
+        """Add `delta` to a counter and return its new value. A missing one begins at 0 and expires after `ttl`.
+
+        Increments of all nodes add up, also those that were made at the same time or during a network split. The result
+        has those that have arrived here. Later calls do not change the `ttl`. A number that was set is continued:
+        `cache["hits"] = 5`. `get` shows the sum, and `delete` removes what was counted until then.
+
+        Counters go last when memory is full. Raises `CounterError` if `key` holds no whole number, and beyond 64 bits.
+
+        >>> cache.incr("hits", ttl="1m"), cache.incr("hits", 5), cache["hits"]
+        (1, 6, 6)
+        """
+        return self._writer.incr(key, delta, ttl)
+
+    def decr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
+        """As `incr`, with `-delta`.
+
+        >>> cache.incr("free seats", 10), cache.decr("free seats")
+        (10, 9)
+        """
+        return self.incr(key, -delta, ttl)
+
+    def counter(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> Counter:
+        """The counter under `key`, as an object with `incr`, `decr`, `value` and `reset`.
+
+        >>> hits = cache.counter("hits", ttl="1m")
+        >>> hits.incr(), hits.incr(), hits.value
+        (1, 2, 2)
+        """
+        return Counter(self, key, ttl)
+
+    def expire(self, key: K, ttl: Seconds | None) -> bool:
+        """Give `key` a new time to live: None for never; 0 or less deletes it. Returns whether it was visible here.
+
+        >>> cache["a"] = 1
+        >>> cache.expire("a", 60), cache.expire("b", 60)
+        (True, False)
+        """
+        if ttl is not None and milliseconds(ttl, "ttl") <= 0:
+            return self.delete(key)
+        return self.touch(key, ttl)
+
+    def touch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
+        """Renew the time to live from now on; the node's `ttl=` if left out. Returns whether `key` was visible here.
+
+        >>> cache["session"] = "abc"
+        >>> cache.touch("session", "30m") and 1700 < cache.ttl("session") <= 1800
+        True
+        """
+        return self._writer.touch(key, ttl)
+
+    def check_expiry(self, key: K | None = None) -> list[K]:
+        """Expire the entries that are due, run the handlers and return the keys. With `key`, return that one only.
+
+        A running node does this by itself every `sweep_interval`.
+
+        >>> version = cache.set("a", 1, ttl=0.001)
+        >>> import time; time.sleep(0.01)
+        >>> cache.check_expiry()
+        ['a']
+        """
+        return self._writer.check_expiry(key)
+
+    def disabled(self) -> AbstractContextManager[None]:
+        """Find nothing and store nothing while the `with` lasts, in every thread. Entries stay in memory.
+
+        Cached functions and loaders run at each call. Peers' writes go on arriving. For tests, and to find out whether
+        the cache causes a problem.
+
+        >>> cache["a"] = 1
+        >>> with cache.disabled():
+        ...     print(cache.get("a"))
+        None
+        >>> cache["a"]
+        1
+        """
+        return self._state.disable()
 
     # ---- life -----------------------------------------------------------------------------------------------------
 
     def start(self, timeout: Seconds = 5.0) -> Self:
         """Start the node in a thread of its own, and return it as soon as it listens. It never waits for a peer.
 
-        May be called inside an event loop, twice, and after `close()`. Raises `ConfigError` if it cannot listen, or if
-        it needs a `secret=`; then nothing was started.
+        May be called inside an event loop, twice, and after `close()`. Raises `ConfigError` if it cannot listen within
+        `timeout`, or if it needs a `secret=`; then nothing was started.
 
         >>> node = Node(listen="127.0.0.1:0").start()
         >>> node.running
@@ -447,8 +696,11 @@ class Node(LocalMap[K, V]):
         >>> node.close()
         """
         began = self._life.driver is None
+        if began and self._parts.later is not None:
+            self._parts.later = None
+            self._state.attach(None)
         self._life.start(seconds(timeout))
-        self._refusal = ""
+        self._parts.refusal = ""
         if began:  # a thread watches it: one for each start, not for each call
             close_in_supervisor(self._life)
         return self
@@ -470,8 +722,8 @@ class Node(LocalMap[K, V]):
         inside = self._life.inside  # a finalizer, or a postponed call
         if not inside:
             refuse_loop("close()", "await node.aclose()")
-        if self._interrupts():  # the network thread needs the lock that the change holds
-            self._postponed.add(partial(self.close, timeout))
+        if self._state.interrupts():  # the network thread needs the lock that the change holds
+            self._state.postponed.add(partial(self.close, timeout))
             return
         if inside:  # the network thread cannot wait for its own end
             with suppress(RuntimeError):  # no thread: the node is closed when the process ends
@@ -492,10 +744,10 @@ class Node(LocalMap[K, V]):
         try:
             yield
         finally:  # a thread that still iterates would keep the process from ending
-            self._subscriptions.end()
-            self._subscriptions.thread.close(max(0.0, end - time.monotonic()))
-            if isinstance(self._driver, Waiter):  # a forked child that was closed is not to start any more
-                self._attach(None)
+            self._state.subscriptions.end()
+            self._state.subscriptions.thread.close(max(0.0, end - time.monotonic()))
+            if isinstance(self._state.driver, Waiter):  # a forked child that was closed is not to start any more
+                self._state.attach(None)
 
     def __enter__(self) -> Self:
         self._life.begin_block()
@@ -509,7 +761,7 @@ class Node(LocalMap[K, V]):
         end = time.monotonic() + CLOSE_S
         # Also inside a loop, a notebook's: it waits for threads, not for the network.
         if self._life.end_block() and self._close_last():
-            self._subscriptions.thread.close(max(0.0, end - time.monotonic()))
+            self._state.subscriptions.thread.close(max(0.0, end - time.monotonic()))
 
     def _close_last(self) -> bool:
         """Close the node after the last `with`, unless another one has begun meanwhile. Returns whether it did."""
@@ -537,25 +789,28 @@ class Node(LocalMap[K, V]):
     def wait_ready(
         self, timeout: Seconds | None = 10.0, *, min_peers: int | None = None, coverage: float = 1.0
     ) -> bool:
-        """Wait until `min_peers` are connected and no entry of theirs is known to be missing here. Returns whether it
-        came.
+        """Wait until a ready member has filled this node, or it founds the cluster. Returns False if time runs out.
 
-        `timeout`: None to wait for ever. `min_peers`: by default 1 if `peers=` names other nodes, else 0. A running
-        node that has been ready stays ready without peers, because it still holds their entries. `coverage`: the share
-        of a peer's entries that is enough while this node is being filled, from 0 to 1. The most recently used entries
-        come first.
+        Peers that are not ready themselves do not count. If a seed does not answer, the node founds the cluster after
+        30 seconds, which is longer than the default `timeout`. docs/readiness.md has all cases. If this process stood
+        still, it waits until the node has caught up.
 
-        It does not raise if no peer can be reached. Raises `JoinRefused` if all `peers=` refuse this node, because of
-        another `cluster=` or `secret=`; at the end of the time one refusal is enough if no peer is connected. Raises
-        `WouldBlock` inside an event loop: use `await node.aready()` there.
+        `timeout`: None to wait for ever. `min_peers`: also wait until so many peers are connected; 0 waits only for the
+        entries of those that are connected already. `coverage`: the share of a peer's entries that is enough while this
+        node is being filled, from 0 to 1. The most recently used entries come first.
+
+        Raises `JoinRefused` if all `peers=` refuse this node, because of another `cluster=` or `secret=`; at the end of
+        the time one refusal is enough if no ready member is connected. Raises `WouldBlock` inside an event loop: use
+        `await node.aready()` there.
 
         >>> cache.wait_ready(timeout=5)
         True
         """
         refuse_loop("wait_ready()", "await node.aready()")
-        self._use()
-        wait_until(partial(self._readiness.is_decided, min_peers, coverage), seconds(timeout))
-        return self._readiness.result(min_peers, coverage)
+        self._state.use()
+        ready = self._parts.roles.cluster.ready(min_peers, coverage)
+        wait_until(ready.step, seconds(timeout))
+        return ready.result()
 
     async def aready(
         self,
@@ -565,9 +820,10 @@ class Node(LocalMap[K, V]):
         coverage: float = 1.0,
     ) -> bool:
         """As `wait_ready`, in trio or asyncio."""
-        self._use()
-        await await_until(partial(self._readiness.is_decided, min_peers, coverage), seconds(timeout))
-        return self._readiness.result(min_peers, coverage)
+        self._state.use()
+        ready = self._parts.roles.cluster.ready(min_peers, coverage)
+        await await_until(ready.step, seconds(timeout))
+        return ready.result()
 
     async def aset(
         self,
@@ -579,16 +835,66 @@ class Node(LocalMap[K, V]):
         if_absent: bool = False,
         if_present: bool = False,
         keep_ttl: bool = False,
+        tags: Iterable[str] = (),
     ) -> Version | None:
-        """As `set`, in trio or asyncio. With `durability="safe"`, the loop goes on while the disk writes.
+        """As `set`, in trio or asyncio. The loop goes on while it waits for a disk, or for an upstream.
 
         >>> import asyncio
         >>> asyncio.run(cache.aset("a", 1)) == cache.version("a")
         True
         """
         conditions = {"if_absent": if_absent, "if_present": if_present, "keep_ttl": keep_ttl}
-        store = partial(self.set, key, value, ttl, expires_at=expires_at, **conditions)
-        return store() if self._saved is None else await in_thread(store)
+        store = partial(self.set, key, value, ttl, expires_at=expires_at, tags=tags, **conditions)
+        asks = self._state.line is not None and bool(tags or any(conditions.values()))
+        return await in_thread(store) if asks or self._state.saved is not None else store()
+
+    def add(
+        self,
+        key: K,
+        value: V,
+        ttl: Seconds | Default | None = DEFAULT,
+        *,
+        confirm: Literal["region"] | None = None,
+        timeout: Seconds = 1.0,
+        counter: bool = False,
+    ) -> bool:
+        """Store `value` if the key is missing; return whether it was stored.
+
+        By default only this node is checked, so another node may add the key too. `confirm="region"`: wait one round
+        trip for the nodes of this region. Of simultaneous calls, one then returns True. A node that does not answer
+        within `timeout` is passed over until it answers again, so each side of a split has a winner, as has each
+        region. Raises `WouldBlock` inside an event loop: use `await node.aadd(...)` there.
+
+        `counter`: the value is the first increment of a counter (`incr`). If there are several winners, all count.
+
+        >>> cache.add("lock", "web-1", ttl=30, confirm="region"), cache.add("lock", "web-2", ttl=30, confirm="region")
+        (True, False)
+        """
+        if confirm is None and not counter:
+            return self.set(key, value, ttl, if_absent=True) is not None
+        if _confirms(confirm):
+            refuse_loop("add(confirm=...)", "await node.aadd(...)")
+        return self._waiting.elect(key, value, ttl, seconds(timeout) if confirm else None, counter=counter)
+
+    async def aadd(
+        self,
+        key: K,
+        value: V,
+        ttl: Seconds | Default | None = DEFAULT,
+        *,
+        confirm: Literal["region"] | None = None,
+        timeout: Seconds = 1.0,  # noqa: ASYNC109
+        counter: bool = False,
+    ) -> bool:
+        """As `add`, in trio or asyncio."""
+        if confirm is None and not counter:
+            return await self.aset(key, value, ttl, if_absent=True) is not None
+        patience = seconds(timeout)
+        begin = partial(
+            self._waiting.begin_add, key, value, ttl, patience if _confirms(confirm) else None, counter=counter
+        )
+        may_block = self._state.saved is not None or self._state.line is not None
+        return await self._waiting.await_(await in_thread(begin) if may_block else begin(), patience)
 
     # ---- loading --------------------------------------------------------------------------------------------------
 
@@ -601,23 +907,17 @@ class Node(LocalMap[K, V]):
 
         Waits for at most `timeout`. The nearest node is asked first. The value is then kept in memory again. Cached
         functions, `get_or_set` and loaders fetch before they load. Raises `WouldBlock` inside an event loop: use `await
-        node.afetch(...)` there.
+        node.afetch(...)` there. If this process stood still, it first waits until the node has caught up.
 
         >>> cache["user:42"] = "Ada"
         >>> cache.fetch("user:42")
         'Ada'
         """
         refuse_loop("fetch()", "await node.afetch(...)")
+        if self._waiting.is_behind():
+            timeout = self._waiting.catch_up(timeout)
         value: object = self.get(key, MISSING)
-        if value is MISSING and self._sharing is not None and not self._sharing.is_settled():
-            wait_until(self._sharing.is_settled, seconds(timeout))
-            value = self.get(key, MISSING)
-        if value is MISSING:
-            if self.begin_fetch(key):
-                with span("fetch"):
-                    wait_until(lambda: not self.is_fetching(key), seconds(timeout))
-            value = self.peek(key, MISSING)  # also if it came by itself a moment ago
-        return default if value is MISSING else value
+        return self._waiting.fetch_missing(key, default, timeout) if value is MISSING else value
 
     @overload
     async def afetch(self, key: K, default: None = None, timeout: Seconds = 10.0) -> V | None: ...  # noqa: ASYNC109
@@ -625,20 +925,14 @@ class Node(LocalMap[K, V]):
     async def afetch(self, key: K, default: V | D, timeout: Seconds = 10.0) -> V | D: ...  # noqa: ASYNC109
     async def afetch(self, key: K, default: object = None, timeout: Seconds = 10.0) -> object:  # noqa: ASYNC109
         """As `fetch`, in trio or asyncio."""
+        if self._waiting.is_behind():
+            timeout = await self._waiting.acatch_up(timeout)
         value: object = self.get(key, MISSING)
-        if value is MISSING and self._sharing is not None and not self._sharing.is_settled():
-            await await_until(self._sharing.is_settled, seconds(timeout))
-            value = self.get(key, MISSING)
-        if value is MISSING:
-            if self.begin_fetch(key):
-                with span("fetch"):
-                    await await_until(lambda: not self.is_fetching(key), seconds(timeout))
-            value = self.peek(key, MISSING)
-        return default if value is MISSING else value
+        return await self._waiting.afetch_missing(key, default, timeout) if value is MISSING else value
 
     def __missing__(self, key: K) -> V:
         """Load a missing key for `[]`. Raises KeyError without a loader, and `WouldBlock` inside an event loop."""
-        if self._settings.loader is None:
+        if self._parts.settings.loader is None:
             raise KeyError(key)
         refuse_loop("the loader of [], for a key that is not here,", "await node.aget_or_set(key)")
         return self.get_or_set(key)
@@ -650,21 +944,25 @@ class Node(LocalMap[K, V]):
         ttl: Ttl = DEFAULT,
         *,
         stale_ttl: Seconds | Default = DEFAULT,
+        stale_on: Errors = Exception,
+        tags: Iterable[str] = (),
         single_flight: bool = True,
     ) -> V:
         """The value of `key`. If it is missing, store and return a default, or the result of a function.
 
         The function is called without arguments, once for all threads that miss the key together. All of them get its
-        exception, if it raises. It is the node's `loader` if left out. `stale_ttl`, `single_flight`: as in `cached`.
+        exception, if it raises. It is the node's `loader` if left out. `stale_ttl`, `stale_on`, `single_flight`:
+        as in `cached`. `tags`: as in `set`.
+
         Raises `WouldBlock` inside an event loop, also for a key that is here: use `await node.aget_or_set(...)` there.
 
         >>> cache.get_or_set("answer", lambda: 6 * 7, ttl=60)
         42
         """
         refuse_loop("get_or_set()", "await node.aget_or_set(...)")
-        fill = self._fill(ttl, stale_ttl, single_flight=single_flight)
-        produce = source(default_or_factory, self._settings.loader, key)
-        return cast("V", fill.get(key, plainly(produce)))
+        fill = self._fill(ttl, stale_ttl, stale_on, single_flight=single_flight)
+        produce = source(default_or_factory, self._parts.settings.loader, key)
+        return cast("V", fill.get(key, plainly(produce), listed(tags)))
 
     async def aget_or_set(
         self,
@@ -673,22 +971,25 @@ class Node(LocalMap[K, V]):
         ttl: Ttl = DEFAULT,
         *,
         stale_ttl: Seconds | Default = DEFAULT,
+        stale_on: Errors = Exception,
+        tags: Iterable[str] = (),
         single_flight: bool = True,
     ) -> V:
         """As `get_or_set`, in trio or asyncio; the function may be async."""
-        fill = self._fill(ttl, stale_ttl, single_flight=single_flight)
-        produce = source(default_or_factory, self._settings.loader, key)
-        return cast("V", await fill.aget(key, awaited(produce)))
+        fill = self._fill(ttl, stale_ttl, stale_on, single_flight=single_flight)
+        produce = source(default_or_factory, self._parts.settings.loader, key)
+        return cast("V", await fill.aget(key, awaited(produce), listed(tags)))
 
-    def _fill(self, ttl: Ttl, stale_ttl: Seconds | Default, *, single_flight: bool) -> Fill:
-        usual = ttl is DEFAULT and stale_ttl is DEFAULT and single_flight
-        return self._usual_fill if usual else self._make_fill(ttl, stale_ttl, single_flight=single_flight)
+    def _fill(self, ttl: Ttl, stale_ttl: Seconds | Default, stale_on: Errors, *, single_flight: bool) -> Fill:
+        usual = ttl is DEFAULT and stale_ttl is DEFAULT and stale_on is Exception and single_flight
+        return self._usual_fill if usual else self._make_fill(ttl, stale_ttl, stale_on, single_flight=single_flight)
 
-    def _make_fill(self, ttl: Ttl, stale_ttl: Seconds | Default, *, single_flight: bool) -> Fill:
-        settings = self._settings
+    def _make_fill(self, ttl: Ttl, stale_ttl: Seconds | Default, stale_on: Errors, *, single_flight: bool) -> Fill:
+        settings = self._parts.settings
         stale_ms = span_ms(settings.stale_ttl if isinstance(stale_ttl, Default) else stale_ttl, "stale_ttl")
-        rule = Rule("get_or_set", ttl, stale_ms, settings.negative_ttl, single_flight=single_flight)
-        return Fill(self, self._flights, rule, self._pace)
+        errors = checked_errors(stale_on, stale_ms)
+        rule = Rule("get_or_set", ttl, stale_ms, settings.negative_ttl, None, single_flight, errors)
+        return Fill(self._loads, self._flights, rule, self._pace)
 
     def namespace(
         self,
@@ -710,7 +1011,9 @@ class Node(LocalMap[K, V]):
         """
         check_times(ttl=ttl, negative_ttl=negative_ttl)
         rule = Rule(f"namespace {name}", ttl, span_ms(stale_ttl, "stale_ttl"), negative_ttl)
-        return Namespace(self, self._flights, name, ttl, rule, loader)
+        space: Namespace[Any, Any] = Namespace(self._loads, self._flights, name, ttl, rule, loader)
+        self._readers.add_namespace(name, rule)
+        return space
 
     # ---- functions and events -------------------------------------------------------------------------------------
 
@@ -730,6 +1033,8 @@ class Node(LocalMap[K, V]):
         cache_if: Callable[[Any], object] | None = None,
         negative_ttl: Seconds | None = None,
         stale_ttl: Seconds = 0,
+        stale_on: Errors = Exception,
+        tags: Tags = (),
         single_flight: bool = True,
         version: int = 0,
     ) -> _Decorator: ...
@@ -744,6 +1049,8 @@ class Node(LocalMap[K, V]):
         cache_if: Callable[[Any], object] | None = None,
         negative_ttl: Seconds | None = None,
         stale_ttl: Seconds = 0,
+        stale_on: Errors = Exception,
+        tags: Tags = (),
         single_flight: bool = True,
         version: int = 0,
     ) -> Any:
@@ -758,6 +1065,8 @@ class Node(LocalMap[K, V]):
         not matter, such as a connection. `cache_if`: a function of the result; only results for which it is true are
         stored. `negative_ttl`: the `ttl` of a result that is None. `stale_ttl`: for how long beyond `ttl` a result is
         served while one caller runs the function again, or if the function fails; `get` shows it that long.
+        `stale_on`: the errors that mean an outage; any other one is raised, and removes the stale result. `tags`:
+        templates such as "team:{team_id}", or a function of the same arguments, for `invalidate_tags`.
         `single_flight`: callers that miss together wait for one run. `version`: raise it when results of earlier code
         must not be used.
 
@@ -774,8 +1083,8 @@ class Node(LocalMap[K, V]):
         """
 
         def decorate(function: Callable[..., Any]) -> Any:
-            return make_cached(
-                self,
+            cached = make_cached(
+                self._loads,
                 self._flights,
                 self._names,
                 function,
@@ -785,14 +1094,18 @@ class Node(LocalMap[K, V]):
                 cache_if=cache_if,
                 negative_ttl=negative_ttl,
                 stale_ttl=stale_ttl,
+                stale_on=stale_on,
+                tags=tags,
                 single_flight=single_flight,
                 version=version,
             )
+            self._readers.add(cached)
+            return cached
 
         return decorate if function is None else decorate(function)
 
     def writes(
-        self, key: str | Callable[..., Hashable], *, ttl: Seconds | Default | None = DEFAULT
+        self, key: str | Callable[..., Hashable], *, ttl: Seconds | Default | None = DEFAULT, tags: Tags = ()
     ) -> Callable[[F], F]:
         """Decorator: store the result of the function under `key`, once the function has succeeded (write-through).
 
@@ -801,20 +1114,24 @@ class Node(LocalMap[K, V]):
         cannot be stored. It is also deleted if the function took longer than half a second, because another node may
         have loaded the old value meanwhile.
 
+        `ttl`, `tags`: by default those of the cached function that reads the key. Inside a transaction the key is
+        deleted at once, and the result is stored after the commit.
+
         >>> @cache.writes("user:{user_id}")
         ... def rename(user_id, name):
         ...     return {"name": name}
         >>> rename(42, "Ada") == cache["user:42"]
         True
         """
-        return lambda function: writing(self, function, key, ttl)
+        check_times(ttl=ttl)
+        return lambda function: writing(self._loads, self._readers, function, key, ttl, tags)
 
-    def invalidates(self, *targets: Target) -> Callable[[F], F]:
+    def invalidates(self, *targets: Target, tags: Tags = ()) -> Callable[[F], F]:
         """Decorator: each call of the function deletes `targets` on every node, also if it raises.
 
         A target is a cached function, a template such as "user:{user_id}", or a function of the same arguments. The
         parameters of a cached function are found by name among those of the decorated one. Raises `ConfigError` if one
-        is missing there.
+        is missing there. `tags`: templates of tags to invalidate. Inside a transaction all is repeated when that ends.
 
         >>> cache["user:42"] = "Ada"
         >>> @cache.invalidates("user:{user_id}")
@@ -824,7 +1141,37 @@ class Node(LocalMap[K, V]):
         >>> "user:42" in cache
         False
         """
-        return lambda function: invalidating(self, function, targets)
+        return lambda function: invalidating(self._loads, function, targets, tags)
+
+    def invalidate_tags(self, *tags: str | Iterable[str]) -> None:
+        """Make all values with one of `tags` misses, on every node, also those that are being loaded.
+
+        It takes one write for each tag, however many values have it. Inside a transaction it is repeated when that
+        ends. Raises `KeyTypeError` for a tag that is no text.
+
+        >>> version = cache.set("user:42", "Ada", tags=["team:7"])
+        >>> cache.invalidate_tags("team:7")
+        >>> "user:42" in cache
+        False
+        """
+        given: tuple[Any, ...] = tags
+        lists = [each if isinstance(each, Iterable) and not isinstance(each, str | bytes) else [each] for each in given]
+        invalidate_tags(self._loads, [tag for each in lists for tag in each])
+
+    def deferred(self) -> AbstractContextManager[None]:
+        """A `with` block around a transaction that crdtcache does not see by itself. It commits unless it raises.
+
+        Invalidations inside it are repeated at its end. Results of `writes` are stored only after a commit, and results
+        of loads are not stored. This holds for all nodes of the process. `set` and `delete` act at once, as always.
+
+        >>> save = cache.writes("user:{user_id}")(lambda user_id, name: name)
+        >>> with cache.deferred():
+        ...     save(42, "Ada"), cache.get("user:42")
+        ('Ada', None)
+        >>> cache["user:42"]
+        'Ada'
+        """
+        return deferred()
 
     def on(
         self, *kinds: Kind, prefix: Prefix = "", scope: Scope = "every", call: Handler | None = None
@@ -849,7 +1196,7 @@ class Node(LocalMap[K, V]):
         >>> cache.wait_handled(), users
         (True, ['user:42'])
         """
-        return self._subscriptions.subscribe(kinds, prefix, call, scope)
+        return self._state.subscriptions.subscribe(kinds, prefix, call, scope)
 
     def wait_handled(self, timeout: Seconds | None = 5.0) -> bool:
         """Wait until the handlers have run for everything that has changed here until now: for tests, above all.
@@ -864,15 +1211,13 @@ class Node(LocalMap[K, V]):
         (True, ['a'])
         """
         refuse_loop("wait_handled()", "await node.ahandled()")
-        return wait_until(self._subscriptions.thread.caught_up(), seconds(timeout), _REQUEST_S)
+        self._state.inquire("sync")  # the events of a follower come from its upstream
+        return wait_until(self._state.subscriptions.thread.caught_up(), seconds(timeout), _REQUEST_S)
 
     async def ahandled(self, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
         """As `wait_handled`, in trio or asyncio."""
-        return await await_until(self._subscriptions.thread.caught_up(), seconds(timeout), _REQUEST_S)
-
-    def _start_handlers(self, _events: object) -> None:
-        if self._subscriptions.thread.asleep:
-            self._subscriptions.thread.wake()
+        self._state.inquire("sync")
+        return await await_until(self._state.subscriptions.thread.caught_up(), seconds(timeout), _REQUEST_S)
 
     def watch(self, *kinds: Kind, prefix: Prefix = "", buffer: int = 1_000) -> Watch:
         """The events from now on, for `for event in watch` in a thread or `async for` in trio and asyncio.
@@ -885,7 +1230,7 @@ class Node(LocalMap[K, V]):
         ...     next(iter(watch)).key
         'a'
         """
-        return Watch(self._subscriptions.subscribe(kinds, prefix, None), buffer)
+        return Watch(self._state.subscriptions.subscribe(kinds, prefix, None), buffer)
 
     # ---- status and waiting -----------------------------------------------------------------------------------------
 
@@ -896,7 +1241,7 @@ class Node(LocalMap[K, V]):
         >>> Node(name="web-1").name
         'web-1'
         """
-        return self._settings.name
+        return self._parts.settings.name
 
     @property
     def cluster(self) -> str:
@@ -905,7 +1250,7 @@ class Node(LocalMap[K, V]):
         >>> Node(cluster="shop").cluster
         'shop'
         """
-        return self._settings.cluster
+        return self._parts.settings.cluster
 
     @property
     def region(self) -> str:
@@ -914,7 +1259,7 @@ class Node(LocalMap[K, V]):
         >>> Node(region="eu").region
         'eu'
         """
-        return self._settings.region
+        return self._parts.settings.region
 
     @property
     def running(self) -> bool:
@@ -932,12 +1277,11 @@ class Node(LocalMap[K, V]):
         >>> cache.peers
         []
         """
-        self._use()
-        return self._members()
+        self._state.use()
+        return self._parts.roles.cluster.peers(fresh=not self._state.interrupts())
 
     def _members(self) -> list[Peer]:
-        with self._lock:
-            return self._replica.peers(self._clock.reading().mono_ns)
+        return self._parts.roles.cluster.peers(fresh=False)
 
     @property
     def regions(self) -> dict[str, Region]:
@@ -946,7 +1290,7 @@ class Node(LocalMap[K, V]):
         >>> cache.regions
         {'default': Region(peers=0, connected=0, lag_ms=None)}
         """
-        return regions_of(self._settings.region, self.peers)
+        return regions_of(self._parts.settings.region, self.peers)
 
     def repair(self, peer: str | None = None, timeout: Seconds = 30.0) -> RepairReport:
         """Compare with `peer` (a name; None: all that are connected) and exchange the differences.
@@ -959,23 +1303,19 @@ class Node(LocalMap[K, V]):
         0
         """
         refuse_loop("repair()", "await node.arepair()")
-        repairing = self._repairing(peer)
-        wait_until(repairing.step, seconds(timeout))
-        return repairing.report()
+        return self._waiting.wait(self._waiting.repairing(peer, timeout), timeout)
 
     async def arepair(self, peer: str | None = None, timeout: Seconds = 30.0) -> RepairReport:  # noqa: ASYNC109
         """As `repair`, in trio or asyncio."""
-        repairing = self._repairing(peer)
-        await await_until(repairing.step, seconds(timeout))
-        return repairing.report()
-
-    def _repairing(self, peer: str | None) -> Repairing:
-        self._refuse_interrupt("repair()")
-        self._use()
-        return Repairing(self._replica, self._lock, self._clock, lambda: self._driver, peer)
+        return await self._waiting.await_(self._waiting.repairing(peer, timeout), timeout)
 
     def wait_replicated(
-        self, version: Version | str | None = None, *, to: Reach = "one", timeout: Seconds | None = 5.0
+        self,
+        version: Version | str | None = None,
+        *,
+        to: Reach = "one",
+        timeout: Seconds | None = 5.0,
+        skip_stalled: bool = False,
     ) -> Replicated:
         """Wait until other nodes have the writes of this node: all writes until now, or those up to `version`.
 
@@ -984,14 +1324,15 @@ class Node(LocalMap[K, V]):
         most `timeout`, with `why` if it is not `ok`. Network failures do not raise. Raises ValueError for another `to`
         and for text that is no version, and `WouldBlock` inside an event loop: use `await node.areplicated()` there.
 
+        `skip_stalled`: for waits in requests. A node that has let such a wait time out is not awaited until it answers
+        again. So a frozen process delays one request, not all.
+
         >>> cache["a"] = 1
         >>> cache.wait_replicated(to="one", timeout=1).why
         'this node does not run: call start()'
         """
         refuse_loop("wait_replicated()", "await node.areplicated()")
-        receipts = self._receipts(version, to)
-        wait_until(receipts.step, seconds(timeout))
-        return receipts.report()
+        return self._waiting.wait(self._waiting.receipts(version, to, timeout, skip_stalled=skip_stalled), timeout)
 
     async def areplicated(
         self,
@@ -999,21 +1340,12 @@ class Node(LocalMap[K, V]):
         *,
         to: Reach = "one",
         timeout: Seconds | None = 5.0,  # noqa: ASYNC109
+        skip_stalled: bool = False,
     ) -> Replicated:
         """As `wait_replicated`, in trio or asyncio."""
-        receipts = self._receipts(version, to)
-        await await_until(receipts.step, seconds(timeout))
-        return receipts.report()
-
-    def _receipts(self, version: Version | str | None, to: Reach) -> Receipts:
-        self._refuse_interrupt("wait_replicated()")
-        self._use()
-        if not isinstance(version, Version | None) and (version.__class__ is not str or "-" not in version):
-            raise ValueError(f"wait_replicated({version!r}): not a version; did you mean to={version!r}?")
-        with self._lock:
-            wanted = _version(version) if version is not None else self._replica.written
-        alone = self._readiness.alone
-        return Receipts(self._replica, self._lock, self._clock, lambda: self._driver, wanted, to, alone_is_enough=alone)
+        return await self._waiting.await_(
+            self._waiting.receipts(version, to, timeout, skip_stalled=skip_stalled), timeout
+        )
 
     def wait_seen(self, version: Version | str, timeout: Seconds | None = 5.0) -> bool:
         """Wait until the write of `version`, or a later one that replaces it, is here, with all earlier writes of its
@@ -1028,18 +1360,17 @@ class Node(LocalMap[K, V]):
         True
         """
         refuse_loop("wait_seen()", "await node.aseen()")
-        self._use()
-        return wait_until(lambda: self._has_seen(version), seconds(timeout), _REQUEST_S)
+        self._state.use()
+        seen = self._parts.roles.cluster.seen(as_version(version), seconds(timeout))
+        wait_until(seen.step, seconds(timeout), _REQUEST_S)
+        return seen.result()
 
     async def aseen(self, version: Version | str, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
         """As `wait_seen`, in trio or asyncio."""
-        self._use()
-        return await await_until(lambda: self._has_seen(version), seconds(timeout), _REQUEST_S)
-
-    def _has_seen(self, version: Version | str) -> bool:
-        wanted = _version(version)
-        with self._lock:
-            return self._replica.has_seen(wanted)
+        self._state.use()
+        seen = self._parts.roles.cluster.seen(as_version(version), seconds(timeout))
+        await await_until(seen.step, seconds(timeout), _REQUEST_S)
+        return seen.result()
 
     def digest(self) -> int:
         """64 bits over all visible entries. Nodes of a cluster with equal digests hold equal entries.
@@ -1049,10 +1380,9 @@ class Node(LocalMap[K, V]):
         >>> cache.digest() == before
         False
         """
-        self._refuse_interrupt("digest()")
-        self._use()
-        with self._lock:
-            return self._replica.digest()
+        self._state.refuse_interrupt("digest()")
+        self._state.use()
+        return self._parts.roles.cluster.digest()
 
     def inspect(self, key: K) -> str:
         """One sentence that explains why `key` is here or missing: the node that wrote or deleted it, when, and how far
@@ -1062,36 +1392,37 @@ class Node(LocalMap[K, V]):
         >>> cache.inspect("user:42")
         "'user:42' is here: written ... ago by this node, expires in ... s, no peer is connected, version ..."
         """
-        own_key = self._as_key(key)
-        self._recall(own_key)
-        reading = self._clock.reading()
-        with self._lock:
-            entry, mark, seen = self._replica.trace(own_key)
-            peers, evicted = self._replica.peers(reading.mono_ns), self._replica.map.evicted
-            here, partial = self._replica.bytes_here(own_key), self._replica.partial
-        filling = not self._readiness.can_serve()
+        own_key = self._parts.forms.as_key(key)
+        self._state.recall(own_key)
+        reading = self._state.clock.reading()
+        entry, mark, seen, peers, evicted, here = self._parts.roles.cluster.trace(own_key)
+        if entry is None and (line := self._state.line) is not None and line.running and line.is_stalled():
+            return f"{key!r} is not here, and the replica that this node follows does not answer"
+        filling = not self._parts.roles.cluster.can_serve()
         unreadable = ""
         try:
             if entry is not None and isinstance(entry[VALUE], Packed):
-                self._decode(entry[VALUE])
+                self._parts.forms.unpack(entry[VALUE], own_key)
         except EncodeError as error:
             unreadable = str(error)
-        refused = [each for each in list(self._refused) if each[0] == key]
+        if (tag := self._reader.invalid_tag(self._reader.visible(key))) is not None:
+            return f"{key!r} is not here: its tag {tag!r} was invalidated or lost after the value was made"
+        refused = [each for each in list(self._loads.refused) if each[0] == key]
         return sentence(
             key,
             entry,
             mark,
             seen,
             peers,
-            own=self._replica.origin,
+            own=self._state.backend.origin,
+            cluster=self._parts.settings.cluster,
             region=self.region,
             evicted=evicted,
             here=here,
-            largest=self._inline,
+            largest=self._parts.forms.largest,
             unreadable=unreadable,
             filling=filling,
             refused=refused[-1][1:] if refused else None,
-            partial=partial,
             now_ms=reading.wall_ms,
         )
 
@@ -1103,13 +1434,19 @@ class Node(LocalMap[K, V]):
         >>> cache.stats()["writes"], cache.stats()["live"]
         (1, 1)
         """
-        self._refuse_interrupt("stats()")
-        with self._lock:
-            counts = self._replica.stats()
-        own = {"hits": self._hits, "misses": self._misses, "writes": self._writes, "unreadable": self._unreadable}
+        self._state.refuse_interrupt("stats()")
+        with self._state.lock:
+            counts = dict.fromkeys(STATS, 0) | self._state.stats()
+        hits, misses = self._state.lookups()
+        own = {
+            "hits": hits,
+            "misses": misses,
+            "writes": self._state.writes,
+            "unreadable": self._reader.unreadable,
+        }
         for name in "hits", "misses", "writes":
-            own[name] += sum(getattr(space, name) for space in self._keyspaces)
-        own |= {"unstored": self._unstored, "handlers_failed": self._subscriptions.failed}
+            own[name] += getattr(self._parts.port_counts, name)
+        own |= {"unstored": self._loads.unstored, "handlers_failed": self._state.subscriptions.failed}
         return {**own, **counts}
 
     def hot_keys(self, limit: int = 10) -> list[tuple[K, float]]:
@@ -1121,7 +1458,7 @@ class Node(LocalMap[K, V]):
         >>> cache.hot_keys()
         []
         """
-        return self._hot_keys.top(limit)
+        return self._reader.hot_keys.top(limit)
 
     def conflicts(self) -> list[Conflict]:
         """The latest concurrent writes of which one was lost, the latest first: at most 20.
@@ -1132,11 +1469,10 @@ class Node(LocalMap[K, V]):
         >>> cache.conflicts()
         []
         """
-        self._refuse_interrupt("conflicts()")
-        reading = self._clock.reading()
-        with self._lock:
-            noted, peers = list(self._replica.map.conflicts), self._replica.peers()
-        return conflicts_of(noted, self.name, self._replica.origin, peers, reading.wall_ms)
+        self._state.refuse_interrupt("conflicts()")
+        reading = self._state.clock.reading()
+        noted = self._parts.roles.cluster.conflicts()
+        return conflicts_of(noted, self.name, self._state.backend.origin, self._members(), reading.wall_ms)
 
     def cache_info(self) -> CacheInfo:
         """`(hits, misses, maxsize, currsize)`, as `functools.lru_cache` reports it.
@@ -1145,7 +1481,7 @@ class Node(LocalMap[K, V]):
         >>> cache.cache_info()
         CacheInfo(hits=0, misses=1, maxsize=100000, currsize=0)
         """
-        return CacheInfo(self._hits, self._misses, self.maxsize, len(self))
+        return CacheInfo(*self._state.lookups(), self.maxsize, len(self))
 
     def status(self) -> dict[str, Any]:
         """Everything about this node as JSON types, for a health page. The secret is masked.
@@ -1155,68 +1491,74 @@ class Node(LocalMap[K, V]):
         >>> cache.status()["state"], cache.status()["conditions"]
         ('new', [])
         """
-        self._use()
-        driver = self._life.driver
+        self._state.use()
+        driver, roles = self._life.driver, self._parts.roles
+        replica, line = roles.replica, roles.line
         return portrait(
             name=self.name,
-            origin=self._replica.origin,
-            generation=self._replica.generation,
-            state=self._state(),
+            origin=self._state.backend.origin,
+            generation=replica.profile.generation if replica else line.attachment.identity.generation if line else 0,
+            state=self._phase(),
             mode=self._life.mode,
-            host=self._sharing.status() if self._sharing is not None else None,
+            host=roles.host_status(),
             address=driver.address if driver is not None else "",
             resp=driver.clients.address("resp") if driver is not None else "",
             http=driver.clients.address("http") if driver is not None else "",
-            advertise=self._replica.advertise,
+            advertise=replica.profile.advertise if replica is not None else "",
             disk=self._life.disk.state if self._life.disk is not None else None,
             conditions=self._conditions(),
-            clock=self._replica.correction,
-            settings=self._settings.shown(),
-            peers=self._members(),
+            clock=self._state.backend.correction,
+            settings=self._parts.settings.shown(),
+            peers=self.peers,
             traffic=driver.traffic if driver is not None else {},
             digest=self.digest(),
             stats=self.stats(),
-            ready=self._readiness.passes_probe(),
-            partial=self._replica.partial,
+            ready=roles.cluster.can_serve(),
+            partial=line is not None,
         )
 
-    def _state(self) -> str:
+    def _phase(self) -> str:
         if self.running:
             return "running"
         if self._life.driver is not None:
             return "restarting"
-        return "forked" if isinstance(self._driver, Waiter) else "closed" if self._life.began else "new"
+        forked = isinstance(self._state.driver, Waiter) and self._parts.later is None
+        return "forked" if forked else "closed" if self._life.began else "new"
 
     def _conditions(self) -> list[str]:
-        driver, handlers = self._life.driver, self._subscriptions.thread.conditions()
+        driver, handlers = (
+            self._life.driver,
+            self._state.subscriptions.thread.conditions() + self._parts.settings.conditions,
+        )
+        faults = [(name, fault) for name, fault in list(self._loads.faults.items()) if fault]
+        handlers += [f"results of {name} are never cached: {fault}; the log says more" for name, fault in faults]
+        handlers += [*self._parts.roles.cluster.conditions(), *filter(None, [self._parts.roles.apart])]
         if self._life.disk is not None:
             handlers += self._life.disk.conditions.texts()
         if driver is None:
-            alone = self._life.began or not self._settings.peers  # it has been closed, or is for this process only
-            reason = self._refusal or ("" if alone else "not started: call start(), or use `with`")
+            alone = (
+                self._life.began or not self._parts.settings.peers
+            )  # it has been closed, or is for this process only
+            reason = self._parts.refusal or ("" if alone else "not started: call start(), or use `with`")
             return [*handlers, reason] if reason else handlers
         itself = driver.names_only_itself and not any(peer.connected for peer in self._members())
         alone_so_far = "peers= names only this node: working alone until another one calls"
-        with self._lock:
-            crowded = self._replica.partial and not (self._sharing or self._replica.full_members())
-        too_small = (
-            f"max_bytes={self._settings.max_bytes} has no room for all keys, and no connected node has: keys that none "
-            "of them holds are misses; raise it on at least one node"
-        )
-        found = [text for holds, text in ((itself, alone_so_far), (crowded, too_small)) if holds]
+        found = [alone_so_far] if itself else []
         return [*found, *handlers, *driver.conditions.texts()]
 
     def _repr_html_(self) -> str:
         """The table that a notebook shows."""
         return page(self.status())
 
-    def __dir__(self) -> list[str]:
-        return [name for name in super().__dir__() if name not in FOR_LOADERS]
-
     def __repr__(self) -> str:
-        settings = self._settings
+        settings = self._parts.settings
         return summary(
-            self.name, settings.cluster, settings.region, self._state(), self._members(), self._replica.store.live
+            self.name,
+            settings.cluster,
+            settings.region,
+            self._phase(),
+            self._members(),
+            self._state.backend.table.budget.live,
         )
 
 
@@ -1230,9 +1572,15 @@ class _Decorator(Protocol):
     def __call__(self, function: Callable[..., Any], /) -> Any: ...
 
 
-def _version(version: Version | str) -> Version:
-    return Version.parse(version) if isinstance(version, str) else version
+def _confirms(confirm: object) -> bool:
+    if confirm not in (None, "region"):
+        raise ValueError(f"add(confirm={confirm!r}): 'region' or None")
+    return confirm is not None
 
 
-def _without_server(error: ImportError) -> ConfigError:
-    return ConfigError(f"http= and web_app() need more packages ({error}): pip install 'crdtcache[server]'")
+shortcuts.install(Node, "_front")
+
+
+def parts_of(node: Node[Any, Any]) -> Assembly:
+    """The parts of `node`, for the adapters and test tools of this package."""
+    return node._parts  # noqa: SLF001

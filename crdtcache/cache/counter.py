@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import os
+import threading
+from typing import Any
 
+from crdtcache.cache.front import Front
 from crdtcache.config.units import Default, Seconds
 
-if TYPE_CHECKING:
-    from crdtcache.cache.writing import LocalMap
-
 __all__ = ["Counter"]
+
+_taking = threading.RLock()  # two threads must not both take one count
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_taking._at_fork_reinit)  # type: ignore[attr-defined]  # noqa: SLF001
 
 
 class Counter:
@@ -22,7 +26,7 @@ class Counter:
 
     __slots__ = ("_cache", "_ttl", "key")
 
-    def __init__(self, cache: LocalMap[Any, Any], key: Any, ttl: Seconds | Default | None) -> None:
+    def __init__(self, cache: Front, key: Any, ttl: Seconds | Default | None) -> None:
         self.key = key
         self._cache = cache
         self._ttl = ttl
@@ -39,6 +43,22 @@ class Counter:
     def decr(self, delta: int = 1) -> int:
         """Subtract `delta` and return the new value."""
         return self._cache.decr(self.key, delta, self._ttl)
+
+    def take(self) -> int:
+        """Subtract the count that has arrived here, and return it. Increments on their way stay for the next call.
+
+        So the results of all calls add up to all increments, as when a job moves them to a database. If two nodes take
+        the same count at once, the counter turns negative, and a later call returns that as a correction.
+
+        >>> views = cache.counter("views")
+        >>> views.incr(3), views.take(), views.take()
+        (3, 3, 0)
+        """
+        with _taking:
+            count = self.value
+            if count:
+                self.decr(count)
+            return count
 
     def reset(self) -> None:
         """Begin again at 0, on all nodes. Increments that a node made before it heard of the reset do not count."""

@@ -7,9 +7,9 @@ from typing import Literal, TypeAlias
 
 from crdtcache.config.units import MISSING
 from crdtcache.core.entry import LIVE, STATE, VALUE, Entry, Key, Packed, Version, version_of
-from crdtcache.core.messages import Hello, MemberRow
 from crdtcache.core.outcome import Change, PeerDown, PeerGone, PeerUp
 from crdtcache.core.outcome import Event as Outcome
+from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.values.format import decode
 
 __all__ = ["CHANGES", "KINDS", "OWN_AFFAIR", "Event", "Handler", "Kind", "Prefix", "Scope", "event_of", "kind_of"]
@@ -36,7 +36,8 @@ class Event:
     - "peer_up", "peer_down": the node `peer` is connected, or not any more, for `reason`.
     - "peer_gone": all members hold `peer` to be gone, because it is "down" or has "left" (`reason`).
     - "lost": `count` events were dropped, because the handler or the loop was too slow. Anything may have changed.
-      Every subscriber gets this kind, whatever it asked for.
+      Every subscriber gets this kind, whatever it asked for. Those that ask for it also get one with `count` 0 after
+      a follower has changed its upstream.
 
     `key` is None for the last four kinds. `value` and `old` are MISSING if there is none; each look decodes a fresh
     copy. `remote`: whether another node caused it. `version`: the version of the write.
@@ -78,7 +79,7 @@ class Event:
         peer: Hello | MemberRow | None = None,
         reason: str = "",
         count: int = 0,
-        decode: Callable[[Packed], object] = decode,
+        decode: Callable[[Packed, Key | None], object] = lambda packed, _: decode(packed),
     ) -> None:
         self._decode = decode
         self.kind = kind
@@ -97,17 +98,19 @@ class Event:
     @property
     def size(self) -> int:
         """About how many bytes of memory the event takes, with its values."""
-        return _EVENT_BYTES + sum(len(each) for each in (self._value, self._old) if isinstance(each, (str, bytes)))
+        value, old, sized = self._value, self._old, (str, bytes)
+        size = _EVENT_BYTES + (len(value) if isinstance(value, sized) else 0)
+        return size + (len(old) if isinstance(old, sized) else 0)
 
     @property
     def value(self) -> object:
         """The value that is visible from now on. Raises `EncodeError` where this node cannot read it."""
-        return self._decode(self._value) if isinstance(self._value, Packed) else self._value
+        return self._decode(self._value, self.key) if isinstance(self._value, Packed) else self._value
 
     @property
     def old(self) -> object:
         """The value that is gone. Raises `EncodeError` where this node cannot read it."""
-        return self._decode(self._old) if isinstance(self._old, Packed) else self._old
+        return self._decode(self._old, self.key) if isinstance(self._old, Packed) else self._old
 
     def __repr__(self) -> str:
         subject = repr(self.key) if self.peer is None else f"{self.peer} ({self.region})"
@@ -129,7 +132,7 @@ def kind_of(outcome: Outcome) -> str:
     return outcome.kind if isinstance(outcome, Change) else _KIND_OF.get(outcome.__class__, "")
 
 
-def event_of(outcome: Change | PeerUp | PeerDown | PeerGone, decode: Callable[[Packed], object]) -> Event:
+def event_of(outcome: Change | PeerUp | PeerDown | PeerGone, decode: Callable[[Packed, Key | None], object]) -> Event:
     """The event that tells of `outcome`; `decode` reads its packed values."""
     if isinstance(outcome, Change):
         kind, key, entry, previous, remote = outcome

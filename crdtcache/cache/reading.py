@@ -1,30 +1,32 @@
-"""The reading half of a node's mapping.
+"""Finds the entries that lookups show, and opens their values.
 
-A hit of `get` is one lookup in a plain dict, the young generation of `core.map.store`. It takes no lock. `get`, `in`,
+A hit of `get` is one lookup in a plain dict, the young generation of `core.table.lru`. It takes no lock. `get`, `in`,
 `len` and iteration show the values in memory. `ttl`, `expires_at` and `version` also answer for an entry whose value
 this node has evicted.
 
 Decision: the type of a key is checked on a write and on a miss, not on a hit. So `True` may find the key 1, and a hit
-stays as fast as a dict. Two nodes are equal only if they are the same object, because nodes are put into sets, and a
-comparison item by item would not show one moment.
+stays as fast as a dict.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import deque
-from collections.abc import Hashable, ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, overload
+import time
+from collections.abc import (
+    Callable,
+    Iterable,
+    Iterator,
+)
+from itertools import islice
+from typing import Any, TypeVar, cast
 
-from crdtcache.cache.hot_keys import Sample
-from crdtcache.cache.long_keys import short_key
-from crdtcache.cache.state import LocalState
-from crdtcache.cache.views import Items, Values
-from crdtcache.config.settings import Settings, digest_seed
-from crdtcache.config.units import MISSING, milliseconds, moment
+from crdtcache.cache.forms import Forms
+from crdtcache.cache.hot_keys import HotKeys, Sample
+from crdtcache.cache.state import State
+from crdtcache.cache.tagged_hits import TaggedHits
+from crdtcache.cache.tags import PREFIX, accepts
+from crdtcache.config.units import MISSING
 from crdtcache.core.entry import (
-    COUNT,
     DEAD,
     EXPIRES,
     LIVE,
@@ -33,339 +35,222 @@ from crdtcache.core.entry import (
     Entry,
     Key,
     Packed,
-    Version,
     is_key,
-    version_of,
 )
-from crdtcache.core.map.counters import counter_of
-from crdtcache.core.map.spaces import space_of
-from crdtcache.core.replica import Replica
+from crdtcache.core.exchange.rounds import is_note
 from crdtcache.errors import EncodeError, KeyTypeError
-from crdtcache.process.clocks import TimeSource
 from crdtcache.process.forks import notice, same_process
-from crdtcache.tuning import LONGEST_KEY
-from crdtcache.values.format import PLAIN
+from crdtcache.values.pickled import PICKLED, BadSignature
+from crdtcache.values.tagged import TAGGED, Marks, is_tagged, unwrap
 
-if TYPE_CHECKING:  # with defaults, so that `Node()` needs no annotation; a plain TypeVar has none before 3.13
-    from typing_extensions import TypeVar as DefaultTypeVar
+__all__ = ["Reader"]
 
-    K = DefaultTypeVar("K", bound=Hashable, default=Any)
-    V = DefaultTypeVar("V", default=Any)
-else:
-    K = TypeVar("K")
-    V = TypeVar("V")
-D = TypeVar("D")
-
-__all__ = ["SHORT_KEY", "K", "Lookup", "V", "several"]
+T = TypeVar("T")
 
 log = logging.getLogger("crdtcache")
 
-SHORT_KEY: Final = 256  # a str of ASCII that is no longer needs no encoding to know that it is within the limit
+_BATCH = 1_000  # keys that a follower asks for in one round trip
+_VALUE_BYTES = 2_000  # a guess at the size of their values
 
 
-def several(keys: Iterable[K]) -> Iterable[K]:
-    """`keys`, the argument of a call for many. One text is refused: each of its letters would be a key."""
-    if isinstance(keys, (str, bytes)):
-        raise KeyTypeError(f"{keys!r:.100} is one key, and a list of keys is needed")
-    return keys
+class Reader:
+    """The lookups of one node, but for the hit of `Node.get`. `unreadable` counts values that could not be opened."""
 
+    __slots__ = ("_forms", "_noted", "_state", "_tagged", "hot_keys", "unreadable")
 
-class Lookup(LocalState, Mapping[K, V]):
-    """The reading half of a node's mapping."""
-
-    __slots__ = (
-        "_hits",
-        "_inline",
-        "_misses",
-        "_noted",
-        "_other_seeds",
-        "_refused",
-        "_ttl_jitter",
-        "_ttl_ms",
-        "_unreadable",
-        "_unstored",
-        "_writes",
-    )
-
-    def __init__(self, replica: Replica, clock: TimeSource, settings: Settings) -> None:
-        super().__init__(replica, clock, settings)
-        self._ttl_ms = milliseconds(settings.ttl or 0, "ttl")
-        self._ttl_jitter = settings.ttl_jitter
-        self._other_seeds = [digest_seed(settings.cluster, secret) for secret in settings.secret[1:]]
+    def __init__(self, state: State, forms: Forms, max_bytes: int | None) -> None:
+        self.hot_keys = HotKeys()
+        self.unreadable = 0
+        self._state = state
+        self._forms = forms
         self._noted: dict[str, None] = {}  # cases that are logged once
-        self._unstored = 0
-        # The last results that could not be stored: key, Unix ms, why.
-        self._refused: deque[tuple[object, int, str]] = deque(maxlen=100)
-        self._inline = settings.max_value_bytes
-        self._hits = self._misses = self._writes = self._unreadable = 0
+        self._tagged = TaggedHits(self.accepts, state.backend.tuning.max_drift_ms, max_bytes)
 
-    @overload
-    def get(self, key: K) -> V | None: ...
-    @overload
-    def get(self, key: K, default: V | D) -> V | D: ...
-    def get(self, key: K, default: object = None) -> object:
-        """The value of `key`, or `default`. Never loads and never waits for the network.
-
-        Containers come back as a fresh copy each time. Raises `KeyTypeError` if `key` cannot be a key.
-
-        >>> cache["user:42"] = {"name": "Ada"}
-        >>> cache.get("user:42"), cache.get("user:43"), cache.get("user:43", "unknown")
-        ({'name': 'Ada'}, None, 'unknown')
-        """
-        try:
-            entry: Entry | None = self._young[key]  # half the time of its `get`
-        except KeyError:
-            entry = None
-        if entry is None:
-            entry = self._find(key)
-        if entry is not None and (not entry[EXPIRES] or self._wall_ms() < entry[EXPIRES]):
-            value: object = entry[VALUE]
-            if type(value) is not Packed or (value := self._open(value)) is not MISSING:
-                self._hits += 1
-                return value
-        self._misses += 1
-        return default
-
-    def __getitem__(self, key: K) -> V:
-        value: object = Lookup.get(self, key, MISSING)  # type: ignore[arg-type]
-        if value is MISSING:
-            return self.__missing__(key)
-        return value  # type: ignore[return-value]
-
-    def __missing__(self, key: K) -> V:
-        """The value that `[]` returns for a missing key, as in a dict. Raises KeyError unless there is a loader."""
-        raise KeyError(key)
-
-    def _find(self, key: object) -> Entry | None:
+    def find(self, key: object) -> Entry | None:
         """The entry that a lookup of `key` finds in any generation. It counts as used."""
-        self._use()
-        if self._interrupts() or not is_key(key):
+        state = self._state
+        state.use()
+        table = state.table
+        if key not in table.entries and not table.pinned:  # the usual miss takes no lock
+            entry = None
+        elif state.interrupts() or not is_key(key):
             # A key that is only equal to a stored one (True, 1.0, a StrEnum) finds it, but does not replace it.
-            entry = self._store.shown(cast("Key", key))
+            entry = state.table.shown(cast("Key", key))
         else:
-            with self._lock:
-                entry = self._store.promote(cast("Key", key))
+            with state.lock:
+                entry = state.table.promote(cast("Key", key))
         if entry is None:
-            own = self._as_key(key)
-            return self._find(own) if own is not key else self._recall_live(own)
+            own = self._forms.as_key(key)
+            if own is not key:
+                return self.find(own)
+            return self._recall_live(own) if state.line is not None else None
         return entry
 
     def _recall_live(self, key: Key) -> Entry | None:
-        """As `_recall`, if the value is there, too."""
-        entry = self._recall(key)
+        """As `recall`, if the value is there, too."""
+        entry = self._state.recall(key, patient=False)
         return entry if entry is not None and entry[STATE] == LIVE else None
 
-    def _sample_lookups(self) -> None:
-        """Note the keys of the next lookups, unless that was done a moment ago."""
-        if self._hot_keys.is_due(self._clock.reading().mono_ns):
-            with self._lock:
-                self._young = Sample(self._store.young, self._note_lookup, self._end_sample)
+    def shown(self, key: object) -> Entry | None:
+        """The entry that a lookup of `key` finds, unless it has expired. A missing key's type is checked."""
+        state = self._state
+        entry = state.young.get(key)
+        if entry is None:
+            state.use()
+            table = state.table
+            entry = table.old.get(key)  # type: ignore[call-overload]
+            if entry is None and (key in table.entries or table.pinned):  # it may be between two groups
+                with state.lock:
+                    entry = state.table.shown(cast("Key", key))
+            if entry is None:
+                own = self._forms.as_key(key)
+                return self.shown(own) if own is not key else self._recall_live(own)
+        return None if 0 < entry[EXPIRES] <= state.wall_ms() else entry
 
-    def _note_lookup(self, key: object) -> None:
-        if is_key(key):
-            self._hot_keys.note(self._as_key(key))  # the short key of a long one, or it would stay in memory
+    def look(self, key: object) -> object:
+        """As `get` with the default MISSING, but it does not count as a use."""
+        entry = self.shown(key)
+        return MISSING if entry is None else self.open(entry[VALUE], key)
 
-    def _end_sample(self) -> None:
-        if self._lock.acquire(blocking=False):  # otherwise the next lookup tries it again
-            try:
-                self._use_store(self._store)
-            finally:
-                self._lock.release()
+    def visible(self, key: object) -> Entry | None:
+        """The visible entry of `key`, or None. A missing key's type is checked."""
+        self._state.use()
+        reading = self._state.clock.reading()
+        with self._state.lock:
+            entry = self._state.backend.entry(cast("Key", key), reading) if not self._state.disabled else None
+        if entry is None:
+            own = self._forms.as_key(key)
+            return self.visible(own) if own is not key else self._state.recall(own, patient=False)
+        return entry
 
-    def _open(self, value: object) -> object:
-        """A copy of a stored value. If it cannot be read: MISSING, and one warning per node."""
+    def prefetch(self, keys: Iterable[object]) -> None:
+        """In a follower, bring all `keys` in one round trip."""
+        self._state.use()
+        if (line := self._state.line) is not None and not (self._state.disabled or self._state.interrupts()):
+            line.ask_all([self._forms.as_key(key) for key in keys if is_key(key)])
+
+    def prefetched(self, keys: Iterable[T], stored: Callable[[T], object] | None = None) -> Iterable[T]:
+        """`keys`, to be looked up one by one. A follower brings them in batches. `stored` gives the stored key."""
+        self._state.use()
+        return keys if self._state.line is None else self._in_batches(iter(keys), stored)
+
+    def _in_batches(self, keys: Iterator[T], stored: Callable[[T], object] | None) -> Iterator[T]:
+        budget = self._state.table.budget  # a batch must not evict its own first values
+        fit = min(budget.maxsize or 2 * _BATCH, (budget.max_bytes or 1 << 40) // _VALUE_BYTES)
+        while batch := list(islice(keys, max(1, min(_BATCH, fit // 2)))):
+            self.prefetch(batch if stored is None else map(stored, batch))
+            yield from batch
+
+    def open(self, value: object, key: object = None) -> object:
+        """A copy of a stored value. MISSING if a tag was invalidated, and, with one warning, if it cannot be read.
+
+        Only a caller that names the `key` gets the value in a pickle. The ports do not.
+        """
         if value.__class__ is not Packed:
             return value
         if not same_process[0]:
             notice()
         try:
-            return self._decode(value)
+            form = value[0] if value else 0
+            if form == TAGGED:
+                inner = self._tagged.open(value, self._state.young)
+                return self.open(inner, key) if type(inner) is Packed else inner
+            if form != PICKLED:
+                return self._forms.decode(value)
+            return self._forms.unpack(value, self._forms.as_key(key) if key is not None else None)
         except EncodeError as error:
-            if not self._unreadable:
+            case = "forged" if isinstance(error, BadSignature) else "unreadable"
+            if case not in self._noted:
+                self._noted[case] = None
                 log.warning("a value cannot be read here and is treated as missing: %s (logged once)", error)
-            self._unreadable += 1
+            self.unreadable += 1
             return MISSING
 
-    def decoded(self, stored: object) -> object:
-        """A copy of the value that `encoded` returned; MISSING if it cannot be read."""
-        return self._open(stored)
-
-    @overload
-    def peek(self, key: K) -> V | None: ...
-    @overload
-    def peek(self, key: K, default: V | D) -> V | D: ...
-    def peek(self, key: K, default: object = None) -> object:
-        """As `get`, but it does not count as a use: it changes neither the order of eviction nor the statistics.
-
-        >>> cache["a"] = 1
-        >>> cache.peek("a"), cache.stats()["hits"]
-        (1, 0)
-        """
-        value = self._look(key)
-        return default if value is MISSING else value
-
-    def _look(self, key: object) -> object:
-        """As `get` with the default MISSING, but it does not count as a use."""
-        entry = self._shown(key)
-        return MISSING if entry is None else self._open(entry[VALUE])
-
-    def _shown(self, key: object) -> Entry | None:
-        """The entry that a lookup of `key` finds, unless it has expired. A missing key's type is checked."""
-        entry = self._young.get(key)
-        if entry is None:
-            self._use()
-            with self._lock:
-                entry = self._store.shown(cast("Key", key))
-            if entry is None:
-                own = self._as_key(key)
-                return self._shown(own) if own is not key else self._recall_live(own)
-        return None if 0 < entry[EXPIRES] <= self._wall_ms() else entry
-
-    def _visible(self, key: object) -> Entry | None:
-        """The visible entry of `key`, or None. A missing key's type is checked."""
-        self._use()
-        reading = self._clock.reading()
-        with self._lock:
-            entry = self._replica.entry(cast("Key", key), reading) if not self._disabled else None
-        if entry is None:
-            own = self._as_key(key)
-            return self._visible(own) if own is not key else self._recall(own)
-        return entry
-
-    def get_many(self, keys: Iterable[K]) -> dict[K, V]:
-        """The values of those `keys` that are in memory.
-
-        >>> cache["a"] = 1
-        >>> cache.get_many(["a", "b"])
-        {'a': 1}
-        """
-        found = {key: self.get(key, MISSING) for key in several(keys)}
-        return {key: value for key, value in found.items() if value is not MISSING}
-
-    def __contains__(self, key: object) -> bool:
-        entry = self._shown(key)
-        if entry is None:
+    def accepts(self, tag: str, stamp: int, origin: int) -> bool:
+        """Whether the tag under the key `tag` has not been invalidated since it had this version."""
+        try:
+            if self._state.line is not None and tag not in self._state.table.entries:
+                self._state.recall(self._forms.as_key(tag))  # or `afetch` would miss a value that it has waited for
+            entry = self.find(tag) or self.visible(tag)
+        except KeyTypeError:
             return False
-        value = entry[VALUE]
-        return value.__class__ is not Packed or value[0] == PLAIN or self._open(value) is not MISSING
+        return entry is not None and accepts(entry, stamp, origin, self._state.backend.tuning.max_drift_ms)
 
-    def __len__(self) -> int:
-        self._keep_house()
-        with self._lock:  # between two steps of an eviction the generations overlap
-            return self._store.live
+    def marks_in(self, entry: Entry | None) -> Marks:
+        """The marks of the value of `entry`; none if it has no tags, or is not in memory."""
+        if entry is None or not is_tagged(value := entry[VALUE]):
+            return ()
+        try:
+            return unwrap(value)[1]
+        except EncodeError:
+            return ()
 
-    def __iter__(self) -> Iterator[K]:
-        return iter(self._snapshot())
+    def invalid_tag(self, entry: Entry | None) -> str | None:
+        """The name of a tag that hides the value of `entry`, or None."""
+        return next((mark[0].removeprefix(PREFIX) for mark in self.marks_in(entry) if not self.accepts(*mark)), None)
 
-    def _snapshot(self) -> list[K]:
-        self._keep_house()
-        with self._lock:
-            return cast("list[K]", self._store.keys())
+    # ---- all keys -------------------------------------------------------------------------------------------------
 
-    def known_keys(self, begin: str | None = None) -> list[K]:
-        """All visible keys, also the keys of evicted values. Some may have expired a moment ago.
+    def count(self) -> int:
+        """The number of values in memory; for a follower, in that of its upstream."""
+        self._state.keep_house()
+        if (count := self._state.inquire("count")) is not None:
+            return int(count)
+        with self._state.lock:  # between two steps of an eviction the generations overlap
+            return self._state.table.budget.live
 
-        `begin`: also the keys that only the full node of the host has, and that begin with this text, or this item.
-        """
-        self._use()
-        entries = self._store.entries
-        with self._lock:
-            keys, counted = list(entries), list(self._store.counted)
-        known = [key for key in keys if (entry := entries.get(key)) is not None and entry[STATE] not in (DEAD, COUNT)]
-        elsewhere = self._keys_elsewhere(begin) if begin is not None else ()
-        return cast("list[K]", list(dict.fromkeys([*known, *counted, *elsewhere])))
+    def snapshot(self) -> list[Any]:
+        """Their keys."""
+        self._state.keep_house()
+        if (keys := self._state.inquire("keys", "", False)) is not None:
+            return list(keys)
+        with self._state.lock:
+            return cast("list[Any]", self._state.table.keys())
 
-    @property
-    def maxsize(self) -> int | None:
-        """The greatest number of values in this node's memory; None for no bound.
+    def known_keys(self, below: str = "") -> list[Any]:
+        """As `keys_below`, with the keys of evicted values. Some may have expired a moment ago."""
+        self._state.use()
+        if (told := self._state.inquire("keys", below, True)) is not None:
+            return list(told)
+        entries, counted = self._state.table.entries, self._state.table.pinned
+        keys = [key for key in self._keys_below(below) if not is_note(key)]
+        return [key for key in keys if key in counted or ((entry := entries.get(key)) and entry[STATE] != DEAD)]
 
-        >>> Node(maxsize=500).maxsize
-        500
-        """
-        return self._replica.store.maxsize
+    def keys_below(self, below: str) -> list[Any]:
+        """The keys of the values in memory that begin with `below`. A tuple begins with its first item and a colon."""
+        self._state.keep_house()
+        if (told := self._state.inquire("keys", below, False)) is not None:
+            return list(told)
+        keys = self._keys_below(below)
+        with self._state.lock:
+            return list(filter(self._state.table.shown, keys))
 
-    def keys(self) -> KeysView[K]:
-        """A view of the keys. Iteration takes a snapshot, so the cache may change meanwhile.
+    def _keys_below(self, below: str) -> list[Key]:
+        while not self._state.interrupts():
+            with self._state.lock:  # it is held for one step
+                if not self._state.backend.index_step(below):
+                    break
+            time.sleep(0)
+        with self._state.lock:
+            return self._state.backend.keys_below(below)
 
-        >>> cache["a"] = 1
-        >>> list(cache.keys())
-        ['a']
-        """
-        return KeysView(self)
+    # ---- hot keys -------------------------------------------------------------------------------------------------
 
-    def values(self) -> ValuesView[V]:
-        """A view of the values. Iteration leaves out keys that are removed meanwhile, and does not count as a use.
+    def sample_lookups(self) -> None:
+        """Note the keys of the next lookups, unless that was done a moment ago."""
+        if self.hot_keys.is_due(self._state.clock.reading().mono_ns):
+            with self._state.lock:
+                self._state.young = Sample(self._state.recent, self._note_lookup, self._end_sample)
+                if self._state.front is not None:
+                    self._state.front.is_sampling = True  # so it declines each `get`
 
-        >>> cache["a"] = 1
-        >>> list(cache.values())
-        [1]
-        """
-        return Values(self)
+    def _note_lookup(self, key: object) -> None:
+        if is_key(key):
+            self.hot_keys.note(self._forms.as_key(key))  # the short key of a long one, or it would stay in memory
 
-    def items(self) -> ItemsView[K, V]:
-        """A view of keys and values. Iteration leaves out keys that are removed meanwhile, and does not count as a use.
-
-        >>> cache["a"] = 1
-        >>> dict(cache.items())
-        {'a': 1}
-        """
-        return Items(self)
-
-    __eq__ = object.__eq__
-    __hash__ = object.__hash__
-
-    def ttl(self, key: K) -> float | None:
-        """Seconds until `key` expires; None if it never does. Raises KeyError if it is not visible.
-
-        >>> cache["a"] = 1
-        >>> cache.set("b", 1, ttl="1h") and 3500 < cache.ttl("b") <= 3600
-        True
-        >>> print(cache.ttl("a"))
-        None
-        """
-        reading = self._clock.reading()
-        entry = self._visible(key)
-        if entry is None:
-            raise KeyError(key)
-        return max(0, entry[EXPIRES] - reading.wall_ms) / 1_000 if entry[EXPIRES] else None
-
-    def expires_at(self, key: K) -> datetime | None:
-        """The moment at which `key` expires, in UTC; None if it never does. Raises KeyError if it is not visible.
-
-        >>> cache.set("a", 1, expires_at=4102444800) and cache.expires_at("a")
-        datetime.datetime(2100, 1, 1, 0, 0, tzinfo=datetime.timezone.utc)
-        """
-        entry = self._visible(key)
-        if entry is None:
-            raise KeyError(key)
-        return moment(entry[EXPIRES]) if entry[EXPIRES] else None
-
-    def version(self, key: K) -> Version | None:
-        """The version of the visible entry of `key`, or None. Entries with equal versions have equal values on all
-        nodes.
-
-        >>> cache.version("a") is None
-        True
-        >>> cache.set("a", 1) == cache.version("a")
-        True
-        """
-        entry = self._visible(key)
-        return version_of(entry) if entry is not None else None
-
-    def _as_key(self, key: object) -> Key:
-        """The key to use in the map: `key` itself, or a short one. Raises `KeyTypeError`, the caller's fault."""
-        if key.__class__ is str and len(key) <= SHORT_KEY and key.isascii():
-            return key
-        if key.__class__ is tuple and space_of(cast("Key", key)) is not None:
-            raise KeyTypeError(f"key {key!r} stands for the clear of a namespace; use namespace({key[1]!r}).clear()")
-        if key.__class__ is tuple and counter_of(cast("Key", key)) is not None:
-            raise KeyTypeError(f"key {key!r} stands for a part of a counter; use incr({key[1]!r})")
-        return short_key(cast("Key", key), LONGEST_KEY, self._replica.map.digest.seed)
-
-    def _as_keys(self, key: object) -> list[Key]:
-        """The keys to delete for `key`. The first is `_as_key`. A long key has one for each secret of this node."""
-        own = self._as_key(key)
-        if own is key:
-            return [own]
-        others = (short_key(cast("Key", key), LONGEST_KEY, seed) for seed in self._other_seeds)
-        return [own, *(other for other in others if other != own)]
+    def _end_sample(self) -> None:
+        if self._state.lock.acquire(blocking=False):  # otherwise the next lookup tries it again
+            try:
+                self._state.use_table(self._state.table)
+            finally:
+                self._state.lock.release()

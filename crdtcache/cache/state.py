@@ -1,6 +1,6 @@
-"""The state under a node's mapping: its replica, the lock around it, and the one way to change it.
+"""The state under a node's mapping: its backend, the lock around it, and the one way to change it.
 
-Every change takes one turn of the lock. Then the driver and the thread of the handlers are woken (`_changed`).
+Every change takes one turn of the lock. Then the driver and the thread of the handlers are woken (`changed`).
 
 A change may begin in the middle of another one of the same thread, in a finalizer or a signal handler. The lock cannot
 keep them apart, because the thread holds it already. Such a change runs when the other one has ended.
@@ -10,32 +10,42 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import (
+    Callable,
+    Iterator,
+)
 from contextlib import contextmanager
 from typing import Any, Final, Protocol, TypeVar, cast
 
-from crdtcache.cache.hot_keys import HotKeys
+from crdtcache.cache.backend import Backend, ToUpstream
+from crdtcache.cache.leased import Leased
+from crdtcache.cache.lock import new_lock
 from crdtcache.cache.subscriptions import Subscriptions
-from crdtcache.config.settings import Settings
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import Entry, Key
-from crdtcache.core.map.store import Store
+from crdtcache.core.entry import (
+    Entry,
+    Key,
+    Packed,
+    Version,
+)
 from crdtcache.core.outcome import Dial
 from crdtcache.core.replica import Replica
+from crdtcache.core.table.choice import new_table
+from crdtcache.core.table.table import Table
+from crdtcache.native import compiled
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.forks import notice, same_process
 from crdtcache.process.interrupts import Postponed
 from crdtcache.process.wake import Waiter, Wakeable
-from crdtcache.values.custom_codec import decoder, encoder
 
-__all__ = ["LocalState"]
+__all__ = ["OverflowLookup", "State"]
 
 T = TypeVar("T")
 
 _BEGIN_S: Final = 5.0  # the longest that a thread waits for another one that begins; nearly always some ms
 
 
-class Overflow(Protocol):
+class OverflowLookup(Protocol):
     """The evicted values on disk (`crdtcache.storage.overflow`)."""
 
     def bring(self, key: Key) -> bool:
@@ -47,225 +57,290 @@ class Overflow(Protocol):
         ...
 
 
-class LocalState:
-    """A replica in this process, with its lock, its clock and the subscriptions to its events."""
+class State:
+    """A backend in this process, with its lock, its clock and the subscriptions to its events.
+
+    The fields are read by `Node.get` and `Writer.set` without a call, because their time counts. `young` is the dict
+    of a hit: the young group of `store`, or an object that stands in for it.
+    """
 
     __slots__ = (
-        "__weakref__",
-        "_clock",
-        "_decode",
-        "_disabled",
-        "_driver",
-        "_elsewhere",
-        "_encode",
-        "_hot_keys",
-        "_interrupts",
-        "_keys_elsewhere",
-        "_listening",
-        "_lock",
-        "_overflow",
-        "_postponed",
-        "_replica",
-        "_saved",
-        "_store",
-        "_subscriptions",
-        "_wall_ms",
-        "_young",
+        "_settle",
+        "backend",
+        "clock",
+        "disabled",
+        "driver",
+        "front",
+        "hits",
+        "interrupts",
+        "is_heard",
+        "line",
+        "listening",
+        "lock",
+        "misses",
+        "overflow",
+        "postponed",
+        "recent",
+        "replica",
+        "saved",
+        "subscriptions",
+        "table",
+        "voters",
+        "wall_ms",
+        "writes",
+        "young",
     )
 
-    def __init__(self, replica: Replica, clock: TimeSource, settings: Settings) -> None:
-        self._replica: Final = replica
-        self._clock: Final = clock
-        self._wall_ms: Final = getattr(clock, "wall_ms", None) or (lambda: clock.reading().wall_ms)
-        self._lock: Final = threading.RLock()
+    def __init__(self, backend: Backend, clock: TimeSource, unpack: Callable[[Packed, Key | None], object]) -> None:
+        self.backend = backend
+        self.replica: Replica | None = None  # if the backend is its `operations`
+        self.clock: Final = clock
+        self.wall_ms: Final = getattr(clock, "wall_ms", None) or (lambda: clock.reading().wall_ms)
+        #: With the extension: does the plain lookups and writes (`cache.shortcuts`).
+        self.front: compiled.Front | None = None
+        self._settle: Callable[[], None]
+        self.lock: Final = new_lock(lambda: self._settle())  # noqa: PLW0108 - `use_front` sets it
         #: Whether this call interrupts a change of the same thread.
-        self._interrupts: Final[Callable[[], bool]] = self._lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001
-        self._postponed: Final = Postponed(self._interrupts)
-        self._driver: Wakeable | None = None
+        self.interrupts: Final[Callable[[], bool]] = self.lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001
+        self.postponed: Final = Postponed(self.interrupts)
+        self.driver: Wakeable | None = None
         #: With `durability="safe"`: waits until all changes are on disk. Call it without the lock.
-        self._saved: Callable[[], None] | None = None
+        self.saved: Callable[[], None] | None = None
         #: With `path=`: the evicted values on disk.
-        self._overflow: Overflow | None = None
-        #: With `one_copy_per_host=True`: asks the full node for a key that is not here. Call it without the lock.
-        self._elsewhere: Callable[[Key, int | None], Entry | None] | None = None
-        #: The same for all of its keys that begin with a text, or are tuples that begin with it.
-        self._keys_elsewhere: Callable[[str], list[Key]] = lambda _: []
-        self._encode: Final = encoder(settings.codec)
-        self._decode: Final = decoder(settings.codec)
-        self._listening = False
-        self._subscriptions: Final = Subscriptions(self._lock, self._listen, self._live, self._use, self._decode)
-        replica.tell = self._subscriptions.tell
-        self._disabled = 0  # blocks of `with disabled()` that have not ended
-        self._hot_keys: Final = HotKeys()
-        self._use_store(replica.store)
+        self.overflow: OverflowLookup | None = None
+        #: In a follower: asks the upstream for a key that is not held.
+        self.line: ToUpstream | None = None
+        self.listening = False
+        self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._voters, self.use, unpack)
+        self.disabled = 0  # blocks of `with disabled()` that have not ended
+        self.hits = self.misses = self.writes = 0
+        #: The origins of the nodes among which one runs a handler with `scope="one"`, this one first.
+        self.voters: Callable[[], list[int]] = lambda: [backend.origin]
+        self.is_heard: Callable[[], bool] = bool  # whether a follower wants the changes as events
+        self.use_table(backend.table)
 
-    def _use_store(self, store: Store) -> None:
+    def stats(self) -> dict[str, int]:
+        """The figures of the replica, or those that a follower has."""
+        source: Any = self.backend if self.replica is None else self.replica.report
+        return cast("dict[str, int]", source.stats())
+
+    def lookups(self) -> tuple[int, int]:
+        """The numbers of hits and of misses."""
+        front = self.front
+        return (self.hits, self.misses) if front is None else (self.hits + front.hits, self.misses + front.misses)
+
+    def written(self) -> Version:
+        """The version of the last own write."""
+        with self.lock:
+            return self.backend.written
+
+    def use_front(self, front: compiled.Front, settle: Callable[[], None]) -> None:
+        """Let `front` read and write the table. `settle` accounts for its writes."""
+        self.front, self._settle = front, settle
+        self._show_table()
+
+    def _show_table(self) -> None:
+        """The front has no table while the cache is disabled, and until the first use, which Python must notice."""
+        if self.front is not None:
+            is_off = self.disabled or self.driver.__class__ is Waiter
+            self.front.use_table(None if is_off else self.table, self.line is not None)
+
+    def use_table(self, table: Table) -> None:
         """Let lookups read `store`."""
-        self._store = store
-        self._young = cast("dict[Any, Entry]", store.young)
+        line = self.line if not self.disabled else None
+        self.table = table
+        young = cast("dict[Any, Entry]", table.young)
+        self.young = self.recent = young if line is None else Leased(line.follower, self.wall_ms, self._lapse)
+        self._show_table()
+        if self.front is not None:
+            self.front.is_sampling = False
+
+    def use_backend(self, backend: Backend, line: ToUpstream | None) -> None:
+        """Go on with another backend, and its `line` if it is a follower. The caller holds the lock."""
+        self.backend, self.line = backend, line
+        backend.listening = self.listening
+        if not self.disabled:
+            self.use_table(backend.table)
+
+    def _lapse(self) -> None:
+        """Let a follower forget what it holds, if its lease is over."""
+        line = self.line
+        if line is not None and not self.interrupts():
+            with self.lock:
+                line.follower.check_lease(self.wall_ms())
 
     @contextmanager
-    def disabled(self) -> Iterator[None]:
-        """Find nothing and store nothing while the `with` lasts, in every thread. Entries stay in memory.
-
-        Cached functions and loaders run at each call. Peers' writes go on arriving. For tests, and to find out whether
-        the cache causes a problem.
-
-        >>> cache["a"] = 1
-        >>> with cache.disabled():
-        ...     print(cache.get("a"))
-        None
-        >>> cache["a"]
-        1
-        """
-        with self._lock:
-            self._disabled += 1
-            self._use_store(Store(None, None))
+    def disable(self) -> Iterator[None]:
+        """As `Node.disabled`."""
+        with self.lock:
+            self.disabled += 1
+            self.use_table(new_table(None, None))
         try:
             yield
         finally:
-            with self._lock:
-                self._disabled -= 1
-                if not self._disabled:
-                    self._use_store(self._replica.store)
+            with self.lock:
+                self.disabled -= 1
+                if not self.disabled:
+                    self.use_table(self.backend.table)
 
-    @property
-    def is_disabled(self) -> bool:
-        """Whether a `with disabled()` lasts."""
-        return self._disabled > 0
-
-    def _change(self, change: Callable[[Reading], T], instead: T) -> T:
-        """As `_change_now`, and then wait for the disk, if that was asked for."""
-        result = self._change_now(change, instead)
-        self._save()
+    def change(self, change: Callable[[Reading], T], instead: T) -> T:
+        """As `change_now`, and then wait for the disk, if that was asked for."""
+        result = self.change_now(change, instead)
+        self.save()
         return result
 
-    def _save(self) -> None:
+    def save(self) -> None:
         """Wait until all changes are on disk, if that was asked for. Call it once, after the last change of a call."""
-        if self._saved is not None and not self._interrupts():
-            self._saved()
+        if self.saved is not None and not self.interrupts():
+            self.saved()
 
-    def _change_now(self, change: Callable[[Reading], T], instead: T) -> T:
+    def change_now(self, change: Callable[[Reading], T], instead: T) -> T:
         """Call `change` under the lock and return its result; then wake the driver and the handlers' thread.
 
         Returns `instead` if the cache is disabled, and if this call interrupts another change of the same thread. In
         the second case `change` is called when that other change has ended.
         """
-        if self._interrupts():
-            self._postpone(lambda: self._change_now(change, instead))
+        if self.interrupts():
+            self.postpone(lambda: self.change_now(change, instead))
             return instead
-        if self._disabled:
+        if self.disabled:
             return instead
-        reading = self._clock.reading()
-        with self._lock:
+        reading = self.clock.reading()
+        with self.lock:
             result = change(reading)
-            if self._listening:
-                self._replica.take_events()  # tells the subscribers
-        self._changed()
+            if self.listening:
+                self.backend.take_events()  # tells the subscribers
+        self.changed()
         return result
 
-    def _changed(self) -> None:
+    def changed(self) -> None:
         """Wake all that wait for a change, after the lock was released."""
-        driver = self._driver
+        driver = self.driver
         if driver is not None and driver.asleep:
             driver.wake()
-        if self._subscriptions.thread.asleep:
-            self._subscriptions.thread.wake()
-        if self._postponed:
-            self._postponed.catch_up()
+        if self.subscriptions.thread.asleep:
+            self.subscriptions.thread.wake()
+        if self.postponed:
+            self.postponed.catch_up()
 
-    def _postpone(self, call: Callable[[], object]) -> None:
+    def postpone(self, call: Callable[[], object]) -> None:
         """Make `call` when the change that it interrupts has ended: at the driver's next turn or the next change."""
-        self._postponed.add(call)
-        if self._driver is not None:
-            self._driver.soon(self._postponed.catch_up)
+        self.postponed.add(call)
+        if self.driver is not None:
+            self.driver.soon(self.postponed.catch_up)
 
-    def _refuse_interrupt(self, call: str) -> None:
-        if self._interrupts():
+    def refuse_interrupt(self, call: str) -> None:
+        """Raise RuntimeError if this call interrupts a change, because `call` cannot be postponed."""
+        if self.interrupts():
             raise RuntimeError(f"{call} in a finalizer or signal handler, in the middle of a change of this very cache")
 
-    def _keep_house(self) -> None:
+    def keep_house(self) -> None:
         """Hide expired entries. Without a driver also do the driver's work: clear, collect, make room."""
-        if self._interrupts():
+        if self.interrupts():
             return
-        self._use()
-        self._postponed.catch_up()
+        self.use()
+        self.postponed.catch_up()
+        self._lapse()
         while True:
-            reading = self._clock.reading()
-            with self._lock:
-                _, more = self._replica.expire_step(reading)
-                due = self._replica.deadline() if self._driver is None else None
-                again = due is not None and due <= reading.mono_ns
-                if again:
-                    self._replica.advance(reading)
-                outcomes = self._replica.take_events() if self._listening or again else None
-                if again:
-                    for outcome in outcomes or ():
-                        if isinstance(outcome, Dial):  # without a driver, each call to a peer fails
-                            self._replica.dial_failed(outcome.address, reading)
-            if self._subscriptions.thread.asleep:
-                self._subscriptions.thread.wake()
+            reading = self.clock.reading()
+            with self.lock:
+                backend = self.backend
+                _, more = backend.expire_step(reading)
+                again = self.driver is None and self.replica is not None and _advance(self.replica, reading)
+                if self.listening:
+                    backend.take_events()
+            if self.subscriptions.thread.asleep:
+                self.subscriptions.thread.wake()
             if not (again or more):
                 return
             time.sleep(0.0001)  # otherwise no thread that waits for the lock gets it
 
-    def _recall(self, key: Key, expires_at: int | None = None) -> Entry | None:
-        """The visible entry of a `key` that this process does not hold, if another one of this host does.
+    def recall(self, key: Key, *, patient: bool = True) -> Entry | None:
+        """In a follower: the visible entry of `key`, from the upstream unless it is held. None in a replica.
 
         Call it before a change that depends on the entry. It is then held here in nearly all cases.
-        `expires_at`: that of the touch that follows.
+        `patient`: wait as a thread does, also in an event loop. A lookup may miss, but an `add` must not.
         """
-        if self._elsewhere is None or self._disabled or self._interrupts():
+        self.use()  # a node that starts at its first use does so before the change, not after it
+        line = self.line
+        if line is None or self.disabled or self.interrupts():
             return None
-        self._use()  # this starts the node of a forked child, which can then ask the full node
-        return None if self._replica.holds(key) else self._elsewhere(key, expires_at)
+        entry = line.ask(key, patient=patient)
+        if self.line is line:
+            return entry
+        with self.lock:  # this process has become the replica meanwhile
+            return self.backend.entry(key, self.clock.reading())
+
+    def inquire(self, name: str, *arguments: object) -> Any:
+        """In a follower: the upstream's answer to a call about all keys. None in a replica, and without an answer."""
+        line = self.line
+        if line is None or self.disabled or self.interrupts():
+            return None
+        return line.inquire(name, *arguments, lists=True)
 
     # ---- the driver, and what stands in its place until the first use ---------------------------------------------
 
-    def _attach(self, driver: Wakeable | None) -> None:
-        with self._lock:
-            self._driver = driver
+    def attach(self, driver: Wakeable | None) -> None:
+        """From now on, writes wake this driver."""
+        with self.lock:
+            self.driver = driver
+            self._show_table()
 
-    def _await_use(self, begin: Callable[[], object]) -> None:
+    def await_use(self, begin: Callable[[], object], *, may_follow: bool) -> None:
         """Call `begin` once, at the next lookup or write, whichever comes first.
 
-        If this process will ask another one for keys, other threads wait for that. Before, they would find none.
+        If this process `may_follow`, other threads wait for that. Before, they would find none.
         """
         turn, calls = threading.RLock(), [begin]
-        longest_s = _BEGIN_S if self._elsewhere is not None else 0.0
+        longest_s = _BEGIN_S if may_follow else 0.0
 
         def once() -> None:
             if not turn.acquire(timeout=longest_s):
                 return
-            first = bool(calls) and self._driver is waiter
+            first = bool(calls) and self.driver is waiter
             try:
                 if first:
                     calls.pop()()
             finally:
-                if first and self._driver is waiter:  # it cannot run here
-                    self._attach(None)
+                if first and self.driver is waiter:  # it cannot run here
+                    self.attach(None)
                 turn.release()
 
         waiter = Waiter(once)
-        with self._lock:
-            self._replica.store.rest()
-            self._driver = waiter
+        with self.lock:
+            self.backend.table.rest()
+            self.driver = waiter
+            self._show_table()
 
-    def _use(self) -> None:
-        """Count this call as the first use that `_await_use` waits for."""
+    def use(self) -> None:
+        """Count this call as the first use that `await_use` waits for."""
         if not same_process[0]:
             notice()
-        driver = self._driver
-        if driver.__class__ is Waiter and not self._interrupts():
+        driver = self.driver
+        if driver.__class__ is Waiter and not self.interrupts():
             driver.wake()
 
     # ---- for subscriptions ----------------------------------------------------------------------------------------
 
-    def _live(self) -> list[int]:
-        """The origins of this node and of the nodes it is connected to."""
-        with self._lock:
-            return [self._replica.origin, *(peer.origin for peer in self._replica.peers() if peer.connected)]
+    def _voters(self) -> list[int]:
+        return self.voters()
 
-    def _listen(self) -> None:
-        with self._lock:
-            self._replica.listening = self._listening = self._subscriptions.hears_changes
+    def listen(self) -> None:
+        """Compute again whether changes become events. A follower then waits until its upstream knows of it."""
+        with self.lock:
+            before = self.listening
+            self.backend.listening = self.listening = self.subscriptions.hears_changes or self.is_heard()
+        if self.listening and not before:
+            self.inquire("sync")
+
+
+def _advance(replica: Replica, reading: Reading) -> bool:
+    """Do the work of a driver, if some is due. Returns whether it was."""
+    due = replica.deadline()
+    if due is None or due > reading.mono_ns:
+        return False
+    replica.advance(reading)
+    for outcome in replica.take_events():
+        if isinstance(outcome, Dial):  # without a driver, each call to a peer fails
+            replica.links.dial_failed(outcome.address, reading)
+    return True

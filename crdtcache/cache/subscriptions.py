@@ -16,7 +16,7 @@ from __future__ import annotations
 import inspect
 from collections import deque
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from functools import partial
 from types import TracebackType
 from typing import cast
@@ -58,11 +58,14 @@ class Buffer:
         """Add `event`, and drop the oldest ones if there is no room."""
         before = self._bytes
         self._bytes += event.size
-        with suppress(IndexError):  # the reader took the last one meanwhile
-            while len(self._events) >= self._most or self._bytes - self._events[0][0] > _MOST_BYTES:
+        events = self._events
+        try:
+            while events and (len(events) >= self._most or self._bytes - events[0][0] > _MOST_BYTES):
                 self.dropped += 1  # before the gap is there, so that no reader finds it without the count
-                self._events.popleft()
-        self._events.append((before, event))
+                events.popleft()
+        except IndexError:  # the reader took the last one meanwhile
+            pass
+        events.append((before, event))
 
     def take(self) -> Event | None:
         """The next event, or None."""
@@ -226,8 +229,8 @@ class Subscriptions:
     """All subscriptions of one node.
 
     `lock`: the node's. `changed`: called when `hears_changes` may have changed. `live`: returns the origin of this
-    node, and then those of its peers. `use`: starts the node of a forked child; each new subscription calls it.
-    `decode`: unpacks a value.
+    node, and then those of its peers; none in a follower. `use`: starts the node of a forked child; each new
+    subscription calls it. `decode`: unpacks the value of a key.
     """
 
     def __init__(
@@ -236,7 +239,7 @@ class Subscriptions:
         changed: Callable[[], None],
         live: Callable[[], list[int]],
         use: Callable[[], None],
-        decode: Callable[[Packed], object],
+        decode: Callable[[Packed, Key | None], object],
     ) -> None:
         self.thread = HandlerThread()
         self.failed = 0  # handlers that raised
@@ -316,6 +319,15 @@ class Subscriptions:
         tables = [self._tables[kind] for kind in CHANGES if kind in self._tables]
         return any(table.to_all or any(table.by_prefix.values()) for table in tables)
 
+    def beginnings(self, kind: str) -> tuple[str, ...] | None:
+        """The prefixes of the subscriptions to `kind`. None if one is to all keys, or to keys that are no text."""
+        table = self._tables.get(kind)
+        if table is None:
+            return ()
+        prefixes = tuple(prefix for lengths in table.by_prefix.values() for same in lengths.values() for prefix in same)
+        is_text = not table.to_all and all(prefix.__class__ is str for prefix in prefixes)
+        return cast("tuple[str, ...]", prefixes) if is_text else None
+
     def tell(self, outcomes: Iterable[Outcome]) -> None:
         """Put the events of a replica into the buffers of their subscribers. Callers hold the lock of the node."""
         while self._forgotten:
@@ -331,6 +343,12 @@ class Subscriptions:
                 for subscription in found:
                     subscription.receive(event)
 
+    def tell_gap(self) -> None:
+        """A follower has missed the events during a change of upstream. Tell those who subscribe to "lost"."""
+        with self._lock:
+            for subscription in self._tables["lost"].find(None) if "lost" in self._tables else ():
+                subscription.receive(Event("lost"))
+
     def is_ours(self, event: Event) -> bool:
         """Whether this node is the first of those it knows to be alive in the event's own order of the nodes.
 
@@ -344,4 +362,6 @@ class Subscriptions:
         else:
             subject = b"%x" % event.member
         live = self._live()
+        if not live:
+            return False
         return live[0] == min(live, key=lambda origin: xxh3_64_intdigest(subject + b"%016x" % origin))

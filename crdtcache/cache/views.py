@@ -6,7 +6,7 @@ and reverse the order of eviction. Keys that are removed during an iteration are
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Iterator, ValuesView
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from typing import Any, TypeVar, cast
 
 from crdtcache.config.units import MISSING
@@ -32,13 +32,17 @@ class Values(ValuesView[V]):
 
 
 class Items(ItemsView[K, V]):
-    """Items without use of them: no recency, no statistics."""
+    """Items without use of them: no recency, no statistics. `prefetched`: as in `Reader`."""
 
-    __slots__ = ()
+    __slots__ = ("_prefetched",)
     _mapping: Any
 
+    def __init__(self, mapping: Mapping[K, V], prefetched: Callable[[Iterable[K]], Iterable[K]]) -> None:
+        super().__init__(mapping)
+        self._prefetched = prefetched
+
     def __iter__(self) -> Iterator[tuple[K, V]]:
-        for key in self._mapping:
+        for key in self._prefetched(self._mapping):
             value = self._mapping.peek(key, MISSING)
             if value is not MISSING:
                 yield key, value

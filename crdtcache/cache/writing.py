@@ -1,59 +1,48 @@
-"""The writing half of a node's mapping.
+"""Carries out the calls that change the cache.
 
-A write first checks key and value, so a write that raises has changed nothing. Then it changes the replica
-(`LocalState._change`). Peers get it later. Without a driver, before `start()` and after `close()`, writes also do the
+A write first checks key and value, so a write that raises has changed nothing. Then it changes the backend
+(`State.change`). Peers get it later. Without a driver, before `start()` and after `close()`, writes also do the
 driver's regular work.
 
 Decision: conditions (`if_absent`, `if_present`, `keep_ttl`, `add`, `setdefault`) are checked on this node only. A check
 on all nodes would have to wait for them, and no write of this cache ever waits.
-
-Above 400 lines because every way to change the cache is here, with its example.
 """
 
 from __future__ import annotations
 
-import logging
-import random
-from collections.abc import Iterable, Mapping, MutableMapping
+from collections.abc import (
+    Container,
+    Iterable,
+    Mapping,
+)
 from datetime import datetime
 from functools import partial
-from typing import Any, Final, Self, TypeVar, cast, overload
+from typing import Any, Final, cast
 
-from crdtcache.cache.counter import Counter
-from crdtcache.cache.reading import SHORT_KEY, K, Lookup, V, several
-from crdtcache.config.units import DEFAULT, MAX_MS, MISSING, Default, Seconds, milliseconds, moment_ms
-from crdtcache.core.clock import Reading, stamp_ms
-from crdtcache.core.entry import EXPIRES, LIVE, LOADING, STATE, VALUE, Key, Value, Version
-from crdtcache.core.map.counters import number_of
-from crdtcache.process.forks import notice, same_process
-
-__all__ = ["FOR_LOADERS", "REQUIRED", "LocalMap"]
-
-D = TypeVar("D")
-
-log = logging.getLogger("crdtcache")
-
-REQUIRED: Final = object()  # `pop` without a default; MISSING may be one
-FOR_LOADERS: Final = (
-    "announce",
-    "decoded",
-    "encoded",
-    "began",
-    "begin_fetch",
-    "clear_space",
-    "latest",
-    "loads_elsewhere",
-    "is_announced",
-    "is_disabled",
-    "is_fetching",
-    "is_fresh",
-    "known_keys",
-    "not_stored",
-    "note_once",
-    "put_loaded",
+from crdtcache.cache import tags as tagging
+from crdtcache.cache.forms import SHORT_KEY, Forms, several
+from crdtcache.cache.reading import Reader
+from crdtcache.cache.state import State
+from crdtcache.config.units import DEFAULT, MISSING, Default, Seconds
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import (
+    EXPIRES,
+    LIVE,
+    STATE,
+    VALUE,
+    Entry,
+    Key,
+    Value,
+    Version,
 )
-"""Methods for the rooms above: no user calls them, and `dir(node)` does not show them."""
+from crdtcache.core.map.counter_value import number_of
+from crdtcache.process.forks import notice, same_process
+from crdtcache.values.tagged import Marks, overhead, wrap
+
+__all__ = ["Writer"]
+
 _new_version: Final = tuple.__new__  # a third of the cost of calling Version
+_YEARS_S: Final = 1 << 32  # a shorter ttl needs no check
 _KEEP_HOUSE: Final = 4_095  # without a driver, one write in 4,096 keeps house
 
 
@@ -64,112 +53,134 @@ def _allowed(held: bool, if_absent: bool, if_present: bool, keep_ttl: bool) -> b
     return not (if_absent if held else if_present)
 
 
-class LocalMap(Lookup[K, V], MutableMapping[K, V]):
-    """The local half of a node: a mutable mapping that needs no network."""
+class Writer:
+    """The writes of one node."""
 
-    __slots__ = ()
+    __slots__ = ("_forms", "_reader", "_state")
 
-    def set(
+    def __init__(self, state: State, forms: Forms, reader: Reader) -> None:
+        self._state = state
+        self._forms = forms
+        self._reader = reader
+
+    def set(  # noqa: C901 - the usual write makes no further call
         self,
-        key: K,
-        value: V,
-        ttl: Seconds | Default | None = DEFAULT,
-        *,
-        expires_at: datetime | float | None = None,
-        if_absent: bool = False,
-        if_present: bool = False,
-        keep_ttl: bool = False,
+        key: Any,
+        value: object,
+        ttl: Seconds | Default | None,
+        expires_at: datetime | float | None,
+        if_absent: bool,
+        if_present: bool,
+        keep_ttl: bool,
+        tags: Iterable[str],
     ) -> Version | None:
-        """Store `value` here now, and on every other node as soon as the network allows. Returns the version of the
-        write.
-
-        `ttl`: seconds, "1h30m" or a `timedelta`; None for never; the node's `ttl=` if left out. `expires_at`: an aware
-        `datetime` or Unix seconds, instead of `ttl`. `if_absent`, `if_present`: store only if the key is missing, or
-        present, on this node; else None is returned. `keep_ttl`: the entry that is replaced, if any, gives its expiry.
-
-        Raises `KeyTypeError`, `EncodeError`, `ValueTooLarge` or ValueError, the caller's fault. Then nothing has
-        changed.
-
-        >>> version = cache.set("session", "abc", ttl="30m")
-        >>> cache.set("session", "xyz", if_absent=True) is None
-        True
-        >>> cache["session"]
-        'abc'
-        """
-        if key.__class__ is not str or len(key) > SHORT_KEY or not key.isascii():  # type: ignore[arg-type,attr-defined]
-            key = cast("K", self._as_key(key))
-        stored = self._encode(value, self._inline)
-        if self._disabled:
+        """As `Node.set`."""
+        state, forms = self._state, self._forms
+        if key.__class__ is not str or len(key) > SHORT_KEY or not key.isascii():
+            key = forms.as_key(key)
+        if tags:
+            return self._set_tagged(key, value, ttl, expires_at, (if_absent, if_present, keep_ttl), tags)
+        if type(value) is str and forms.exact and len(value) <= forms.largest and value.isascii():
+            stored: Value = value
+        else:
+            stored = forms.pack(value, forms.largest, key)
+        if state.disabled:
             return None
-        if self._interrupts():
-            again = partial(self.set, expires_at=expires_at, if_absent=if_absent, if_present=if_present)
-            self._postpone(partial(again, key, cast("V", self._open(stored)), ttl, keep_ttl=keep_ttl))
+        if state.interrupts():
+            conditions = (if_absent, if_present, keep_ttl)
+            state.postpone(partial(self.set, key, self._reader.open(stored, key), ttl, expires_at, *conditions, ()))
             return None
         if not same_process[0]:
             notice()
-        replica = self._replica
-        recalled = self._recall(key) if if_absent or if_present or keep_ttl else None  # type: ignore[arg-type]
-        with self._lock:
-            now = self._wall_ms()
-            if ttl is DEFAULT and expires_at is None and not self._ttl_jitter:
-                expires = now + self._ttl_ms if self._ttl_ms else 0
+        if state.line is not None:
+            state.use()  # a fork attaches first, so that it can write as an origin that is lent to it
+        recalled = self.recall_tagged(key) if if_absent or if_present or keep_ttl else None
+        with state.lock:
+            backend, now = state.backend, state.wall_ms()
+            if ttl is DEFAULT and expires_at is None and not forms.ttl_jitter:
+                expires = now + forms.ttl_ms if forms.ttl_ms else 0
+            elif type(ttl) is int and expires_at is None and 0 < ttl < _YEARS_S:
+                expires = now + ttl * 1_000
             else:
-                expires = self._expiry(ttl, expires_at, now)
+                expires = forms.expiry(ttl, expires_at, now)
             if if_absent or if_present or keep_ttl:
-                held = replica.entry(key, Reading(now, 0)) or recalled  # type: ignore[arg-type]
+                held = self._held(key, recalled, Reading(now, 0))
                 if not _allowed(held is not None, if_absent, if_present, keep_ttl):
                     return None
                 expires = held[EXPIRES] if keep_ttl and held is not None else expires
-            stamp = replica.write(key, stored, expires, now)  # type: ignore[arg-type]
-            version = _new_version(Version, (stamp, replica.origin))
-            if self._listening:
-                replica.take_events()  # tells the subscribers
-        self._writes += 1
-        driver = self._driver
+            stamp = backend.write(key, stored, expires, now)
+            version = _new_version(Version, (stamp, backend.origin))
+            if state.listening:
+                backend.take_events()  # tells the subscribers
+        state.writes += 1
+        driver = state.driver
         if driver is None:
-            if not self._writes & _KEEP_HOUSE:
-                self._keep_house()
+            if not state.writes & _KEEP_HOUSE:
+                state.keep_house()
         elif driver.asleep:
             driver.wake()
-        if self._listening or self._postponed:
-            self._changed()
-        if self._saved is not None:
-            self._saved()
+        if state.listening or state.postponed.calls:
+            state.changed()
+        if state.saved is not None:
+            state.saved()
         return version
 
-    put = set  # noqa: A003 - the method above is meant
+    def _set_tagged(
+        self,
+        key: Any,
+        value: object,
+        ttl: Seconds | Default | None,
+        expires_at: datetime | float | None,
+        conditions: tuple[bool, bool, bool],
+        tags: Iterable[str],
+    ) -> Version | None:
+        """As `set`. `conditions`: `if_absent`, `if_present` and `keep_ttl`."""
+        own, keys = cast("Key", key), self._forms.tag_keys(tags)
+        stored = self._forms.pack(value, self._forms.largest - overhead(keys), own)
+        known, recalled = self.recall_tags(keys), self.recall_tagged(own) if any(conditions) else None
 
-    def __setitem__(self, key: K, value: V) -> None:
-        self.set(key, value)
+        def put(reading: Reading) -> Version | None:
+            expires, held = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._held(own, recalled, reading)
+            if not _allowed(held is not None, *conditions):
+                return None
+            expires = held[EXPIRES] if conditions[2] and held is not None else expires
+            marks = tagging.marks_of(self._state.backend, known, reading)
+            if marks is None:
+                self._state.backend.delete(own, reading)
+                return None
+            tagging.keep_alive(self._state.backend, marks, expires, reading)
+            self._state.writes += 1
+            return self._state.backend.put(own, wrap(stored, marks), expires, reading)
 
-    def add(self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT) -> bool:
-        """Store `value` if the key is missing on this node; return whether it was stored. Another node may add it too.
+        return self._state.change(put, None)
 
-        >>> cache.add("lock", "web-1"), cache.add("lock", "web-2")
-        (True, False)
-        """
-        return self.set(key, value, ttl, if_absent=True) is not None
+    def recall_tagged(self, key: Key) -> Entry | None:
+        """As `recall`. It brings the tags of the value, too, because nothing is asked under the lock."""
+        entry = self._state.recall(key)
+        for tag, _, _ in self._reader.marks_in(entry):
+            self._state.recall(tag)
+        return entry
+
+    def _held(self, key: Key, recalled: Entry | None, reading: Reading) -> Entry | None:
+        """The entry that a condition finds. A value with an invalidated tag counts as missing."""
+        entry = self._state.backend.entry(key, reading) or recalled
+        return entry if self._reader.invalid_tag(entry) is None else None
 
     def set_many(
-        self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: Seconds | Default | None = DEFAULT
+        self, items: Mapping[Any, object] | Iterable[tuple[Any, object]], ttl: Seconds | Default | None = DEFAULT
     ) -> Version | None:
-        """Store many values. All are checked before the first is written. Returns the last version, None if there are
-        no items.
-
-        >>> version = cache.set_many({"a": 1, "b": 2}, ttl=60)
-        >>> sorted(cache)
-        ['a', 'b']
-        """
+        """As `Node.set_many`."""
         pairs = items.items() if isinstance(items, Mapping) else items
         checked: list[tuple[Key, Value]] = []
         for key, value in pairs:
-            checked.append((self._as_key(key), self._encode(value, self._inline)))
+            own = self._forms.as_key(key)
+            checked.append((own, self._forms.pack(value, self._forms.largest, own)))
         version = None
-        step = self._replica.tuning.step_entries
+        step = self._state.backend.tuning.step_entries
         for start in range(0, len(checked), step):  # the lock is held for one step
-            version = self._change_now(partial(self._put_all, checked[start : start + step], ttl), None)
+            version = self._state.change_now(partial(self._put_all, checked[start : start + step], ttl), None)
         if checked:
-            self._save()
+            self._state.save()
         return version
 
     def _put_all(
@@ -177,393 +188,145 @@ class LocalMap(Lookup[K, V], MutableMapping[K, V]):
     ) -> Version | None:
         version = None
         for key, stored in pairs:
-            version = self._replica.put(key, stored, self._expiry(ttl, None, reading.wall_ms), reading)
-        self._writes += len(pairs)
+            version = self._state.backend.put(key, stored, self._forms.expiry(ttl, None, reading.wall_ms), reading)
+        self._state.writes += len(pairs)
         return version
 
-    def update(self, items: Any = (), /, **named: V) -> None:
-        """As `dict.update`. All values are checked before the first is written.
-
-        >>> cache.update({"a": 1}, b=2)
-        >>> sorted(cache)
-        ['a', 'b']
-        """
-        self.set_many(dict(items.items() if isinstance(items, Mapping) else items, **named))
-
-    def __ior__(self, items: Any) -> Self:
-        self.update(items)
-        return self
-
-    def delete(self, key: K) -> bool:
-        """Delete `key` on every node, also if it is missing here. Returns whether it was visible here.
-
-        >>> cache["a"] = 1
-        >>> cache.delete("a"), cache.delete("a")
-        (True, False)
-        """
-        visible = self._delete(self._as_keys(key))
-        self._save()
+    def delete(self, key: Any) -> bool:
+        """As `Node.delete`."""
+        visible = self._delete(self._forms.as_keys(key))
+        self._state.save()
         return visible
-
-    remove = delete
 
     def _delete(self, keys: list[Key]) -> bool:
-        recalled = self._recall(keys[0]) is not None
-        return self._change_now(lambda reading: self._delete_all(keys, reading) or recalled, False)
+        recalled = self._state.recall(keys[0], patient=False) is not None
+        return self._state.change_now(lambda reading: self._delete_all(keys, reading) or recalled, False)
 
     def _delete_all(self, keys: list[Key], reading: Reading) -> bool:
-        """Delete the result of `_as_keys`. Returns whether the first key was visible."""
+        """Delete the result of `as_keys`. Returns whether the first key was visible."""
         for other in keys[1:]:
-            self._replica.delete(other, reading)
-        return self._replica.delete(keys[0], reading)[1]
+            self._state.backend.delete(other, reading)
+        return self._state.backend.delete(keys[0], reading)[1]
 
-    def __delitem__(self, key: K) -> None:
-        if not self.delete(key):
-            raise KeyError(key)
-
-    def delete_many(self, keys: Iterable[K]) -> int:
-        """Delete many keys. All are checked first. Returns how many were visible here.
-
-        >>> cache.update(a=1, b=2)
-        >>> cache.delete_many(["a", "b", "c"])
-        2
-        """
-        checked = [self._as_keys(key) for key in several(keys)]
+    def delete_many(self, keys: Iterable[Any]) -> int:
+        """As `Node.delete_many`."""
+        checked = [self._forms.as_keys(key) for key in several(keys)]
+        self._reader.prefetch(each[0] for each in checked)
         visible = sum(map(self._delete, checked))
         if checked:
-            self._save()
+            self._state.save()
         return visible
 
-    def evict(self, key: K) -> bool:
-        """Drop the value from this node's memory only. Returns whether there was one.
-
-        >>> cache["a"] = 1
-        >>> cache.evict("a"), "a" in cache
-        (True, False)
-        """
-        own = self._as_key(key)
-        return self._change(lambda reading: self._replica.evict(own, reading), False)
-
-    def clear(self, *, local: bool = False) -> None:
-        """Remove all entries on every node; with `local=True`, only from this node's memory.
-
-        >>> cache["a"] = 1
-        >>> cache.clear()
-        >>> len(cache)
-        0
-        """
-        if local:
-            live, step = cast("list[Key]", self._snapshot()), self._replica.tuning.step_entries
-            for start in range(0, len(live), step):  # the lock is held for one step
-                self._change(partial(self._replica.evict_all, live[start : start + step]), None)
-        else:
-            self._change(self._replica.clear, None)
-        self._keep_house()
-
-    def clear_space(self, name: str) -> None:
-        """Remove every key of one namespace that was written until now, on every node."""
-        self._change(lambda reading: self._replica.clear_space(name, reading), None)
-
-    @overload
-    def pop(self, key: K) -> V: ...
-    @overload
-    def pop(self, key: K, default: V | D) -> V | D: ...
-    def pop(self, key: K, default: object = REQUIRED) -> object:
-        """Delete `key` on every node, also if it is missing here, and return its value. If it is missing, return
-        `default` or raise KeyError.
-
-        >>> cache["a"] = 1
-        >>> cache.pop("a"), cache.pop("a", "gone")
-        (1, 'gone')
-        """
-        keys = self._as_keys(key)  # refuses a key that is only equal to a stored one (True, 1.0)
+    def pop(self, key: Any) -> object:
+        """Delete `key`, and return its value or MISSING."""
+        keys = self._forms.as_keys(key)  # refuses a key that is only equal to a stored one (True, 1.0)
         own = keys[0]
-        recalled = self._recall(own)
+        recalled = self._state.recall(own)
 
         def take(reading: Reading) -> object:
-            entry = self._replica.entry(own, reading) or recalled
+            entry = self._state.backend.entry(own, reading) or recalled
             if entry is not None and entry[STATE] != LIVE:
-                entry = self._store.former.get(own)  # shown while a large value is on its way
+                entry = self._state.table.former.get(own)  # shown while a large value is on its way
             self._delete_all(keys, reading)  # other nodes may have a value that this one has evicted
             return MISSING if entry is None else entry[VALUE]
 
-        seen: object = self.peek(key, MISSING) if self._interrupts() else MISSING  # it is deleted a moment later
-        value = self._open(self._change(take, seen))
-        if value is MISSING and default is REQUIRED:
-            raise KeyError(key)
-        return default if value is MISSING else value
+        seen: object = self._reader.look(key) if self._state.interrupts() else MISSING  # it is deleted a moment later
+        return self._reader.open(self._state.change(take, seen), own)
 
-    def popitem(self) -> tuple[K, V]:
-        """Delete the item that this node used least recently, on every node, and return it. Raises KeyError if there is
-        none. Values that cannot be read here are dropped from this node's memory only.
+    def oldest(self, but: Container[object]) -> list[Any]:
+        """The key that `Node.popitem` takes next; none if the cache is empty. `but`: keys to pass over upstream."""
+        self._state.keep_house()
+        with self._state.lock:
+            held = [self._state.table.oldest()] if self._state.table.budget.live else []
+        return held or [key for key in self._state.inquire("keys", "", False) or () if key not in but][:1]
 
-        >>> cache["a"] = 1
-        >>> cache.popitem()
-        ('a', 1)
-        """
-        self._refuse_interrupt("popitem()")
-        while True:
-            self._keep_house()
-            with self._lock:
-                if not self._store.live:
-                    raise KeyError("popitem(): the cache is empty")
-                key = cast("K", self._store.oldest())
-            if key not in self:  # other nodes can read it, and may keep it
-                self.evict(key)
-                continue
-            value: object = self.pop(key, MISSING)
-            if value is not MISSING:
-                return key, cast("V", value)
+    def evict(self, key: Any) -> bool:
+        """As `Node.evict`."""
+        own = self._forms.as_key(key)
+        return self._state.change(lambda reading: self._state.backend.evict(own, reading), False)
 
-    def setdefault(
-        self,
-        key: K,
-        default: V = None,  # type: ignore[assignment]
-        ttl: Seconds | Default | None = DEFAULT,
-    ) -> V:
-        """The value of `key`. If it is missing, store `default` and return it. `ttl` as in `set`.
+    def clear(self, *, local: bool = False) -> None:
+        """As `Node.clear`."""
+        if local:
+            self._state.keep_house()
+            with self._state.lock:
+                live, step = self._state.table.keys(), self._state.backend.tuning.step_entries
+            for start in range(0, len(live), step):  # the lock is held for one step
+                self._state.change(partial(self._evict_all, live[start : start + step]), None)
+        else:
+            self._state.change(lambda reading: self._state.backend.clear(reading), None)  # noqa: PLW0108 - the backend under the lock
+        self._state.keep_house()
 
-        If the value was evicted here and another node has it, `default` is returned and not stored. `get` soon finds
-        the value then.
+    def _evict_all(self, keys: list[Key], reading: Reading) -> None:
+        self._state.backend.evict_all(keys, reading)
 
-        >>> cache.setdefault("a", 1), cache.setdefault("a", 2)
-        (1, 1)
-        """
-        value: object = self.get(key, MISSING)
-        stored = self.encoded(default) if value is MISSING else None
-        if self._interrupts():
-            self.set(key, default, ttl, if_absent=True)
-        while value is MISSING and not (self._disabled or self._interrupts()):
-            as_of = self.began(key)
-            value = self.peek(key, MISSING)
-            if value is MISSING and self.begin_fetch(key):
-                return default
-            if value is MISSING and self.put_loaded(key, stored, ttl, as_of) is not None:
-                return default
-        return default if value is MISSING else cast("V", value)
+    def clear_space(self, name: str) -> None:
+        """Remove every key of one namespace that was written until now, on every node."""
+        self._state.change(lambda reading: self._state.backend.clear_space(name, reading), None)
 
-    def incr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
-        """Add `delta` to a counter and return its new value. A missing one begins at 0 and expires after `ttl`.
-
-        Increments of all nodes add up, also those that were made at the same time or during a network split. The result
-        has those that have arrived here. Later calls do not change the `ttl`. A number that was set is continued:
-        `cache["hits"] = 5`. `get` shows the sum, and `delete` removes what was counted until then.
-
-        Counters are never evicted. Raises `CounterError` if `key` holds no whole number, and beyond 64 bits.
-
-        >>> cache.incr("hits", ttl="1m"), cache.incr("hits", 5), cache["hits"]
-        (1, 6, 6)
-        """
+    def incr(self, key: Any, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
+        """As `Node.incr`."""
         if delta.__class__ is not int:
             raise TypeError(f"incr({key!r}, {delta!r}): a whole number is needed")
-        own = self._as_key(key)
+        own = self._forms.as_key(key)
 
         def add(reading: Reading) -> int:
-            elsewhere = recalled if not self._replica.holds(own) else None
-            expires = self._expiry(ttl, None, reading.wall_ms) if elsewhere is None else elsewhere[EXPIRES]
-            total = self._replica.add(own, delta, expires, reading)
-            self._writes += 1
-            return total if elsewhere is None else (number_of(elsewhere[VALUE]) or 0) + delta
+            total = self._state.backend.add(own, delta, self._forms.expiry(ttl, None, reading.wall_ms), reading)
+            self._state.writes += 1
+            return total
 
-        recalled = self._recall(own)
-        seen: Any = self.peek(key) if self._interrupts() else 0  # it is added a moment later
-        return self._change(add, (number_of(seen) or 0) + delta)
+        self._state.recall(own)
+        seen: Any = self._reader.look(key) if self._state.interrupts() else 0  # it is added a moment later
+        return self._state.change(add, (number_of(seen) or 0) + delta)
 
-    def decr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
-        """As `incr`, with `-delta`.
+    def touch(self, key: Any, ttl: Seconds | Default | None = DEFAULT) -> bool:
+        """As `Node.touch`."""
+        own = self._forms.as_key(key)
+        expires = self._forms.expiry(ttl, None, self._state.wall_ms())
+        self.recall_tagged(own)
 
-        >>> cache.incr("free seats", 10), cache.decr("free seats")
-        (10, 9)
-        """
-        return self.incr(key, -delta, ttl)
+        def renew(reading: Reading) -> bool:
+            if marks := self._reader.marks_in(self._state.backend.entry(own, reading)):
+                if self._held(own, None, reading) is None:
+                    return False
+                tagging.keep_alive(self._state.backend, marks, expires, reading)
+            return self._state.backend.touch(own, expires, reading)
 
-    def counter(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> Counter:
-        """The counter under `key`, as an object with `incr`, `decr`, `value` and `reset`.
+        return self._state.change(renew, False)
 
-        >>> hits = cache.counter("hits", ttl="1m")
-        >>> hits.incr(), hits.incr(), hits.value
-        (1, 2, 2)
-        """
-        return Counter(self, key, ttl)
-
-    # ---- for loaders: a value that was computed must not bury a write that came meanwhile --------------------------
-
-    def encoded(self, value: object, *, limited: bool = True) -> Value:
-        """The stored form of `value`. Raises `EncodeError` or `ValueTooLarge`, the caller's fault."""
-        return self._encode(value, self._inline if limited else None)
-
-    def not_stored(self, name: str, key: object, error: Exception) -> None:
-        """Count a result of `name` that could not be stored under `key`, and log the first one. `inspect` names it."""
-        self._unstored += 1
-        self._refused.append((key, self._wall_ms(), str(error).partition(": ")[0]))
-        self.note_once(f"unstored {name}", f"a result of {name} is not cached: {error}")
-
-    def note_once(self, case: str, text: str) -> None:
-        """Log a warning the first time that `case` happens on this node."""
-        if case not in self._noted:
-            self._noted[case] = None
-            log.warning("%s (logged once)", text)
-
-    def is_fresh(self, key: K, stale_ms: int) -> bool:
-        """Whether `key` is visible and has more than `stale_ms` left.
-
-        An entry whose whole time to live is at most `stale_ms` came from `set`, which adds no stale time. It is fresh.
-        """
-        entry = self._visible(key)
-        if entry is None or not entry[EXPIRES]:
-            return entry is not None
-        loaded = entry[EXPIRES] - stamp_ms(entry[0]) > stale_ms
-        return not loaded or entry[EXPIRES] - self._wall_ms() > stale_ms
-
-    def latest(self, key: K) -> int:
-        """The time of the latest change of `key` that is known here: a load that `began` before it is out of date."""
-        own = self._as_key(key)
-        with self._lock:
-            return self._replica.latest(own)
-
-    def began(self, key: K, *, writes: bool = False) -> int:
-        """The time of a load of `key` that begins now, for `put_loaded`; or of a function that `writes` the source."""
-        own = self._as_key(key)
-        with self._lock:
-            return self._replica.began(own, self._clock.reading(), writes=writes)
-
-    def announce(self, key: K, lasting_ms: int) -> bool:
-        """Tell other nodes that this one loads `key` for at most `lasting_ms` from now; 0: it does not any more.
-
-        Returns whether there was anything to tell, and a node to hear it.
-        """
-        own = self._as_key(key)
-        entry = self._store.entries.get(own)
-        if not (lasting_ms or self._postponed) and (entry is None or entry[STATE] != LOADING):
-            return False  # after nearly every load, and without waking the driver
-        return self._change_now(lambda now: self._replica.announce(own, now.wall_ms + lasting_ms, now), False)
-
-    def is_announced(self, key: K) -> bool:
-        """Whether all connected nodes know that this one loads `key`."""
-        own = self._as_key(key)
-        with self._lock:
-            return self._replica.is_announced(own)
-
-    def loads_elsewhere(self, key: K) -> bool:
-        """Whether another node is loading `key` now."""
-        own = self._as_key(key)
-        with self._lock:
-            return self._replica.loads_elsewhere(own, self._clock.reading())
-
-    def begin_fetch(self, key: K) -> bool:
-        """Ask the disk or other nodes for a value that was evicted here, or that is on its way. Whether it may come."""
-        own = self._as_key(key)
-        if self._overflow is not None and self._overflow.bring(own):
-            return True
-        return self._change_now(lambda now: self._replica.bring(own, now), False)
-
-    def is_fetching(self, key: K) -> bool:
-        """Whether the value of `key` may still come from the disk or another node."""
-        own = self._as_key(key)
-        if self._overflow is not None and self._overflow.is_reading(own):
-            return True
-        return self._change_now(lambda now: self._replica.asks(own, now), False)
-
-    def put_loaded(
-        self,
-        key: K,
-        stored: Value,
-        ttl: Seconds | Default | None,
-        as_of: int,
-        extra_ms: int = 0,
-        *,
-        writes: bool = False,
-    ) -> Version | None:
-        """Write the result of a load, as `encoded` returned it; `as_of` is what `began` returned before the load.
-
-        Every change of `key` since then wins, on any node, whichever arrives first. If one is known here already, the
-        result is None and nothing is written. `extra_ms` is added to the `ttl` (less its jitter) if that ends.
-        `writes`: as in `began`. After a long run of such a function the result is None, too.
-        """
-        own = self._as_key(key)
-
-        def put(reading: Reading) -> Version | None:
-            expires = self._expiry(ttl, None, reading.wall_ms)
-            if expires:
-                expires += extra_ms - (self._jitter_ms(expires - reading.wall_ms) if ttl is not DEFAULT else 0)
-            version = self._replica.put_loaded(own, stored, expires, as_of, reading, writes=writes)
-            self._writes += version is not None
-            return version
-
-        return self._change(put, None)
-
-    # ---- expiry ---------------------------------------------------------------------------------------------------
-
-    def expire(self, key: K, ttl: Seconds | None) -> bool:
-        """Give `key` a new time to live: None for never; 0 or less deletes it. Returns whether it was visible here.
-
-        >>> cache["a"] = 1
-        >>> cache.expire("a", 60), cache.expire("b", 60)
-        (True, False)
-        """
-        if ttl is not None and milliseconds(ttl, "ttl") <= 0:
-            return self.delete(key)
-        return self.touch(key, ttl)
-
-    def touch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
-        """Renew the time to live from now on; the node's `ttl=` if left out. Returns whether `key` was visible here.
-
-        >>> cache["session"] = "abc"
-        >>> cache.touch("session", "30m") and 1700 < cache.ttl("session") <= 1800
-        True
-        """
-        own = self._as_key(key)
-        expires = self._expiry(ttl, None, self._wall_ms())
-        elsewhere = self._recall(own, expires) is not None
-        return self._change(lambda now: self._replica.touch(own, expires, now) or elsewhere, False)
-
-    def check_expiry(self, key: K | None = None) -> list[K]:
-        """Expire the entries that are due, run the handlers and return the keys. With `key`, return that one only.
-
-        A running node does this by itself every `sweep_interval`.
-
-        >>> version = cache.set("a", 1, ttl=0.001)
-        >>> import time; time.sleep(0.01)
-        >>> cache.check_expiry()
-        ['a']
-        """
-        own = self._as_key(key) if key is not None else None
+    def check_expiry(self, key: Any | None = None) -> list[Any]:
+        """As `Node.check_expiry`."""
+        own = self._forms.as_key(key) if key is not None else None
         found: list[Key] = []
         nothing: tuple[list[Key], bool] = [], False
         more = True
         while more:  # the lock is held for one step
-            hidden, more = self._change(self._replica.expire_step, nothing)
+            hidden, more = self._state.change(self._expire_step, nothing)
             found += hidden
-        return cast("list[K]", found if own is None else [each for each in found if each == own])
+        self._state.inquire("sync")  # the events of a follower come from its upstream
+        return cast("list[Any]", found if own is None else [each for each in found if each == own])
 
-    def _jitter_ms(self, span: int) -> int:
-        """How much earlier than `span` an entry expires. So entries written together do not all expire together."""
-        return int(span * self._ttl_jitter * random.random()) if self._ttl_jitter else 0
+    def _expire_step(self, reading: Reading) -> tuple[list[Key], bool]:
+        return self._state.backend.expire_step(reading)
 
-    def _expiry(
-        self,
-        ttl: Seconds | Default | None,
-        expires_at: datetime | float | None,
-        now_ms: int,
-    ) -> int:
-        """The Unix ms at which an entry written now expires; 0 for never. Raises ValueError for a moment in the
-        past.
-        """
-        if ttl is DEFAULT and expires_at is None:
-            span = self._ttl_ms
-            return now_ms + span - self._jitter_ms(span) if span else 0
-        if expires_at is not None:
-            if ttl is not DEFAULT:
-                raise ValueError("give ttl= or expires_at=, not both")
-            expires = moment_ms(expires_at, "expires_at")
-            if expires <= now_ms:
-                raise ValueError(f"expires_at={expires_at!r}: {now_ms - expires} ms ago; use delete(key)")
-            return expires
-        if ttl is None:
-            return 0
-        span = milliseconds(cast("Seconds", ttl), "ttl")
-        if span <= 0:
-            raise ValueError(f"ttl={ttl!r}: must be positive; ttl=None means never, and delete(key) removes")
-        if now_ms + span > MAX_MS:
-            raise ValueError(f"ttl={ttl!r}: ends after Unix ms {MAX_MS}; ttl=None means never")
-        return now_ms + span
+    # ---- tags -----------------------------------------------------------------------------------------------------
+
+    def recall_tags(self, keys: list[str]) -> dict[str, Entry | None]:
+        """As `State.recall`, for the entries of tags."""
+        return {key: self._state.recall(key) for key in keys}
+
+    def marks(self, tags: Iterable[str]) -> Marks | None:
+        """The versions that `tags` have now, for `put_loaded`. None if no value can be stored with them."""
+        if not tags:
+            return ()
+        known = self.recall_tags(self._forms.tag_keys(tags))
+        if self._state.interrupts():
+            return None
+        return self._state.change_now(lambda reading: tagging.marks_of(self._state.backend, known, reading), None)
+
+    def renew_tags(self, tags: Iterable[str]) -> None:
+        """Give `tags` new versions, on every node."""
+        keys = [own for key in tagging.tag_keys(tags) for own in self._forms.as_keys(key)]
+        if keys:
+            self.recall_tags(cast("list[str]", keys))
+            self._state.change(lambda reading: tagging.invalidate(self._state.backend, keys, reading), None)

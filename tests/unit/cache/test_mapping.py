@@ -10,6 +10,7 @@ from crdtcache.config.units import MISSING
 from crdtcache.errors import KeyTypeError
 from crdtcache.node import Node
 from crdtcache.testing import LocalCluster
+from tests.backends import storing
 from tests.node_clock import FakeClock
 
 
@@ -165,6 +166,7 @@ def test_max_bytes_evicts(clock):
     assert node.stats()["bytes"] <= 100_000
 
 
+@pytest.mark.replica_only("evict and a local clear leave the value at the upstream")
 def test_evict_is_local_and_keeps_the_digest(node):
     node["k"] = 1
     digest, version = node.digest(), node.version("k")
@@ -177,6 +179,7 @@ def test_evict_is_local_and_keeps_the_digest(node):
     assert node.setdefault("k", 2) == 2
 
 
+@pytest.mark.replica_only("evict and a local clear leave the value at the upstream")
 def test_clear(node):
     node.update({i: i for i in range(3_000)})
     node.clear(local=True)
@@ -190,7 +193,7 @@ def test_clear(node):
 
 def test_a_delete_of_an_absent_key_is_a_write(node):
     assert node.delete("never") is False
-    assert node.stats()["dead"] == 1
+    assert (len(node), storing(node).stats()["dead"]) == (0, 1)
 
 
 def test_pop_deletes_on_every_node_also_what_is_evicted_here():

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from threading import Thread
 
 import pytest
 
 from crdtcache import KeyTypeError, Node
 from crdtcache.testing import FakeClock, LocalCluster
+from tests.backends import storing
 
 
 def test_increments_in_all_regions_add_up_also_while_they_are_cut_off() -> None:
@@ -63,11 +65,12 @@ def test_only_whole_numbers_are_added_and_only_to_whole_numbers() -> None:
     assert dict(cache) == {"name": "Ada"}
 
 
+@pytest.mark.replica_only("a follower holds the sum of a counter, and none of its parts")
 def test_the_parts_of_a_counter_are_hidden() -> None:
     cache = Node()
     cache.incr("hits")
-    (register,) = cache._store.entries
-    assert cache.known_keys() == ["hits"]
+    (register,) = cache._parts.state.table.entries
+    assert cache._parts.reader.known_keys() == ["hits"]
     with pytest.raises(KeyTypeError, match=r"use incr\('hits'\)"):
         cache[register] = 5
 
@@ -103,7 +106,9 @@ def test_a_refused_increment_repairs_nothing(monkeypatch: pytest.MonkeyPatch) ->
     """With 100,000 keys, each one held the lock for most of a second."""
     cache = Node()
     cache["name"], cache["full"] = "Ada", 2**63 - 1
-    monkeypatch.setattr("crdtcache.core.replica.recover", lambda *_: pytest.fail("the whole map is computed again"))
+    monkeypatch.setattr(
+        "crdtcache.core.exchange.state.recover", lambda *_: pytest.fail("the whole map is computed again")
+    )
     with pytest.raises(TypeError, match="no whole number"):
         cache.incr("name")
     with pytest.raises(OverflowError):
@@ -120,6 +125,7 @@ def test_a_counter_that_was_overwritten_does_not_come_back_when_the_new_value_is
     assert cache.incr("calls") == 1
 
 
+@pytest.mark.replica_only("a follower holds the sum of a counter, and none of its parts")
 def test_the_clear_of_a_counter_is_told_once() -> None:
     cache = Node()
     deleted: list[object] = []
@@ -141,4 +147,19 @@ def test_the_expiry_of_a_number_that_was_set_and_counted_is_told_once() -> None:
     clock.tick(2)
     cache.check_expiry()
     assert cache.wait_handled()
-    assert (expired, cache.stats()["expired"]) == ([("hits", 6)], 1)
+    assert (expired, storing(cache).stats()["expired"]) == ([("hits", 6)], 1)
+
+
+def test_counts_that_are_taken_add_up_to_all_increments():
+    with LocalCluster(2) as cluster, ThreadPoolExecutor(4) as pool:
+        cluster.latency("5ms")
+        counters = [cache.counter("views") for cache in cluster]
+
+        def work(number):
+            counter = counters[number % 2]
+            return sum(counter.take() for step in range(300) if counter.incr() is not None and step % 7 == 0)
+
+        taken = sum(pool.map(work, range(4)))
+        assert cluster.converged()
+        assert taken + counters[0].take() == 1_200
+        assert (counters[0].value, cluster[0].counter("unused").take(), "unused" in cluster[0]) == (0, 0, False)

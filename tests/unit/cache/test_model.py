@@ -10,6 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from crdtcache.config.units import MISSING
 from crdtcache.node import Node
+from tests.backends import checked
 from tests.node_clock import FakeClock
 
 
@@ -38,7 +39,7 @@ def test_threads_share_a_node():
         thread.join()
     assert failures == []
     assert len(node) <= 50
-    node._replica.check()
+    checked(node)
 
 
 def test_only_one_of_many_adds():
@@ -145,7 +146,7 @@ class AgainstModel(RuleBasedStateMachine):
         assert len(self.reported) == self.expired
 
     def teardown(self):
-        self.node._replica.check()
+        self.node._parts.roles.replica.check()
 
 
 TestAgainstModel = AgainstModel.TestCase

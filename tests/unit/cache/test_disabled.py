@@ -47,7 +47,7 @@ def test_nothing_is_stored_or_removed(node):
 
 def test_a_default_that_another_thread_is_storing_just_then(node):
     with ExitStack() as blocks:
-        node.began = lambda key: blocks.enter_context(node.disabled()) or 0
+        node._loads.began = lambda key: blocks.enter_context(node.disabled()) or 0
         assert node.setdefault("c", 3) == 3
     assert "c" not in node
 

@@ -15,6 +15,7 @@ from crdtcache import Node
 from crdtcache.cache.events import Event
 from crdtcache.core.entry import GHOST, Packed
 from crdtcache.testing import LocalCluster
+from tests.backends import checked
 from tests.node_clock import FakeClock
 
 
@@ -27,21 +28,18 @@ def hasty() -> Iterator[None]:
     sys.setswitchinterval(before)
 
 
-def checked(node: Node) -> None:
-    with node._lock:
-        node._replica.check()
-
-
 def test_popitem_deletes_no_value_that_only_other_nodes_can_read() -> None:
     with LocalCluster(2) as (one, two):
         for number in range(3):
-            with two._lock:
-                two._replica.put(number, Packed(b"\xc8 of a codec"), 0, two._clock.reading())
+            with two._parts.state.lock:
+                two._parts.roles.replica.operations.put(
+                    number, Packed(b"\xc8 of a codec"), 0, two._parts.state.clock.reading()
+                )
         two["last"] = 1
         assert one.wait_seen(two.version("last"), 10)
         assert one.popitem() == ("last", 1)
-        assert two.wait_seen(one.wait_replicated(to="all") and one._replica.written, 10)
-        assert two.known_keys() == [0, 1, 2]
+        assert two.wait_seen(one.wait_replicated(to="all") and one._parts.roles.replica.operations.written, 10)
+        assert two._parts.reader.known_keys() == [0, 1, 2]
 
 
 def test_popitem_meets_a_write_that_came_after_its_housekeeping() -> None:
@@ -66,15 +64,16 @@ def test_popitem_meets_a_write_that_came_after_its_housekeeping() -> None:
 
 @pytest.mark.usefixtures("hasty")
 @pytest.mark.parametrize("take", [lambda node: node.pop("page"), lambda node: node.popitem()[1]])
+@pytest.mark.replica_only("it changes or reads the map of a replica")
 def test_pop_takes_the_value_that_is_shown_while_a_large_one_is_on_its_way(take: Callable[[Node], object]) -> None:
     """`pop` once raised KeyError, and `popitem` tried it again and again."""
     node: Node = Node()
     version = node.set("page", "old")
     assert version is not None
     stamp, origin = version.stamp + 1, 7
-    with node._lock:
+    with node._parts.state.lock:
         announced = (stamp, origin, stamp, origin, 0, stamp, GHOST, (100_000, 1))
-        node._replica.map.offer("page", announced, node._clock.reading(), None)
+        node._parts.roles.replica.map.offer("page", announced, node._parts.state.clock.reading(), None)
     assert node["page"] == "old"
     assert take(node) == "old"
     assert "page" not in node
@@ -107,6 +106,7 @@ def test_len_is_one_instant_and_within_maxsize() -> None:
 # The exception may come in the middle of somebody's collector callback (hypothesis has one), which swallows it.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.skipif(not hasattr(signal, "setitimer"), reason="needs interval timers")
+@pytest.mark.replica_only("it changes or reads the map of a replica")
 def test_an_exception_of_a_signal_handler_loses_no_write_that_returned() -> None:
     """Ctrl-C in a notebook, a soft time limit in a worker: what `set` returned for stays, and goes to the log."""
 
@@ -134,7 +134,7 @@ def test_an_exception_of_a_signal_handler_loses_no_write_that_returned() -> None
             except Limit:
                 pass
             checked(node)
-            logged = set(node._replica.map.log.column(node._replica.origin).keys)
+            logged = set(node._parts.roles.replica.map.log.column(node._parts.roles.replica.origin).keys)
             assert done.keys() <= logged
             # The write that was interrupted may have happened.
             assert sum(node.get(key) != value for key, value in done.items()) <= 1
@@ -178,6 +178,7 @@ def test_a_clock_set_back_shows_the_same_to_every_look() -> None:
 
 
 @pytest.mark.parametrize("act", [lambda node: node.delete("b3"), Node.clear], ids=["delete", "clear"])
+@pytest.mark.replica_only("it changes or reads the map of a replica")
 def test_a_stack_that_is_full_leaves_the_accounts_exact(act: Callable[[Node], object]) -> None:
     """A write deep in a recursion failed between an entry and its bytes, which then differed for ever."""
 

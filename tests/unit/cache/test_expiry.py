@@ -189,12 +189,13 @@ def test_check_expiry_says_which(node, clock):
     assert node.check_expiry("d") == ["d"]
 
 
+@pytest.mark.replica_only("it counts the steps of a replica")
 def test_all_that_is_due_expires_in_steps(clock):
     """One step for 100,000 keys kept all other threads waiting for a second."""
     node = Node(clock=clock, tuning=Tuning(step_entries=8))
     held = []
-    step = node._replica.expire_step
-    node._replica.expire_step = lambda reading: held.append(step(reading)) or held[-1]
+    step = node._parts.roles.replica.operations.expire_step
+    node._parts.roles.replica.operations.expire_step = lambda reading: held.append(step(reading)) or held[-1]
     for call in (node.check_expiry, lambda: len(node), lambda: list(node)):
         node.update({str(number): number for number in range(30)})
         for key in node:
@@ -206,6 +207,7 @@ def test_all_that_is_due_expires_in_steps(clock):
         assert (len(node), list(node)) == (0, [])
 
 
+@pytest.mark.replica_only("a follower has a driver")
 def test_without_a_driver_writes_keep_house(clock):
     node = Node(clock=clock)
     for i in range(500):

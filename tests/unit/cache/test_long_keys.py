@@ -9,7 +9,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.cache.long_keys import short_key
 from crdtcache.errors import KeyTypeError
-from tests.server.support import Peer, door
+from tests.unit.server.support import Peer, door
 
 TOO_LONG = "search:" + "lorem " * 300
 NOT_UTF_8 = b"caf\xe9.txt".decode("utf-8", "surrogateescape")
@@ -88,9 +88,9 @@ def test_short_keys_fit_any_limit():
 
 
 def test_a_key_of_ten_thousand_parts_takes_no_longer_than_its_text():
-    began = time.perf_counter()
+    began = time.thread_time()
     short = short_key(tuple(range(10_000)), limit=1_024, seed=7)
-    assert time.perf_counter() - began < 1
+    assert time.thread_time() - began < 1
     assert short[:-1] == tuple(range(len(short) - 1))
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from crdtcache.cache.events import KINDS, Event
 from crdtcache.config.units import MISSING
-from crdtcache.core.messages import Hello, MemberRow
 from crdtcache.core.outcome import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
+from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.node import Node
 from tests.node_clock import FakeClock
 
@@ -46,7 +46,7 @@ def seen(node):
     return Seen(node)
 
 
-def test_every_kind_of_change_in_order(node, clock, seen):
+def test_every_kind_of_change_in_order(node, clock, seen, backend):
     node["a"] = 1
     node["a"] = [2]
     node.delete("a")
@@ -68,8 +68,8 @@ def test_every_kind_of_change_in_order(node, clock, seen):
         ("set", "b", 3, MISSING),
         ("expired", "b", MISSING, 3),
         ("set", "c", 4, MISSING),
-        ("evicted", "c", MISSING, 4),
-        ("deleted", "c", MISSING, MISSING),
+        *([("evicted", "c", MISSING, 4)] if backend == "replica" else []),  # the upstream keeps it
+        ("deleted", "c", MISSING, MISSING if backend == "replica" else 4),
         ("set", "d", 5, MISSING),
         ("deleted", "d", MISSING, 5),
     ]
@@ -154,7 +154,7 @@ def test_subscription_as_a_decorator_and_closed(node):
     subscription.close()
     node["a2"] = 1
     assert got == ["a1"]
-    assert node._replica.listening is False
+    assert node._parts.state.backend.listening is False
     with node.on("set", call=handler):
         node["a3"] = 1
         assert node.wait_handled()
@@ -175,13 +175,13 @@ def test_two_handlers_of_one_subscription(node):
 
 def test_nothing_is_collected_while_nobody_listens(node):
     node["a"] = 1
-    assert node._replica.take_events() == []
+    assert node._parts.state.backend.take_events() == []
     node.on("peer_up", call=print)
-    assert node._replica.listening is False
+    assert node._parts.state.backend.listening is False
     subscription = node.on("set", call=lambda event: None)
-    assert node._replica.listening is True
+    assert node._parts.state.backend.listening is True
     subscription.close()
-    assert node._replica.listening is False
+    assert node._parts.state.backend.listening is False
 
 
 def test_mistakes_in_on(node):
@@ -262,8 +262,8 @@ def test_peers_come_and_go(node):
     hello = Hello(1, 1, "c", 1, "web-2", "us", "", 7, 1, "", 0, False)
     others = [Dial("1.2.3.4:5"), LinkBroken(1, "x")]
     gone = PeerGone(MemberRow(7, 1, "web-2", "us", "", "", 0), "down")
-    with node._lock:
-        node._subscriptions.tell([PeerUp(1, hello), *others, PeerDown(hello, "silent"), gone])
+    with node._parts.state.lock:
+        node._parts.state.subscriptions.tell([PeerUp(1, hello), *others, PeerDown(hello, "silent"), gone])
     assert node.wait_handled()
     assert [(e.kind, e.peer, e.region, e.key, e.version, e.reason) for e in got] == [
         ("peer_up", "web-2", "us", None, None, ""),

@@ -27,21 +27,23 @@ def look_up(cache, *keys, until):
 
 def test_the_most_popular_key_comes_first(cache):
     mix = ("popular", "popular", "rare", "popular", "missing")
-    look_up(cache, *mix, until=lambda: len(cache.hot_keys()) == 3 and cache._hot_keys.top(1)[0][0] == "popular")
+    look_up(
+        cache, *mix, until=lambda: len(cache.hot_keys()) == 3 and cache._parts.reader.hot_keys.top(1)[0][0] == "popular"
+    )
     assert sum(share for _, share in cache.hot_keys()) == pytest.approx(1)
     assert [key for key, _ in cache.hot_keys(1)] == ["popular"]
 
 
 def test_a_sample_changes_no_answer_and_ends(cache):
-    cache._hot_keys._begun_ns = 0
-    cache._sample_lookups()
+    cache._parts.reader.hot_keys._begun_ns = 0
+    cache._parts.reader.sample_lookups()
     assert cache.get("popular") == "x"
     assert cache.peek("rare") == "y"
     assert "rare" in cache
     assert cache.get("missing") is None
     with pytest.raises(TypeError):
         cache.get([])
-    look_up(cache, "rare", until=lambda: cache._young is cache._store.young)
+    look_up(cache, "rare", until=lambda: cache._parts.state.young is cache._parts.state.recent)
 
 
 def test_a_long_key_does_not_stay_in_memory(cache):
@@ -51,8 +53,8 @@ def test_a_long_key_does_not_stay_in_memory(cache):
 
 def test_a_disabled_cache_stays_disabled_while_lookups_are_sampled(cache):
     with cache.disabled():
-        cache._hot_keys._begun_ns = 0
-        cache._sample_lookups()
+        cache._parts.reader.hot_keys._begun_ns = 0
+        cache._parts.reader.sample_lookups()
         assert {cache.get("popular") for _ in range(100)} == {None}
     assert cache.get("popular") == "x"
 

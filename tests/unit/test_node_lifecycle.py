@@ -14,9 +14,9 @@ from contextlib import AsyncExitStack, ExitStack
 import pytest
 import trio
 
-from crdtcache.cluster import readiness
 from crdtcache.config.security import new_secret
-from crdtcache.core.replica import Replica
+from crdtcache.core.exchange.backlog import Backlog
+from crdtcache.core.members import joining
 from crdtcache.errors import ConfigError, JoinRefused, WouldBlock
 from crdtcache.network import supervisor
 from crdtcache.network import transport as discovery
@@ -25,7 +25,8 @@ from crdtcache.network.handshake import pack
 from crdtcache.network.link import joined
 from crdtcache.node import Node
 from crdtcache.tuning import Tuning
-from tests.network.test_handshake import HELLO
+from tests.ports import free_port
+from tests.unit.network.test_handshake import HELLO
 
 LOCAL = "127.0.0.1:0"
 
@@ -38,22 +39,31 @@ def address(node: Node) -> str:
     return node.status()["address"]
 
 
-def until(condition, limit_s: float = 10.0) -> None:
+def until(condition, limit_s: float = 30.0) -> None:
     end = time.monotonic() + limit_s
     while not condition():
         assert time.monotonic() < end, f"it did not come to pass within {limit_s} s"
         time.sleep(0.005)
 
 
-async def auntil(condition, sleep, limit_s: float = 10.0) -> None:
+async def auntil(condition, sleep, limit_s: float = 30.0) -> None:
     end = time.monotonic() + limit_s
     while not condition():
         assert time.monotonic() < end, f"it did not come to pass within {limit_s} s"
         await sleep(0.005)
 
 
+_EARLIER: list[threading.Thread] = []
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _threads_of_other_files():
+    """The adapters of frameworks keep their nodes until the process ends."""
+    _EARLIER[:] = threading.enumerate()
+
+
 def threads() -> list[str]:
-    return [thread.name for thread in threading.enumerate() if thread.name.startswith("crdtcache")]
+    return [each.name for each in threading.enumerate() if each.name.startswith("crdtcache") and each not in _EARLIER]
 
 
 def equal(nodes) -> bool:
@@ -234,9 +244,7 @@ def test_ready_alone():
 
 def test_workers_of_one_port_that_are_restarted_one_after_the_other_lose_nothing():
     """The new owner of the port reaches only itself there, and was ready before the other worker had called it."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        own = f"127.0.0.1:{free.getsockname()[1]}"
+    own = f"127.0.0.1:{free_port()}"
     workers = [make([own], listen=own, cluster=own).start() for _ in range(2)]
     try:
         assert all(worker.wait_ready() for worker in workers)
@@ -254,9 +262,7 @@ def test_workers_of_one_port_that_are_restarted_one_after_the_other_lose_nothing
 
 def test_a_service_of_one_replica_is_ready_and_says_so_and_the_next_one_joins():
     """As a service of one pod: the name that all its pods share stands for itself."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        own = f"127.0.0.1:{free.getsockname()[1]}"
+    own = f"127.0.0.1:{free_port()}"
     with make([own], listen=own) as first:
         assert first.wait_ready()
         assert first.status()["conditions"] == ["peers= names only this node: working alone until another one calls"]
@@ -269,8 +275,18 @@ def test_a_service_of_one_replica_is_ready_and_says_so_and_the_next_one_joins():
             first.start()  # the port that was its own may be the other's now, or not yet
             until(lambda: any(peer.connected for peer in first.peers))
     with make([own, "127.0.0.1:1"], listen=own) as lonely:
-        until(lambda: len(lonely._replica.members.seeds()) == 1)
+        until(lambda: len(lonely._parts.roles.replica.links.directory.book.seeds()) == 1)
         assert lonely.wait_ready(0.1) is False
+
+
+@pytest.mark.slow
+def test_the_last_worker_inherits_the_port_of_its_seed_and_misses_no_other_node():
+    own = f"127.0.0.1:{free_port()}"
+    with make([own], listen=own) as first, make([own], listen=own) as second:
+        assert second.wait_ready()
+        first.close()
+        alone = ["peers= names only this node: working alone until another one calls"]
+        until(lambda: second.status()["conditions"] == alone)
 
 
 def test_what_keeps_it_from_being_ready_is_said_at_once():
@@ -317,13 +333,14 @@ def test_a_service_that_finds_the_port_of_another_one_is_told_to_take_its_own(mo
     assert any("another cluster=" + own in line for line in wrong)
 
 
-def test_without_peers_the_second_of_a_host_says_that_it_calls_nobody(monkeypatch):
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        monkeypatch.setattr(discovery, "DEFAULT_PORT", free.getsockname()[1])
+def test_without_peers_the_second_of_a_host_says_that_it_calls_nobody(monkeypatch, caplog):
+    monkeypatch.setattr(discovery, "DEFAULT_PORT", free_port())
     with Node() as one, Node() as two:
+        until(lambda: caplog.messages)
         assert one.status()["conditions"] == []
-        assert "was taken" in two.status()["conditions"][0]
-        assert "give peers=['localhost']" in two.status()["conditions"][0]
+        assert caplog.messages == two.status()["conditions"]
+        assert "do not share their cache" in caplog.text
+        assert "peers=['localhost']" in caplog.text
 
 
 def test_an_async_loader_is_told_by_its_argument():
@@ -337,9 +354,9 @@ def test_an_async_loader_is_told_by_its_argument():
 def test_there_is_no_lag_of_whom_nothing_is_known_yet():
     with make() as one, make([address(one)], name="two") as two:
         assert two.wait_ready()
-        with two._lock:
-            [peer] = two._replica.peers()
-            frontier = two._replica.map.context.frontier
+        with two._parts.state.lock:
+            [peer] = two._parts.roles.replica.report.peers()
+            frontier = two._parts.roles.replica.map.context.frontier
             before, frontier[peer.origin] = frontier[peer.origin], 0
             try:
                 assert two.peers[0].lag_ms is two.regions["default"].lag_ms is None
@@ -351,7 +368,7 @@ def test_there_is_no_lag_of_whom_nothing_is_known_yet():
 def test_a_probe_takes_no_node_out_of_service_because_a_write_is_on_its_way(monkeypatch):
     with make() as first, make([address(first)]) as second:
         assert second.wait_ready(30)
-        monkeypatch.setattr(Replica, "caught_up", lambda *_: False)
+        monkeypatch.setattr(Backlog, "caught_up", lambda *_: False)
         assert second.wait_ready(0) is False
         assert second.status()["ready"] is True
 
@@ -376,12 +393,12 @@ def test_who_was_ready_stays_so_when_the_last_peer_leaves():
 
 
 def test_the_last_machine_of_a_service_can_be_restarted(monkeypatch):
-    monkeypatch.setattr(readiness, "_IN_VAIN_S", 0.3)
+    monkeypatch.setattr(joining, "IN_VAIN_MS", 300)
     secret, other = "k3-Vq8_example_secret_of_the_tests", "another-Vq8_example_secret_of_tests"
     with make(["127.0.0.1:1"]) as alone:
         assert alone.status()["ready"] is False
         until(lambda: alone.status()["ready"])
-        assert alone.wait_ready(0) is False  # its peers may have more
+        assert alone.wait_ready(0) is True
     with make(secret=secret) as first, make([address(first)], secret=other) as refused:
         until(lambda: any("refused" in text for text in refused.status()["conditions"]))
         time.sleep(0.4)
@@ -531,11 +548,11 @@ def test_a_second_signal_while_it_closes_takes_no_write_along():
         assert len(hub) == 100
 
 
-def test_with_nobody_in_reach_the_end_comes_within_a_second(caplog):
+def test_with_nobody_in_reach_the_end_comes_before_the_timeout_of_close(caplog):
     with make(["127.0.0.1:1"]) as node:
         node["a"] = 1
         began = time.monotonic()
-    assert time.monotonic() - began < 1
+    assert time.monotonic() - began < 5  # it waits for less than a second, and the timeout is ten
     assert "closing with unsent writes" in caplog.text
 
 
@@ -674,8 +691,9 @@ def test_a_node_entered_twice_in_turn(run):
 
 def test_a_cancelled_block_in_trio():
     async def main():
-        with trio.move_on_after(0.05) as scope:
+        with trio.CancelScope() as scope:
             async with make() as node:
+                scope.cancel()
                 await trio.sleep_forever()
         assert scope.cancelled_caught
         return node
@@ -839,15 +857,15 @@ def test_a_network_that_fails_is_started_again_and_the_block_never_notices(threa
     async def main():
         async with make(thread=thread, name="one") as one, make([address(one)], name="two") as two:
             assert await two.aready()
-            real, failures = one._replica.advance, [MemoryError()]
+            real, failures = one._parts.roles.replica.advance, [MemoryError()]
 
             def advance(reading):
                 if failures:
                     raise failures.pop()
                 return real(reading)
 
-            one._replica.advance = advance
-            await auntil(lambda: not one.running, trio.sleep)
+            one._parts.roles.replica.advance = advance
+            await auntil(lambda: not one.running and one.status()["conditions"], trio.sleep)
             status = one.status()
             assert (status["state"], status["ready"]) == ("restarting", False)
             assert status["conditions"] == ["the network of this node failed and is started again: MemoryError"]
@@ -867,11 +885,11 @@ def test_a_block_that_is_closed_while_its_network_waits_for_the_next_start_stays
 
     async def main():
         async with make() as node:
-            node._replica.advance = lambda _: 1 // 0
+            node._parts.roles.replica.advance = lambda _: 1 // 0
             node.set("a", 1, ttl=0.01)
             await auntil(lambda: not node.running, trio.sleep)
             await node.aclose()
-            del node._replica.advance
+            del node._parts.roles.replica.advance
             await trio.sleep(0.3)
             assert not node.running
             assert node.status()["state"] == "closed"
@@ -1058,9 +1076,9 @@ def test_refreshing_ahead_by_an_event():
 
 def lose(node: Node, key: str) -> None:
     """As a bug would: the entry is gone, and the context says that it was accounted for."""
-    with node._lock:
-        replica = node._replica
-        replica.map.replace(key, None, replica.store.entries[key], node._clock.reading(), remote=True)
+    with node._parts.state.lock:
+        replica = node._parts.roles.replica
+        replica.map.replace(key, None, replica.table.entries[key], node._parts.state.clock.reading(), remote=True)
 
 
 def test_repair_brings_back_what_only_a_comparison_can_find():

@@ -1,0 +1,160 @@
+"""Turns the keys, values and times that callers give into those of entries. Each error here is the caller's fault."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import (
+    Iterable,
+)
+from datetime import datetime
+from typing import Any, Final, TypeVar, cast
+
+from crdtcache.cache import tags as tagging
+from crdtcache.cache.long_keys import short_key
+from crdtcache.config.settings import Settings, digest_seed
+from crdtcache.config.units import DEFAULT, MAX_MS, Default, Seconds, milliseconds, moment_ms
+from crdtcache.core.entry import (
+    Key,
+    Packed,
+    Value,
+)
+from crdtcache.core.map.keys import counter_of, space_of
+from crdtcache.errors import EncodeError, KeyTypeError
+from crdtcache.tuning import LONGEST_KEY
+from crdtcache.values.custom_codec import decoder, encoder
+from crdtcache.values.format import pack_container
+from crdtcache.values.pickled import NO_KEY, PICKLED, Pickles, Sealed, in_use
+from crdtcache.values.tagged import Marks, is_tagged, overhead, unwrap
+
+__all__ = ["SHORT_KEY", "Forms", "several"]
+
+T = TypeVar("T")
+
+SHORT_KEY: Final = 256  # a str of ASCII that is no longer needs no encoding to know that it is within the limit
+
+
+def several(keys: Iterable[T]) -> Iterable[T]:
+    """`keys`, the argument of a call for many. One text is refused: each of its letters would be a key."""
+    if isinstance(keys, (str, bytes)):
+        raise KeyTypeError(f"{keys!r:.100} is one key, and a list of keys is needed")
+    return keys
+
+
+class Forms:
+    """The forms of one node. `largest`: the greatest value in bytes. `seed`: that of the digest, for long keys."""
+
+    __slots__ = (
+        "_checked",
+        "_other_seeds",
+        "_pickles",
+        "_seed",
+        "decode",
+        "encode",
+        "exact",
+        "largest",
+        "ttl_jitter",
+        "ttl_ms",
+    )
+
+    def __init__(self, settings: Settings, seed: int) -> None:
+        self.encode: Final = encoder(settings.codec)
+        self.decode: Final = decoder(settings.codec)
+        self.exact: Final = settings.codec is None  # a codec decides by itself which classes it keeps
+        self.largest: Final = settings.max_value_bytes
+        self.ttl_ms: Final = milliseconds(settings.ttl or 0, "ttl")
+        self.ttl_jitter: Final = settings.ttl_jitter
+        self._pickles: Final = Pickles(settings.pickle_key) if settings.pickle_key is not None else NO_KEY
+        self._seed = seed
+        self._other_seeds = [digest_seed(settings.cluster, secret) for secret in settings.secret[1:]]
+        self._checked: Key = ""  # the last result of `as_key`: a load asks seven times about the same object
+
+    def as_key(self, key: object) -> Key:
+        """The key to use in the map: `key` itself, or a short one. Raises `KeyTypeError`, the caller's fault."""
+        if key.__class__ is str and len(key) <= SHORT_KEY and key.isascii():
+            return key
+        if key is self._checked:
+            return key
+        if key.__class__ is tuple and space_of(cast("Key", key)) is not None:
+            raise KeyTypeError(f"key {key!r} stands for the clear of a namespace; use namespace({key[1]!r}).clear()")
+        if key.__class__ is tuple and counter_of(cast("Key", key)) is not None:
+            raise KeyTypeError(f"key {key!r} stands for a part of a counter; use incr({key[1]!r})")
+        self._checked = own = short_key(cast("Key", key), LONGEST_KEY, self._seed)
+        return own
+
+    def as_keys(self, key: object) -> list[Key]:
+        """The keys to delete for `key`. The first is `as_key`. A long key has one for each secret of this node."""
+        own = self.as_key(key)
+        if own is key:
+            return [own]
+        others = (short_key(cast("Key", key), LONGEST_KEY, seed) for seed in self._other_seeds)
+        return [own, *(other for other in others if other != own)]
+
+    def tag_keys(self, tags: Iterable[str]) -> list[str]:
+        """The keys of the entries of `tags`. Raises `KeyTypeError`, the caller's fault."""
+        return [cast("str", self.as_key(key)) for key in tagging.tag_keys(tags)]
+
+    def pack(self, value: object, limit: int | None, key: Key) -> Value:
+        """The stored form of `value` under `key`. Raises `EncodeError` or `ValueTooLarge`, the caller's fault."""
+        kind = type(value)
+        if (kind is dict or kind is list) and self.exact:
+            try:
+                stored, is_plain = pack_container(value, limit)
+            except EncodeError:
+                pass  # it may be pickled
+            else:
+                return stored if is_plain else (in_use.get() or self._pickles).exactly(stored, value, limit, key)
+        return (in_use.get() or self._pickles).encode(self.encode, value, limit, key, exact=self.exact)
+
+    def unpack(self, packed: Packed, key: Key | None = None) -> object:
+        """A copy of the value that lies under `key`. Without `key`, no pickle is loaded. Raises `EncodeError`.
+
+        Its tags are not checked: an event shows the value as it was.
+        """
+        if is_tagged(packed):
+            inner, _ = unwrap(packed)
+            return self.unpack(inner, key) if isinstance(inner, Packed) else inner
+        if not packed or packed[0] != PICKLED:
+            return self.decode(packed)
+        return (in_use.get() or self._pickles).load(packed, key) if key is not None else Sealed(packed)
+
+    def encoded(
+        self, value: object, *, limited: bool = True, key: Any | None = None, marks: Marks | None = ()
+    ) -> Value:
+        """The stored form of `value`. Raises `EncodeError` or `ValueTooLarge`, the caller's fault.
+
+        It may be a pickle only if `key` says where it will lie. It leaves room for `marks`, which `put_loaded` adds.
+        """
+        limit = self.largest - (overhead(mark[0] for mark in marks) if marks else 0) if limited else None
+        return self.encode(value, limit) if key is None else self.pack(value, limit, self.as_key(key))
+
+    def expiry(
+        self,
+        ttl: Seconds | Default | None,
+        expires_at: datetime | float | None,
+        now_ms: int,
+    ) -> int:
+        """The Unix ms at which an entry written now expires; 0 for never. Raises ValueError for a moment in the
+        past.
+        """
+        if ttl is DEFAULT and expires_at is None:
+            span = self.ttl_ms
+            return now_ms + span - self.jitter_ms(span) if span else 0
+        if expires_at is not None:
+            if ttl is not DEFAULT:
+                raise ValueError("give ttl= or expires_at=, not both")
+            expires = moment_ms(expires_at, "expires_at")
+            if expires <= now_ms:
+                raise ValueError(f"expires_at={expires_at!r}: {now_ms - expires} ms ago; use delete(key)")
+            return expires
+        if ttl is None:
+            return 0
+        span = milliseconds(ttl, "ttl")
+        if span <= 0:
+            raise ValueError(f"ttl={ttl!r}: must be positive; ttl=None means never, and delete(key) removes")
+        if now_ms + span > MAX_MS:
+            raise ValueError(f"ttl={ttl!r}: ends after Unix ms {MAX_MS}; ttl=None means never")
+        return now_ms + span
+
+    def jitter_ms(self, span: int) -> int:
+        """How much earlier than `span` an entry expires. So entries written together do not all expire together."""
+        return int(span * self.ttl_jitter * random.random()) if self.ttl_jitter else 0

@@ -1,0 +1,186 @@
+"""The cache as loaders and adapters use it. A value that was computed must not bury a write that came meanwhile."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from typing import Any
+
+from crdtcache.cache import tags as tagging
+from crdtcache.cache.forms import Forms
+from crdtcache.cache.front import Front
+from crdtcache.cache.reading import Reader
+from crdtcache.cache.state import State
+from crdtcache.cache.writing import Writer
+from crdtcache.config.units import DEFAULT, MAX_MS, Default, Seconds
+from crdtcache.core.clock import Reading, stamp_ms
+from crdtcache.core.entry import (
+    AS_OF,
+    EXPIRES,
+    STAMP,
+    TOUCH,
+    Value,
+    Version,
+)
+from crdtcache.values.tagged import Marks, wrap
+
+__all__ = ["Loads"]
+
+log = logging.getLogger("crdtcache")
+
+
+class Loads:
+    """The calls that no user makes. `mapping` is the node, for those that users make too, and may have overridden.
+
+    `faults`: function -> why none of its results was stored; "" once one was. `refused`: the last results that could
+    not be stored, with key, Unix ms and why. `unstored` counts them.
+    """
+
+    def __init__(self, mapping: Front, state: State, forms: Forms, reader: Reader, writer: Writer) -> None:
+        self.mapping, self.forms, self.reader, self.writer = mapping, forms, reader, writer
+        self.interrupts = state.interrupts
+        self.unstored = 0
+        self.faults: dict[str, str] = {}
+        self.refused: deque[tuple[object, int, str]] = deque(maxlen=100)
+        self._state = state
+        self._noted: dict[str, None] = {}  # cases that are logged once
+
+    def not_stored(self, name: str, key: object, error: Exception) -> None:
+        """Count a result of `name` that could not be stored under `key`, and log the first one. `inspect` names it."""
+        self.unstored += 1
+        self.refused.append((key, self._state.wall_ms(), str(error).partition(": ")[0]))
+        self.note_once(f"unstored {name}", f"a result of {name} is not cached: {error}")
+
+    def note_result(self, name: str, fault: str) -> None:
+        """Note why a result of `name` could not be stored, for `status()`; "" if it was, which then stays."""
+        if self.faults.get(name) != "":
+            self.faults[name] = fault
+
+    def note_once(self, case: str, text: str) -> None:
+        """Log a warning the first time that `case` happens on this node."""
+        if case not in self._noted:
+            self._noted[case] = None
+            log.warning("%s (logged once)", text)
+
+    def now_ms(self) -> int:
+        """The time of this node's clock, in Unix ms."""
+        return self._state.wall_ms()
+
+    @property
+    def is_member(self) -> bool:
+        """Whether other nodes may change this one's entries."""
+        return self._state.driver is not None
+
+    @property
+    def is_disabled(self) -> bool:
+        """Whether a `with disabled()` lasts."""
+        return self._state.disabled > 0
+
+    def loaded_with(self, key: Any) -> tuple[Seconds | Default, list[str]]:
+        """The time to live and the tags that a function has given to the entry of `key`."""
+        entry = self.reader.visible(key)
+        tags = [mark[0].removeprefix(tagging.PREFIX) for mark in self.reader.marks_in(entry)]
+        if entry is None or entry[AS_OF] == entry[STAMP] or not entry[EXPIRES]:
+            return DEFAULT, tags
+        span_ms = entry[EXPIRES] - stamp_ms(entry[TOUCH])
+        return (span_ms / 1_000 if 0 < span_ms < (self.forms.ttl_ms or MAX_MS) else DEFAULT), tags
+
+    def is_fresh(self, key: Any, stale_ms: int) -> bool:
+        """Whether `key` is visible and has more than `stale_ms` left.
+
+        An entry whose whole time to live is at most `stale_ms` came from `set`, which adds no stale time. It is fresh.
+        """
+        entry = self.reader.visible(key)
+        if entry is None or not entry[EXPIRES]:
+            return entry is not None
+        loaded = entry[EXPIRES] - stamp_ms(entry[0]) > stale_ms
+        return not loaded or entry[EXPIRES] - self._state.wall_ms() > stale_ms
+
+    def latest(self, key: Any) -> int:
+        """The time of the latest change of `key` that is known here: a load that `began` before it is out of date."""
+        own = self.forms.as_key(key)
+        with self._state.lock:
+            return self._state.backend.latest(own)
+
+    def began(self, key: Any, *, writes: bool = False) -> int:
+        """The time of a load of `key` that begins now, for `put_loaded`; or of a function that `writes` the source."""
+        own = self.forms.as_key(key)
+        if self._state.line is not None:
+            self._state.recall(own, patient=False)
+        with self._state.lock:
+            return self._state.backend.began(own, self._state.clock.reading(), writes=writes)
+
+    def announce(self, key: Any, lasting_ms: int) -> bool:
+        """Tell other nodes that this one loads `key` for at most `lasting_ms` from now; 0: it does not any more.
+
+        Returns whether there was anything to tell, and a node to hear it.
+        """
+        own = self.forms.as_key(key)
+        if not (lasting_ms or self._state.postponed or self._state.backend.announces(own)):
+            return False  # after nearly every load, and without waking the driver
+        return self._state.change_now(
+            lambda now: self._state.backend.announce(own, now.wall_ms + lasting_ms, now), False
+        )
+
+    def is_announced(self, key: Any) -> bool:
+        """Whether all connected nodes know that this one loads `key`."""
+        own = self.forms.as_key(key)
+        with self._state.lock:
+            return self._state.backend.is_announced(own)
+
+    def loads_elsewhere(self, key: Any) -> bool:
+        """Whether another node is loading `key` now."""
+        own = self.forms.as_key(key)
+        with self._state.lock:
+            return self._state.backend.loads_elsewhere(own, self._state.clock.reading())
+
+    def begin_fetch(self, key: Any) -> bool:
+        """Ask the disk or other nodes for a value that was evicted here, or that is on its way. Whether it may come."""
+        own = self.forms.as_key(key)
+        if self._state.overflow is not None and self._state.overflow.bring(own):
+            return True
+        if own not in self._state.table.entries and self._state.line is None:
+            return False  # the usual miss, without waking the driver
+        return self._state.change_now(lambda now: self._state.backend.bring(own, now), False)
+
+    def is_fetching(self, key: Any) -> bool:
+        """Whether the value of `key` may still come from the disk or another node."""
+        own = self.forms.as_key(key)
+        if self._state.overflow is not None and self._state.overflow.is_reading(own):
+            return True
+        return self._state.change_now(lambda now: self._state.backend.asks(own, now), False)
+
+    def put_loaded(
+        self,
+        key: Any,
+        stored: Value,
+        ttl: Seconds | Default | None,
+        as_of: int,
+        extra_ms: int = 0,
+        *,
+        writes: bool = False,
+        marks: Marks = (),
+    ) -> Version | None:
+        """Write the result of a load, as `Forms.encoded` returned it; `as_of` is what `began` returned before the load.
+
+        Every change of `key` since then wins, on any node, whichever arrives first. If one is known here already, the
+        result is None and nothing is written. `extra_ms` is added to the `ttl` (less its jitter) if that ends.
+        `writes`: as in `began`. After a long run of such a function the result is None, too.
+        `marks`: those of its tags before the load. An invalidation of a tag since then wins as a change of `key` does.
+        """
+        own, stored = self.forms.as_key(key), wrap(stored, marks)
+        if not all(self.reader.accepts(*mark) for mark in marks):
+            return None
+        if self._state.line is not None:
+            self._state.recall(own, patient=False)
+
+        def put(reading: Reading) -> Version | None:
+            expires = self.forms.expiry(ttl, None, reading.wall_ms)
+            if expires:
+                expires += extra_ms - (self.forms.jitter_ms(expires - reading.wall_ms) if ttl is not DEFAULT else 0)
+            tagging.keep_alive(self._state.backend, marks, expires, reading)
+            version = self._state.backend.put_loaded(own, stored, expires, as_of, reading, writes=writes)
+            self._state.writes += version is not None
+            return version
+
+        return self._state.change(put, None)

@@ -1,0 +1,124 @@
+"""The plain case of `get`, `[]`, `in`, `set` and `[]=` in C (`crdtcache/native/front.h`), where the extension runs.
+
+Each of these methods first tries the node's native `Front`. That either does the whole call, or declines before
+anything has changed, and then the Python method runs. It calls back for single unusual parts, such as a long key.
+
+A lookup only reads the table. A write stamps and stores an entry, and notes it in a batch. It takes no lock, because it
+runs no Python code meanwhile, and only while the node's lock is free. Whoever takes the lock next first settles the
+batch (`core.batches`), and thereby ends the terms of the writes. Terms are asked for only in runs of writes.
+
+Decision: settled later, in Python. Refused: C code that keeps the log, the context and the journal. It would repeat the
+rules of the protocol where the simulator cannot test them.
+"""
+
+from __future__ import annotations
+
+import random
+from datetime import timedelta
+from typing import Any, Final
+
+from crdtcache.cache.forms import Forms
+from crdtcache.cache.reading import Reader
+from crdtcache.cache.state import State
+from crdtcache.config.units import DEFAULT, MISSING, milliseconds
+from crdtcache.core.batches import Batch, Batches
+from crdtcache.core.clock import NEVER
+from crdtcache.core.entry import Version
+from crdtcache.native import compiled, extension
+from crdtcache.process.forks import same_process
+from crdtcache.tuning import LONGEST_KEY
+from crdtcache.values import format as values
+from crdtcache.values.tagged import TAGGED
+
+__all__ = ["Shortcuts", "install"]
+
+PATIENCE = 32
+"""So many writes take the Python method at first, and after terms that were of little use."""
+
+_METHODS: Final = ("get", "__getitem__", "__contains__", "set", "__setitem__")
+_KEEP_HOUSE: Final = 3_072  # without a driver, at the end of the batch that has this write; so once in 4,096
+
+
+def install(cls: type, slot: str) -> None:
+    """Put shortcuts in front of the methods of `cls`. Its objects have their `State.front` in this slot."""
+    if extension is None:
+        return
+    own = vars(cls)
+    shortcuts = {own[name]: compiled.Shortcut(name, own[name], own[slot]) for name in _METHODS}
+    for name, function in list(own.items()):
+        if callable(function) and function in shortcuts:  # also under another name, as `put` is
+            setattr(cls, name, shortcuts[function])
+
+
+class Shortcuts:
+    """Makes the native front of one node, and answers its calls. Needs the extension."""
+
+    def __init__(self, state: State, forms: Forms, reader: Reader, *, has_system_clock: bool) -> None:
+        self._state = state
+        self._batches: Batches | None = None  # whose terms were given last
+        self._kept_house = 0  # at this number of writes
+        self._front = compiled.Front(
+            lock=state.lock,
+            plain=values.native,
+            same_process=memoryview(same_process),  # type: ignore[arg-type]
+            missing=MISSING,
+            default_ttl=DEFAULT,
+            version=Version,
+            look=self._look,
+            open=reader.open,
+            as_key=forms.as_key,
+            span_of=_span_ms,
+            begin=self._begin,
+            make_room=self._make_room,
+            longest_key=LONGEST_KEY,
+            largest_value=min(forms.largest, 1 << 62) if forms.exact else -1,  # with a codec, Python writes
+            default_span=forms.ttl_ms,
+            jitter=forms.ttl_jitter,
+            tagged=TAGGED,
+            has_system_clock=has_system_clock,
+            patience=PATIENCE,
+        )
+        state.use_front(self._front, self._settle)
+
+    def _look(self) -> tuple[int, int, int]:
+        """The corrected time, its correction, and the end of a follower's lease."""
+        state = self._state
+        now_ms, line = state.wall_ms(), state.line
+        return now_ms, state.backend.correction.state[1], NEVER if line is None else max(0, line.follower.lease_ms)
+
+    def _begin(self) -> None:
+        """Give terms, unless each write needs Python now."""
+        state = self._state
+        if state.driver is None and state.writes - self._kept_house >= _KEEP_HOUSE:
+            self._kept_house = state.writes
+            state.keep_house()
+        with state.lock:
+            replica, heard = state.replica, state.subscriptions.beginnings("set")
+            if replica is None or heard is None or state.saved is not None or state.postponed:
+                return
+            terms = replica.batches.terms(evicts=state.subscriptions.beginnings("evicted") == ())
+            if terms is not None:
+                self._batches = replica.batches
+                self._front.allow(terms, heard, state.driver, random.random)
+        if state.postponed:  # perhaps by a finalizer just now. The change ends the terms again.
+            state.postponed.catch_up()
+
+    def _settle(self) -> None:
+        """The lock calls this at the beginning of a turn, if there is a batch."""
+        assert self._batches is not None
+        batch = Batch(*self._front.batch())
+        self._batches.settle(batch)
+        self._state.writes += len(batch.keys)
+        self._front.end_batch()
+
+    def _make_room(self) -> None:
+        """A write has exceeded a limit, and the terms do not cover the next eviction."""
+        self._state.change_now(lambda reading: self._state.replica and self._state.replica.batches.keep(reading), None)
+
+
+def _span_ms(ttl: Any) -> int:
+    """`ttl` in ms. 0 if it is wrong, which the Python method will say, or if the object could change."""
+    try:
+        return milliseconds(ttl, "ttl") if type(ttl) in (float, str, timedelta) else 0
+    except ValueError:
+        return 0

@@ -1,0 +1,92 @@
+"""Tags: one write invalidates any number of entries.
+
+A tag is an ordinary entry under the key "__tag__:" and its name. A value with tags holds the version that each of these
+entries had before the value was made (`values.tagged`), and a lookup shows it only while all of them still have that
+version. To invalidate a tag is to write or delete its entry.
+
+Decision: equal versions, not a comparison of times. A version is never used twice. So if the entry of a tag is lost, a
+new one is created and all values of the old one are misses. With "invalidated at" in the entry, its loss would bring
+them back. An evicted entry keeps its version, so eviction alone changes nothing.
+
+The functions that take a backend run under the lock of the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from crdtcache.cache.backend import Backend
+from crdtcache.config.units import MAX_MS
+from crdtcache.core.clock import Reading, stamp_ms
+from crdtcache.core.entry import AS_OF, EXPIRES, ORIGIN, STAMP, Entry, Key, Version, version_of
+from crdtcache.errors import KeyTypeError
+from crdtcache.values.tagged import Marks
+
+__all__ = ["PREFIX", "accepts", "invalidate", "keep_alive", "marks_of", "tag_keys"]
+
+PREFIX: Final = "__tag__:"
+_SPARE_MS: Final = 3_600_000  # a tag outlives its values by at least so long, and a load may take so long
+
+
+def tag_keys(tags: Iterable[str]) -> list[str]:
+    """The keys of the entries of `tags`. Raises `KeyTypeError`, the caller's fault, for a tag that is no text."""
+    if isinstance(tags, str | bytes):
+        raise KeyTypeError(f"tags={tags!r:.100}: a list of tags is needed, such as [{tags!r:.100}]")
+    keys = []
+    for tag in tags:
+        if not issubclass(type(tag), str) or not tag:
+            raise KeyTypeError(f"tag {tag!r:.100}: a tag is text and not empty, such as 'team:7'")
+        keys.append(PREFIX + str.__str__(tag))
+    return list(dict.fromkeys(keys))
+
+
+def accepts(tag: Entry, stamp: int, origin: int, max_drift_ms: int) -> bool:
+    """Whether a value that was marked with this version is valid while `tag` is the entry of its tag.
+
+    Two nodes may create a tag before either hears of the other, and one creation replaces the other. The values of both
+    stay valid. That is safe because a creation is ordered like a load, `max_drift_ms` before its stamp. If its node had
+    known any change since the other version, `as_of` would be above that version. A change that it did not know wins
+    over it, unless clocks differ by more than half of `max_drift_ms`.
+    """
+    if tag[ORIGIN] == origin:
+        return tag[STAMP] == stamp
+    is_creation = tag[AS_OF] < tag[STAMP]
+    return is_creation and tag[AS_OF] < stamp and abs(stamp_ms(tag[STAMP]) - stamp_ms(stamp)) < max_drift_ms // 2
+
+
+def marks_of(backend: Backend, tags: Mapping[str, Entry | None], reading: Reading) -> Marks | None:
+    """The marks of `tags`. A tag without an entry is created. None if the backend refuses that.
+
+    `tags`: each key with the entry that the upstream has told, or None.
+    """
+    marks = []
+    for key, recalled in tags.items():
+        entry = backend.entry(key, reading) or recalled
+        if entry is not None:
+            version: Version | None = version_of(entry)
+        else:
+            version = backend.put_loaded(key, None, reading.wall_ms + _SPARE_MS, backend.began(key, reading), reading)
+        if version is None:
+            return None
+        marks.append((key, *version))
+    return tuple(marks)
+
+
+def keep_alive(backend: Backend, marks: Marks, expires_at: int, reading: Reading) -> None:
+    """Let the tags live until `expires_at` (0: for ever), and longer, so that few writes have to renew them."""
+    later = min(expires_at + max(expires_at - reading.wall_ms, _SPARE_MS), MAX_MS) if expires_at else 0
+    for key, _, _ in marks:
+        entry = backend.entry(key, reading)
+        if entry is not None and entry[EXPIRES] and not 0 < expires_at <= entry[EXPIRES]:
+            backend.touch(key, later, reading)
+
+
+def invalidate(backend: Backend, keys: list[Key], reading: Reading) -> None:
+    """Give the tags new versions. One that is not in use is deleted, which leaves no entry behind."""
+    for key in keys:
+        entry = backend.entry(key, reading)
+        if entry is None:
+            backend.delete(key, reading)
+        else:
+            backend.put(key, None, entry[EXPIRES], reading)
