@@ -1,32 +1,29 @@
-"""Whether a node holds what its peers hold, so that it can serve.
+"""Whether a node can serve, for probes and for `wait_ready`. The rule itself is in `core.members.joining`.
 
 A node that has been ready stays ready while it runs, also without peers, because it still holds their entries.
-
-Decision: a probe also passes a node that has called its peers in vain for half a minute. Otherwise the last machine of
-a service would stay out of service after a restart, for want of a cache. A node that a peer refuses is not passed, so
-a deploy with a wrong secret stops at the first node.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from contextlib import AbstractContextManager
 
-from crdtcache.core.replica import Peer, Replica
+from crdtcache.cluster.thaw import Thaw
+from crdtcache.core.replica import Replica
 from crdtcache.errors import JoinRefused
 from crdtcache.network.lifecycle import Life
+from crdtcache.process.clocks import TimeSource
 
 __all__ = ["Readiness"]
 
-_IN_VAIN_S = 30.0
 _FILL_S = 10.0  # the longest that Redis clients are refused because peers fill the node
 
 
 class Readiness:
     """The readiness of one node. `has_seeds`: whether the node was given `peers=`.
 
-    `beside`: whether the full node of its host is ready, if there is one.
+    `siblings`: the followers on its host, which count as connected peers.
     """
 
     def __init__(
@@ -34,31 +31,38 @@ class Readiness:
         replica: Replica,
         lock: AbstractContextManager[object],
         life: Life,
+        clock: TimeSource,
         *,
         has_seeds: bool,
-        beside: Callable[[], bool] = lambda: True,
     ) -> None:
         self._replica = replica
         self._lock = lock
         self._life = life
         self._has_seeds = has_seeds
-        self._beside = beside
+        self.siblings: Callable[[], Sized] = list
+        self._former: str | None = None
+        self._takes_over = False
+        self.thaw = Thaw(replica.joining.pauses, clock, lambda: life.running)
         self._was_ready = False
-        self._refills, self._former = False, ""
         self._started = time.monotonic()
 
     def restart(self) -> None:
         """Forget that the node was ready: it starts again."""
-        self._was_ready = self._refills = False
-        self._started = time.monotonic()
+        self._was_ready, self._started = False, time.monotonic()
+        with self._lock:
+            if self._former is not None:
+                self._replica.joining.begin_again(self._former)
+            else:
+                self._replica.joining.begin(seeded=self._has_seeds)
+            self._former = None
 
-    def refill(self, former: str) -> None:
-        """The node held few keys, and has become the full one of its host. Other hosts fill it, if there are any.
+    def take_over(self, former: str, *, was_ready: bool) -> None:
+        """The node was a follower, and is to be filled. `was_ready`: its upstream was, so it knows the members.
 
-        `former`: the full node before it, if that was killed. Others learn only later that it has ended.
+        `former`: that upstream, if it was killed. Others learn only later that it has ended.
         """
-        self.restart()
-        self._refills, self._former = True, former
+        self._former = former if was_ready else None
+        self._takes_over = was_ready
 
     @property
     def alone(self) -> bool:
@@ -67,21 +71,26 @@ class Readiness:
         return not self._has_seeds or (driver is not None and driver.names_only_itself)
 
     def is_ready(self, min_peers: int | None = None, coverage: float = 1.0) -> bool:
-        """Whether enough peers are connected, and at least the share `coverage` of their entries is here."""
+        """Whether the node has joined, enough peers are connected, and the share `coverage` of their data is here."""
         driver = self._life.driver
-        if driver is not None and not driver.running:
+        if self._former is not None or (driver is not None and not driver.running):
             return False  # it failed and is started again: nothing arrives here
-        if not self._was_ready and not self._beside():
-            return False
+        behind = self.thaw.is_behind()
         with self._lock:
-            peers = self._replica.peers()
-            up = [peer for peer in peers if peer.connected]
-            usual = 0 if self.alone or (self._refills and peers) else 1
-            needed = min_peers if min_peers is not None else 0 if self._was_ready and driver is not None else usual
-            rows = self._replica.map.context.frontier  # a peer has no row here until a session has brought its entries
-            whole = all(peer.origin in rows or peer.indirect for peer in up) and not self._awaits_others(peers)
-            self._was_ready = self._was_ready or (len(up) >= usual and whole and self._replica.caught_up())
-            return len(up) >= needed and whole and self._replica.caught_up(coverage)
+            replica = self._replica
+            up = [peer for peer in replica.report.peers() if peer.connected]
+            joined = replica.joining.ready if driver is not None else not self._has_seeds
+            rows = replica.map.context.frontier  # a peer has no row here until a session has brought its entries
+            whole = all(peer.origin in rows or peer.indirect for peer in up)
+            settled = (
+                not up or self._has_seeds or (whole and replica.report.caught_up())
+            )  # without seeds it joins at once
+            self._was_ready = self._was_ready or (joined and settled)
+            enough = joined or min_peers == 0 or (coverage < 1.0 and replica.joining.has_source())
+            enough, connected = enough and not behind, len(up) + len(self.siblings())
+            return (
+                enough and connected >= (min_peers or 0) and (not up or (whole and replica.report.caught_up(coverage)))
+            )
 
     def can_serve(self) -> bool:
         """Whether lookups find what the peers hold. Once the node was ready, this is so as long as it runs.
@@ -91,44 +100,31 @@ class Readiness:
         driver = self._life.driver
         return self.is_ready() or (self._was_ready and driver is not None and driver.running)
 
+    def is_settled(self) -> bool:
+        """Whether a key that is not here is missing. After a takeover, that is so only once the node is filled."""
+        if self._takes_over and (not self._life.running or not self.is_filling()):
+            self._takes_over = self._former is not None
+        return not self._takes_over
+
     def is_filling(self) -> bool:
         """Whether the node cannot serve yet, and clients should wait. It ends after 10 s in any case."""
         return time.monotonic() - self._started < _FILL_S and not self.can_serve()
 
-    def passes_probe(self) -> bool:
-        """Whether a probe may send requests to this node: it can serve, or no peer can be reached to fill it."""
-        driver = self._life.driver
-        if self.can_serve():
-            return True
-        if driver is None or not driver.running or driver.refused[0]:
-            return False
-        in_vain = time.monotonic() - self._started > _IN_VAIN_S
-        return in_vain and not self._connected()
-
-    def is_decided(self, min_peers: int | None, coverage: float) -> bool:
-        """Whether a wait can end: the node is ready, or all its seeds have refused it."""
-        driver = self._life.driver
-        if self.is_ready(min_peers, coverage):
-            return True
-        return driver is not None and driver.refused[1] and not self._connected()
+    def is_refused(self) -> bool:
+        """Whether all its seeds have refused the node, so that a wait can end."""
+        with self._lock:
+            return self._replica.joining.is_hopeless() and bool(self._refusal())
 
     def result(self, min_peers: int | None, coverage: float) -> bool:
-        """The result of a wait that ends now. Raises `JoinRefused` if a seed refused the node and no peer is up."""
+        """The result of a wait that ends now. Raises `JoinRefused` if a seed refuses, and no ready peer is up."""
         if self.is_ready(min_peers, coverage):
             return True
-        driver = self._life.driver
-        if driver is not None and driver.refused[0] and not self._connected():
-            raise JoinRefused(driver.refused[0])
+        with self._lock:
+            refusal = "" if self._replica.joining.has_source() else self._refusal()
+        if refusal:
+            raise JoinRefused(refusal)
         return False
 
-    def _awaits_others(self, peers: list[Peer]) -> bool:
-        """Whether other hosts may soon fill this node, or else the other processes of its host with own writes."""
-        if self._was_ready or not self._refills or time.monotonic() - self._started > _IN_VAIN_S:
-            return False
-        alive = [peer for peer in peers if peer.standing == "alive" and peer.name != self._former]
-        best = [peer for peer in alive if not peer.indirect] or alive
-        return bool(best) and not any(peer.connected for peer in best)
-
-    def _connected(self) -> bool:
-        with self._lock:
-            return any(peer.connected for peer in self._replica.peers())
+    def _refusal(self) -> str:
+        driver = self._life.driver
+        return driver.refusal if driver is not None else ""

@@ -39,7 +39,7 @@ class RepairReport(NamedTuple):
 
 
 class Repairing:
-    """One repair: call `step` until it returns True, then `report`."""
+    """One repair: call `step` until it returns True, then `result`."""
 
     def __init__(
         self,
@@ -58,11 +58,11 @@ class Repairing:
         self._asked: tuple[int, int] | None = None
         self._done = self._failed = 0
         with lock:
-            up = [each for each in replica.peers() if each.connected and peer in (None, each.name)]
-            self._before = replica.stats()
+            up = [each for each in replica.report.peers() if each.connected and peer in (None, each.name)]
+            self._before = replica.report.stats()
         if peer is not None and not up:
             raise ValueError(f"repair({peer!r}): no peer of that name is connected")
-        self._to_come = [each.origin for each in up if not each.indirect]  # partial nodes hold no sessions
+        self._to_come = [each.origin for each in up if not each.indirect]  # partial members of 0.2.0 hold no sessions
 
     def step(self) -> bool:
         """Go on with the next peer. Returns whether all have been compared with."""
@@ -70,7 +70,7 @@ class Repairing:
             return True
         with self._lock:
             first = self._to_come[0]
-            found = self._replica.session_with(first)
+            found = self._replica.report.session_with(first)
             if found is None:  # its link is gone
                 self._failed += 1
                 self._next()
@@ -79,7 +79,7 @@ class Repairing:
                 if self._asked is not None and self._asked[0] == link and self._asked[1] < compared:
                     self._done += 1
                     self._next()
-                elif self._asked is None and self._replica.ask_session(first, self._clock.reading()):
+                elif self._asked is None and self._replica.links.ask_session(first, self._clock.reading()):
                     self._asked = link, compared
                 else:
                     self._next()
@@ -95,10 +95,10 @@ class Repairing:
         self._asked = None
         del self._to_come[0]
 
-    def report(self) -> RepairReport:
+    def result(self) -> RepairReport:
         """The result until now."""
         with self._lock:
-            after = self._replica.stats()
+            after = self._replica.report.stats()
         more = {name: after[name] - self._before[name] for name in after}
         return RepairReport(
             not self._to_come and not self._failed and self._done > 0,

@@ -19,25 +19,30 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
+from functools import partial
 from typing import Any
 
+from crdtcache.cache.loads import Loads
 from crdtcache.config.program import program_name
 from crdtcache.config.units import DEFAULT, MISSING
 from crdtcache.errors import CrdtCacheError
+from crdtcache.values.pickled import sealed
 
 __all__ = ["answer", "changes"]
 
 
-def answer(node: Any, request: object) -> dict[str, Any]:
+def answer(node: Any, loads: Loads, request: object) -> dict[str, Any]:
     """Carry out one request on a `Node`, and return the answer. A bad request gets an `error`, and raises nothing."""
     try:
         if not isinstance(request, dict):
             return {"error": 'a request is an object such as {"do": "status"}'}
-        run = _REQUESTS.get(str(request.get("do")))
+        known = _REQUESTS | {"get": partial(_get, loads)}
+        run = known.get(str(request.get("do")))
         if run is None:
-            return {"error": f"do={request.get('do')!r}: one of {', '.join(_REQUESTS)}"}
-        return run(node, request)
+            return {"error": f"do={request.get('do')!r}: one of {', '.join(known)}"}
+        with sealed():
+            return run(node, request)
     except (CrdtCacheError, ValueError, TypeError, RecursionError) as error:
         return {"error": f"{type(error).__name__}: {error}"}
 
@@ -53,13 +58,14 @@ def _node(node: Any, _request: dict[str, Any]) -> dict[str, Any]:
         "region": node.region,
         "keys": node.stats()["live"],
         "full_node": host["full_node"] if host.get("role") == "partial" else "",
+        "follows": host.get("role") == "partial",
     }
 
 
 def _status(node: Any, _request: dict[str, Any]) -> dict[str, Any]:
     status = node.status()
-    alone = "no peer is connected, or not everything they have is here yet"
-    why = "; ".join(status["conditions"]) or ("" if status["ready"] else alone)
+    joining = "looking for a ready member, or being filled by one"
+    why = "; ".join(status["conditions"]) or ("" if status["ready"] else joining)
     return {**status, "pid": os.getpid(), "why": why}
 
 
@@ -85,12 +91,12 @@ def _begins(key: Any, prefix: str, name: str) -> bool:
     return not prefix or (isinstance(key, tuple) and bool(key) and key[0] == name)
 
 
-def _get(node: Any, request: dict[str, Any]) -> dict[str, Any]:
+def _get(loads: Loads, node: Any, request: dict[str, Any]) -> dict[str, Any]:
     key = _key(request.get("key"))
     value = node.get(key, MISSING)
     if value is not MISSING:
         return {"found": True, "value": _shown(value)}
-    may_come = node.begin_fetch(key) if request.get("fetch") else node.is_fetching(key)
+    may_come = loads.begin_fetch(key) if request.get("fetch") else loads.is_fetching(key)
     return {"found": False, "value": None, **({"fetching": True} if may_come else {})}
 
 
@@ -136,17 +142,17 @@ async def changes(node: Any, request: dict[str, Any]) -> AsyncGenerator[dict[str
 
 def _value_of(event: Any) -> object:
     try:
-        return _shown(event.value) if event.kind == "set" and event.value is not MISSING else None
+        with sealed():
+            return _shown(event.value) if event.kind == "set" and event.value is not MISSING else None
     except CrdtCacheError as error:  # its class is not registered here
         return f"({error})"
 
 
-_REQUESTS = {
+_REQUESTS: dict[str, Callable[[Any, dict[str, Any]], dict[str, Any]]] = {
     "node": _node,
     "status": _status,
     "top": _top,
     "keys": _keys,
-    "get": _get,
     "set": _set,
     "del": _del,
     "clear": _clear,

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VALUE, Entry, Key, Version, version_of
 from crdtcache.core.members.correction import Correction
-from crdtcache.core.replica import Peer
+from crdtcache.core.report import Peer
+from crdtcache.native import TABLE
 
 if TYPE_CHECKING:
     from crdtcache.network.link import Traffic
@@ -71,7 +72,7 @@ def _worst(peers: list[Peer]) -> int | None:
 
 
 def is_reached(peer: Peer) -> bool:
-    """Whether the writes of this peer come here and those of this node go there, perhaps through a full node."""
+    """Whether the writes of this peer come here and those of this node go there, perhaps through a replica."""
     return peer.connected or (peer.indirect and peer.standing == "alive")
 
 
@@ -136,6 +137,7 @@ def portrait(
         "disk": disk,
         "conditions": conditions,
         "clock": {"corrected_by_ms": clock.ms, "suspect": clock.reason},
+        "table": TABLE,
         "keys": stats["live"],
         "bytes": stats["bytes"],
         "digest": f"{digest:016x}",
@@ -164,6 +166,7 @@ def sentence(
     peers: list[Peer],
     *,
     own: int,
+    cluster: str,
     region: str,
     evicted: int,
     here: int | None = None,
@@ -171,21 +174,20 @@ def sentence(
     unreadable: str,
     filling: bool = False,
     refused: tuple[int, str] | None = None,
-    partial: bool = False,
     now_ms: int,
 ) -> str:
     """One sentence that explains why `key` is here, or is missing.
 
-    `mark`: the version of the last clear. `seen`: how many of `peers` have the entry. `own`, `region`: the origin and
-    the region of this node. `evicted`: how many values were evicted here. `here`: how many bytes have come of a value
+    `mark`: the version of the last clear. `seen`: how many of `peers` have the entry. `own`, `cluster`, `region`: those
+    of this node. `evicted`: how many values were evicted here. `here`: how many bytes have come of a value
     that is on its way, or None. `largest`: the limit of this node in bytes. `unreadable`: why this value cannot be
-    read, or "". `filling`: its peers may have entries that are not here yet. `partial`: this node holds only some keys.
+    read, or "". `filling`: its peers may have entries that are not here yet.
     `refused`: when and why this node could not store the last result.
     """
 
     def written(version: tuple[int, int]) -> str:
         known = {peer.origin: f"{peer.name} in {peer.region}" for peer in peers} | {own: "this node"}
-        by = known.get(version[1], f"a node that is gone ({version[1]:016x})")
+        by = known.get(version[1], f"a follower, or a node that is gone ({version[1]:016x})")
         return f"{_span(now_ms - stamp_ms(version[0]))} ago by {by}"
 
     up = sum(peer.connected for peer in peers)
@@ -193,14 +195,12 @@ def sentence(
     apart = f"{away} not connected" if away else _cut_off(region, peers)
     if text := _without_result(entry, refused, now_ms, written):
         return f"{key!r} is not here{text}"
-    if entry is None and (filling or partial):
-        why = "perhaps not yet: this node does not have all entries of its peers"
-        asks = f"but perhaps elsewhere: this node has no room for all keys, and fetch({key!r}) asks the others"
-        return f"{key!r} is not here, {asks if partial else why}"
+    if entry is None and filling:
+        return f"{key!r} is not here, perhaps not yet: this node does not have all entries of its peers"
     if entry is None:
-        causes = ["never written", "deleted so long ago that it is forgotten"]
+        causes = [f"never written in cluster {cluster!r}", "deleted so long ago that it is forgotten"]
         causes += [f"cleared with all else {written(mark)}"] if mark[0] else []
-        causes += ["evicted here before anybody else had it"] if evicted else []
+        causes += ["evicted, and then forgotten to make room for other keys"] if evicted else []
         where = apart if up else "no peer is connected"
         causes += [f"written where it is not heard of ({where})"] if peers and where else []
         return f"{key!r} is not here: nothing is known of it; {', or '.join(causes)}"

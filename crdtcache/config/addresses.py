@@ -7,17 +7,21 @@ line, before trio is imported or anything is opened.
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from crdtcache.config.typed import QUOTES
 from crdtcache.config.xdist import WORKER
 from crdtcache.errors import ConfigError
 
-__all__ = ["ANY", "DEFAULT_PORT", "Address", "parse", "parse_peers"]
+__all__ = ["ANY", "DEFAULT_PORT", "Address", "parse", "parse_peers", "split_peers", "without_scheme"]
 
 DEFAULT_PORT = 2738 + WORKER  # "CRDT" on a phone pad
 ANY = "*"  # in `listen`: all addresses of both families
-_IN_NO_HOST = "/@,;[]$(){}\"'"  # as in "10.0.0.1;10.0.0.2", in $(POD_IP), and in a file of variables with quotes
+_IN_NO_HOST = "/@,;[]$(){}#" + QUOTES  # as in $(POD_IP)
+_BETWEEN = re.compile(r"\s*[,;]\s*|\s+")
+_IPV6 = re.compile(r"\[[0-9a-f.]*:[0-9a-f.]*:[0-9a-f.:]*(%[\w.-]+)?\]", re.IGNORECASE)
 
 
 class Address(NamedTuple):
@@ -61,7 +65,10 @@ def parse(text: object, what: str, *, lowest_port: int = 1) -> Address:
     """
     if not isinstance(text, str):
         raise ConfigError(f"{what}: {text!r} is not an address; addresses are text such as 'host:{DEFAULT_PORT}'")
-    host, port = text.strip(), ""
+    host, port = without_scheme(text), ""
+    if "://" in host:  # the rest may hold a password
+        scheme = host.partition("://")[0][:20]
+        raise ConfigError(f"{what}: a URL with {scheme}:// is not an address; write 'host' or 'host:port'")
     if host.startswith("["):
         host, bracket, port = host[1:].partition("]")
         if not bracket or (port and not port.startswith(":")) or ":" not in host:
@@ -84,13 +91,32 @@ def parse(text: object, what: str, *, lowest_port: int = 1) -> Address:
     return Address(host, int(port))
 
 
+def without_scheme(text: str) -> str:
+    """The address in "tcp://host:port", as Docker and Kubernetes write it. Other text only loses its outer spaces."""
+    text = text.strip()
+    return text[6:].removesuffix("/") if text[:6].lower() == "tcp://" else text
+
+
+def split_peers(text: str) -> list[str]:
+    """The addresses in a text with commas, semicolons or whitespace between them, or in a list of JSON or YAML.
+
+    >>> split_peers('["10.0.0.1", "tcp://[::1]:99"]'), split_peers("[::1] a;b,")
+    (['10.0.0.1', '[::1]:99'], ['[::1]', 'a', 'b'])
+    """
+    text = text.strip()
+    if text.startswith("[") and text.endswith("]") and not _IPV6.match(text):
+        text = text[1:-1].strip()
+    parts = _BETWEEN.split(text)
+    return [without_scheme(part.strip(QUOTES)) for part in (parts if parts[-1] else parts[:-1] or parts)]
+
+
 def parse_peers(source: str | Iterable[str]) -> list[Address]:
     """The addresses of `peers=`, each once, without the empty ones. Raises `ConfigError`, the caller's fault.
 
     >>> [str(address) for address in parse_peers("10.0.0.1, [::1]:99,")]
     ['10.0.0.1:2738', '[::1]:99']
     """
-    texts: Iterable[object] = source.split(",") if isinstance(source, str) else source
+    texts: Iterable[object] = split_peers(source) if isinstance(source, str) else source
     seeds = []
     for text in texts:
         if isinstance(text, str) and not text.strip():

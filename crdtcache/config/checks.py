@@ -13,17 +13,21 @@ True
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-from crdtcache.config.addresses import parse, parse_peers
+from crdtcache.config.addresses import parse, parse_peers, split_peers, without_scheme
 from crdtcache.config.security import TLS
-from crdtcache.config.units import byte_count, milliseconds, span_ms
+from crdtcache.config.units import NUMBER, byte_count, milliseconds, span_ms
+from crdtcache.core.table.policies import POLICIES
 from crdtcache.errors import ConfigError
 from crdtcache.tuning import Tuning
 
 _LONGEST_NAME = 255
+_OFF = ("false", "no", "off", "disabled", "null")
 
 # ---- readers --------------------------------------------------------------------------------------------------------
 
@@ -42,24 +46,36 @@ def true_or_false(text: str) -> bool:
     raise ValueError("write true or false")
 
 
-def with_commas(text: str) -> list[str]:
-    """The texts between the commas."""
-    return [part.strip() for part in text.split(",")]
+def word(text: str) -> str:
+    """One of a few words, in any case."""
+    return text.lower()
 
 
-def files(text: str) -> TLS:
+def unless_off(text: str) -> str | None:
+    """The address of a port or the path of a folder; None for a word that turns it off."""
+    if text.lower() in ("true", "yes", "on"):
+        raise ValueError("write where it shall be, or false for none")
+    return None if text.lower() in _OFF else text
+
+
+def files(text: str) -> TLS | None:
     """The `TLS` of "ca.crt,tls.crt,tls.key", with accepted names after further commas."""
-    ca, cert, key, *names = [*with_commas(text), "", ""]
+    if text.lower() in _OFF:
+        return None
+    ca, cert, key, *names = [*map(str.strip, text.split(",")), "", ""]
     if not key:
         raise ValueError("write three files: those of ca, cert and key, with commas")
     return TLS(ca, cert, key, [name for name in names if name])
 
 
 def whole_number(text: str) -> int:
-    """The number in decimal digits."""
-    if not text.isdecimal():
-        raise ValueError("write a whole number, or none")
-    return int(text)
+    """The number in "50000", "50_000" or "5e+04". "50.000" is refused: it is fifty in some countries only."""
+    if text.isdecimal():
+        return int(text)
+    number = Decimal(text) if NUMBER.fullmatch(text) and not re.search(r"\.\d{3}$", text) else None
+    if number is None or number != int(number):
+        raise ValueError("write a whole number such as 50000, or none")
+    return int(number)
 
 
 def fraction(text: str) -> float:
@@ -74,21 +90,21 @@ def fraction(text: str) -> float:
 
 
 def peers(value: object, name: str) -> list[str] | Callable[[], Iterable[str]]:
-    """Addresses to call, as a list or as text with commas, or a function that returns them."""
+    """Addresses to call, as a list or as text (`split_peers`), or a function that returns them."""
     if callable(value):
         return value
     if not isinstance(value, Iterable):
         raise ConfigError(
             f"{name}={value!r}: addresses such as '10.0.0.2' or 'host:2738', or a function that returns them"
         )
-    addresses = value.strip().removesuffix(",").split(",") if isinstance(value, str) else list(value)
+    addresses = split_peers(value) if isinstance(value, str) else list(value)
     for address in addresses:
         if not isinstance(address, str):
             raise ConfigError(f"{name}= holds {address!r}: addresses are text such as '10.0.0.2' or 'host:2738'")
         if not address.strip():  # an unset environment variable: the node would be alone, without a warning
             raise ConfigError(f"{name}= holds an empty address; leave {name}= out for a node on its own")
     parse_peers(addresses)
-    return [address.strip() for address in addresses]
+    return [without_scheme(address) for address in addresses]
 
 
 def label(value: object, name: str) -> str:
@@ -102,16 +118,17 @@ def label(value: object, name: str) -> str:
 
 def listen(value: Any, name: str) -> str:
     """An address to listen on, or "auto"."""
-    if value != "auto":
-        parse(value, f"{name}={value!r}", lowest_port=0)
-    return str(value)
+    if isinstance(value, str) and value.lower() == "auto":
+        return "auto"
+    parse(value, f"{name}={value!r}", lowest_port=0)
+    return without_scheme(value)
 
 
 def advertise(value: Any, name: str) -> str:
     """An address that other nodes can call."""
     if parse(value, f"{name}=").wildcard:
         raise ConfigError(f"{name}={value!r} is a place to listen, not one to call")
-    return str(value)
+    return without_scheme(value)
 
 
 def folder(value: Any, name: str) -> str:
@@ -137,19 +154,6 @@ def disk_bytes(value: object, name: str) -> int:
     return 0 if value in (0, "0") else byte_count(value, name)
 
 
-def secret(value: Any, name: str) -> tuple[bytes, ...]:
-    """The shared secrets as bytes: one, or several while they are changed. No error message repeats them.
-
-    Text has commas between them, also in Python: `secret=os.environ["CRDTCACHE_SECRET"]` means what `from_env` reads.
-    """
-    if isinstance(value, str) and "," in value:
-        value = with_commas(value)
-    given = list(value) if isinstance(value, (list, tuple)) else [value]
-    if not given or not all(isinstance(each, (str, bytes)) and each for each in given):
-        raise ConfigError(f"{name}= must be text or bytes, and not empty, or a list of them; leave it out for none")
-    return tuple(each.encode() if isinstance(each, str) else each for each in given)
-
-
 def tls(value: object, name: str) -> TLS:
     """A `TLS`."""
     if not isinstance(value, TLS):
@@ -173,9 +177,9 @@ def maxsize(value: object, name: str) -> int:
 
 def policy(value: object, name: str) -> str:
     """The name of a policy of eviction."""
-    if value in ("lru", "sieve"):
+    if isinstance(value, str) and value in POLICIES:
         return str(value)
-    raise ConfigError(f'{name}={value!r}: "lru" evicts the least recently used values, "sieve" also resists scans')
+    raise ConfigError(f"{name}={value!r}: " + ", ".join(f'"{each}" {kind.DOES}' for each, kind in POLICIES.items()))
 
 
 def positive(value: object, name: str) -> float:
@@ -208,6 +212,21 @@ def loader(value: Any, name: str) -> Callable[[Any], Any]:
 def codec(value: object, _name: str) -> object:
     """Any object. `crdtcache.values.custom_codec` checks it, because that module knows which tags are free."""
     return value
+
+
+def pickle_key(value: Any, name: str) -> Callable[[], Any]:
+    """A function that returns the keys for pickles. No error message repeats them."""
+    if callable(value):
+
+        def keys() -> Any:
+            found = value()
+            return [found] if isinstance(found, (str, bytes)) else found or ()
+
+        return keys
+    given = tuple(value) if isinstance(value, (list, tuple)) else (value,)
+    if not given or not all(isinstance(each, (str, bytes)) and each for each in given):
+        raise ConfigError(f"{name}= must be text or bytes, and not empty, or a list of them; leave it out for none")
+    return lambda: given
 
 
 def clock(value: object, name: str) -> object:

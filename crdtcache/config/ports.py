@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 from typing import NamedTuple
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
-from crdtcache.config.addresses import Address, parse
+from crdtcache.config.addresses import Address, parse, without_scheme
 from crdtcache.config.security import LEAST_BITS, bits
 from crdtcache.errors import ConfigError
 
@@ -16,13 +16,17 @@ _PORTS = {"redis": 6379, "http": 2739}
 
 
 class PortAddress(NamedTuple):
-    """`scheme`: "redis" or "http". `password`: empty if clients need none. `cert`, `key`: PEM files, or empty."""
+    """`scheme`: "redis" or "http". `password`: empty if clients need none. `cert`, `key`: PEM files, or empty.
+
+    `confirms`: whether SET NX waits for the nodes of the region.
+    """
 
     scheme: str
     address: Address
     password: bytes
     cert: str
     key: str
+    confirms: bool = False
 
     def __str__(self) -> str:
         """The address as text, the password masked."""
@@ -46,6 +50,20 @@ def _example(scheme: str) -> str:
     return f"{scheme}s://:PASSWORD@0.0.0.0:{_PORTS[scheme]}?cert=tls.crt&key=tls.key"
 
 
+def _unknown_part(parts: SplitResult, other_options: dict[str, str], scheme: str) -> str:
+    """The part of the URL that a port cannot use, or "". Nothing is quoted: it may be a piece of the password."""
+    redis = scheme == "redis"
+    if parts.scheme not in (scheme, f"{scheme}s"):
+        return f"a scheme other than {scheme}:// and {scheme}s://"
+    if parts.username:
+        return "a user name, but the port takes only a password"
+    if parts.path.strip("/") not in ("", "0"):
+        return "a path, but each client selects its own database" if redis else "a path"
+    if other_options:
+        return f"an option other than {'cert, key and confirm' if redis else 'cert and key'}"
+    return ""
+
+
 def _read(value: object, name: str, scheme: str) -> PortAddress:
     """The address in "127.0.0.1:6379" or "rediss://:PASSWORD@HOST:PORT?cert=FILE&key=FILE".
 
@@ -57,6 +75,7 @@ def _read(value: object, name: str, scheme: str) -> PortAddress:
     usual, example = _PORTS[scheme], _example(scheme)
     if not isinstance(value, str):
         raise ConfigError(f"{name}={value!r}: an address such as '127.0.0.1:{usual}', or a URL such as {example}")
+    value = without_scheme(value)
     url = value if "://" in value else f"{scheme}://{value}"
     try:
         parts = urlsplit(url)
@@ -65,16 +84,18 @@ def _read(value: object, name: str, scheme: str) -> PortAddress:
     except ValueError:
         raise ConfigError(f"{name}= cannot be read: write '127.0.0.1:{usual}' or {example}") from None
     cert, key = options.pop("cert", ""), options.pop("key", "")
-    known = parts.scheme in (scheme, f"{scheme}s") and parts.path.strip("/") in ("", "0")
-    if not known or options or parts.username:
-        raise ConfigError(f"{name}= has parts that are not known: write '127.0.0.1:{usual}' or {example}")
+    confirm = options.pop("confirm", None) if scheme == "redis" else None
+    if confirm not in (None, "region"):
+        raise ConfigError(f"{name}= has an unknown value for confirm: write '127.0.0.1:{usual}?confirm=region'")
+    if fault := _unknown_part(parts, options, scheme):
+        raise ConfigError(f"{name}= has {fault}: write '127.0.0.1:{usual}' or {example}")
     if (parts.scheme == f"{scheme}s") != bool(cert and key):
         raise ConfigError(
             f"{name}=: {scheme}s:// needs the files of a certificate and its key, and {scheme}:// has none: {example}"
         )
     place = f"[{host}]" if ":" in host else host
     address = parse(f"{place}:{usual if port is None else port}", f"{name}={place!r}", lowest_port=0)
-    return PortAddress(scheme, address, unquote(parts.password or "").encode(), cert, key)
+    return PortAddress(scheme, address, unquote(parts.password or "").encode(), cert, key, confirm is not None)
 
 
 read_redis = partial(_read, scheme="redis")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,6 +14,18 @@ from crdtcache.errors import ConfigError
 __all__ = ["LEAST_BITS", "TLS", "bits", "exposed", "new_secret"]
 
 LEAST_BITS = 80  # of a secret that others can test guesses against
+
+# Text that was meant to be replaced by a secret. Each pattern is too regular to occur in a random one.
+_REFERENCES = {
+    "a URL": re.compile(
+        r"[a-z][a-z0-9+.-]*://\S+|(file|vault|env|ssm|secretsmanager|arn:aws[\w-]*):\S+", re.IGNORECASE
+    ),
+    "a command or a variable that no shell has replaced": re.compile(
+        r"\$\(.+\)|\$\{.+\}|`.+`|\$[A-Z_][A-Z0-9_]*|\$[a-z_]+|%\w+%|\$?\{\{.+\}\}|<[\w .-]+>", re.DOTALL
+    ),
+}
+_PATH = re.compile(r"(?P<root>[@<]?(~|\.\.?|[A-Za-z]:|\$\{?\w+\}?|%\w+%?)?[/\\])?[\w. -]*([/\\][\w. -]*)*")
+_SCRAMBLED = re.compile(r"(?=[a-z0-9][A-Z]|[A-Z][A-Z][a-z]|[A-Z][0-9])")  # at a third of the places in base64
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,11 +56,26 @@ class TLS:
         return os.fspath(self.ca), os.fspath(self.cert), os.fspath(self.key)
 
 
+def _reference(secret: bytes) -> str:
+    """The kind of text that `secret` is if it only names a secret, such as "a path"; else "".
+
+    Base64 has slashes too, and may begin with one. Its mix of capitals and digits tells it from a path.
+    """
+    text = secret.decode("utf-8", "replace")
+    for kind, pattern in _REFERENCES.items():
+        if pattern.fullmatch(text):
+            return kind
+    path = _PATH.fullmatch(text) if "/" in text or "\\" in text else None
+    return "a path" if path and len(_SCRAMBLED.findall(text)) < (3 if path["root"] else 1) else ""
+
+
 def bits(secret: bytes) -> int:
     """How hard `secret` is to guess, by a simple estimate: 27 for "change me", 200 for what `new_secret` makes.
 
-    Its length, repeated parts counted once, times the bits of one of its characters.
+    Its length, repeated parts counted once, times the bits of one of its characters. A path, a URL or a command has 0.
     """
+    if _reference(secret):
+        return 0
     parts = {secret[i : i + 3] for i in range(len(secret) - 2)}
     return int((len(parts) + 2) * log2(len(set(secret)) or 1))
 
@@ -60,6 +88,11 @@ def exposed(guards: tuple[bytes, ...], *, insecure: bool) -> str:
         return (
             "anybody there could write into this cache: give secret= (the same on every node; `crdtcache secret` "
             "prints one), or insecure=True to do without"
+        )
+    for kind in filter(None, map(_reference, guards)):
+        return (
+            f"secret= is {kind}, which could be guessed there: give the secret itself (`crdtcache secret` prints one), "
+            "or name its file in CRDTCACHE_SECRET_FILE or as secret=Path(...)"
         )
     weakest = min(map(bits, guards))
     if weakest >= LEAST_BITS:

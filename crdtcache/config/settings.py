@@ -19,12 +19,14 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.config import checks
+from crdtcache.config.memory import beyond_limit, memory_limit
 from crdtcache.config.ports import PortAddress, read_http, read_redis
 from crdtcache.config.program import program_name
+from crdtcache.config.secret import read_secrets
 from crdtcache.config.security import TLS, exposed
 from crdtcache.config.units import byte_count, milliseconds
 from crdtcache.config.xdist import own_cluster
-from crdtcache.core.map.store import INDEX_BYTES, weight
+from crdtcache.core.table.budget import INDEX_BYTES, weight
 from crdtcache.errors import ConfigError
 from crdtcache.tuning import LONGEST_KEY, Tuning
 
@@ -101,19 +103,20 @@ class Settings:
     region: str = argument(checks.label)
     zone: str = argument(checks.label, none="")
     name: str = argument(checks.label, none="")  # `of` makes one from the host's name
-    listen: str | None = argument(checks.listen, none=None)
+    listen: str | None = argument(checks.listen, read=checks.unless_off, none=None)
     advertise: str = argument(checks.advertise, none="")
-    secret: tuple[bytes, ...] = argument(checks.secret, read=checks.with_commas, none=(), show=_masked)
+    secret: tuple[bytes, ...] = argument(read_secrets, none=(), show=_masked)
     tls: TLS | None = argument(checks.tls, read=checks.files, none=None, show=_as_text)
     insecure: bool = argument(checks.flag, read=checks.true_or_false)
-    path: str | None = argument(checks.folder, none=None)
-    durability: str = argument(checks.durability)
+    path: str | None = argument(checks.folder, read=checks.unless_off, none=None)
+    durability: str = argument(checks.durability, read=checks.word)
     max_disk_bytes: int = argument(checks.disk_bytes, none=1 << 62)
     one_copy_per_host: bool = argument(checks.flag, read=checks.true_or_false)
+    follow: bool = argument(checks.flag, read=checks.true_or_false)
     maxsize: int | None = argument(checks.maxsize, read=checks.whole_number, none=None)
     max_bytes: int | None = argument(byte_count, none=None)
     max_value_bytes: int = argument(byte_count)
-    policy: str = argument(checks.policy)
+    policy: str = argument(checks.policy, read=checks.word)
     ttl: float | None = argument(checks.positive, none=None)
     ttl_jitter: float = argument(checks.share, read=checks.fraction)
     loader: Callable[[Any], Any] | None = argument(checks.loader, read=None, none=None)
@@ -121,11 +124,12 @@ class Settings:
     negative_ttl: float | None = argument(checks.positive, none=None)
     sweep_interval: float | None = argument(checks.positive, none=None)  # `of` copies it into `tuning`
     codec: Any = argument(checks.codec, read=None, none=None, show=None)
+    pickle_key: Callable[[], Iterable[str | bytes]] | None = argument(checks.pickle_key, none=None, show=_masked)
     thread: bool | None = argument(checks.flag, read=checks.true_or_false, none=None)
     switch_interval: float | None = argument(checks.positive, none=None)
     control: bool = argument(checks.flag, read=checks.true_or_false)
-    resp: PortAddress | None = argument(read_redis, none=None, show=_as_text)
-    http: PortAddress | None = argument(read_http, none=None, show=_as_text)
+    resp: PortAddress | None = argument(read_redis, read=checks.unless_off, none=None, show=_as_text)
+    http: PortAddress | None = argument(read_http, read=checks.unless_off, none=None, show=_as_text)
     clock: Any = argument(checks.clock, read=None, none=None, show=None)
     tuning: Tuning = argument(checks.tuning, read=None, none=Tuning(), show=None)
 
@@ -142,11 +146,14 @@ class Settings:
             raise ConfigError(given.resp.exposed)
         if given.durability == "safe" and given.path is None:
             raise ConfigError('durability="safe" needs a path=, the folder in which the entries are kept')
-        if given.durability == "safe" and given.one_copy_per_host:
+        if given.durability == "safe" and (given.one_copy_per_host or given.follow):
             raise ConfigError(
-                'durability="safe" contradicts one_copy_per_host=True: a process that does not hold the copy of its '
-                "host cannot tell when a change is on disk"
+                f'durability="safe" contradicts {"follow" if given.follow else "one_copy_per_host"}=True: a process '
+                "that follows another one cannot tell when a change is on disk"
             )
+        if given.follow and not given.peers:
+            raise ConfigError("follow=True needs peers=, the nodes to follow")
+        beyond_limit(given.max_bytes, memory_limit())  # logs it
         tuning = given.tuning
         if given.sweep_interval is not None:
             tuning = replace(tuning, sweep_ms=milliseconds(given.sweep_interval, "sweep_interval"))
@@ -174,6 +181,11 @@ class Settings:
     def exposed(self) -> str:
         """Why this node may not talk to other machines, with the cure; "" if it may."""
         return exposed(self.secret, insecure=self.insecure or self.tls is not None)
+
+    @property
+    def conditions(self) -> list[str]:
+        """The problems that the settings have on this machine."""
+        return list(filter(None, [beyond_limit(self.max_bytes, memory_limit())]))
 
     def shown(self) -> dict[str, Any]:
         """The settings as JSON types, for `status()`: functions by name, the secret masked."""

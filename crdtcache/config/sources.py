@@ -6,29 +6,40 @@ constructor's arguments. Both functions return keyword arguments for `Node`, whi
 Decision: an unknown name and an empty value are errors, in variables and in a URL. A typo would otherwise start a node
 without peers or without its secret. Variables that Kubernetes sets for every service are ignored
 (`CRDTCACHE_PORT`, `CRDTCACHE_WEB_SERVICE_HOST`).
+
+Decision: quotes and a comment around a variable's value are removed, except around the cluster's name, where they are
+an error. Running nodes and their data folders may bear the name with the quotes, and would refuse the clean one.
 """
 
 from __future__ import annotations
 
+import logging
+import os
 import re
 from collections.abc import Collection, Mapping
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
+from crdtcache.config.secret import read_file
 from crdtcache.config.settings import ARGUMENTS
+from crdtcache.config.typed import QUOTES, bare
 from crdtcache.errors import ConfigError
+from crdtcache.native import SWITCH
 
 __all__ = ["READABLE", "from_env", "from_url", "in_variables"]
 
 # NAME=TEXT, in small letters and without the prefix
 _KUBERNETES = re.compile(r"(\w+_)?(service_(host|port(_\w+)?)=.*|port=\w+://.*|port_\d+_\w+=.*)", re.DOTALL)
+_UNEXPANDED = re.compile(r"\$[({A-Z]")
+
+_log = logging.getLogger("crdtcache")
 
 READABLE = {name: argument for name, argument in ARGUMENTS.items() if argument.read is not None}
 """The arguments that text can express."""
 
 
-def from_env(prefix: str, environ: Mapping[str, str]) -> dict[str, Any]:
-    """Arguments from the variables of `environ` that begin with `prefix`.
+def from_env(prefix: str, environ: Mapping[str, str], overridden: Collection[str] = ()) -> dict[str, Any]:
+    """Arguments from the variables of `environ` that begin with `prefix`, except for the `overridden` arguments.
 
     Raises `ConfigError`, the caller's fault, that names the variable.
 
@@ -37,14 +48,49 @@ def from_env(prefix: str, environ: Mapping[str, str]) -> dict[str, Any]:
     """
     arguments = {}
     for variable in sorted(environ):
-        name = variable.removeprefix(prefix).lower()
+        name, text = variable.removeprefix(prefix).lower(), environ[variable]
         if not variable.startswith(prefix):
-            continue
-        if name in READABLE:
-            arguments[name] = _read(name, environ[variable], variable)
-        elif not _KUBERNETES.fullmatch(f"{name}={environ[variable]}"):
-            raise ConfigError(f"{variable} is not known; known after {prefix} are {', '.join(READABLE).upper()}")
+            _warn_of_spelling(variable, prefix, environ)
+        elif name in READABLE or name == "secret_file":
+            argument = name.removesuffix("_file")
+            if argument == "secret" and argument in arguments:
+                raise ConfigError(f"{prefix}SECRET and {prefix}SECRET_FILE are both set: give one of them")
+            if argument not in overridden:
+                arguments[argument] = _read_variable(name, text, variable)
+        elif variable != SWITCH and not _KUBERNETES.fullmatch(f"{name}={text}"):
+            known = ", ".join([*READABLE, "secret_file"]).upper()
+            raise ConfigError(f"{variable} is not known; known after {prefix} are {known}")
     return arguments
+
+
+def _warn_of_spelling(variable: str, prefix: str, environ: Mapping[str, str]) -> None:
+    """Log a variable that is ignored only for its small letters, or for the byte order mark of its file."""
+    meant = variable.lstrip("\ufeff ").upper()
+    name = meant.removeprefix(prefix.upper())
+    if name != meant and name.lower() in (*READABLE, "secret_file") and prefix + name not in environ:
+        _log.warning("the variable %a is ignored: write its name as %s", variable, prefix + name)
+
+
+def _read_variable(name: str, typed: str, variable: str) -> Any:
+    text, typed = bare(typed), typed.strip()
+    if name == "secret" and text and text.lower() != "none":
+        return typed  # `read_secrets` needs both spellings
+    if name == "secret_file" and text:
+        return read_file(text, f"{variable}=")
+    if name == "cluster" and text and text != typed:
+        raise ConfigError(
+            f"{variable}={typed!r} has {'quotes' if typed[0] in QUOTES else 'a # comment'}, as `docker --env-file` "
+            f"keeps them: write {variable}={text}. If nodes or data folders have the name as it stands, "
+            f"pass cluster={typed!r} in Python, or as --cluster"
+        )
+    if name == "path" and text != typed and os.path.isdir(os.path.expanduser(typed)):  # noqa: PTH111, PTH112
+        _log.warning("%s=%r has quotes or a comment, and a folder of this very name exists: using it", variable, typed)
+        return typed
+    if name != "peers" and text.startswith(tuple(QUOTES)) != text.endswith(tuple(QUOTES)):
+        raise ConfigError(f"{variable} has a quote at one end only: remove it")
+    if name in ("cluster", "region", "zone", "name", "path") and _UNEXPANDED.search(text):
+        _log.warning("%s=%r is taken as it stands: no shell has replaced its $", variable, text)
+    return _read(name, text, variable)
 
 
 def in_variables(error: ConfigError, prefix: str, arguments: Collection[str]) -> ConfigError:

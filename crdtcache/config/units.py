@@ -10,6 +10,7 @@ number, and needs a rule for when both are given.
 from __future__ import annotations
 
 import re
+import warnings
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -21,6 +22,7 @@ __all__ = [
     "MISSING",
     "Default",
     "Missing",
+    "NUMBER",
     "Seconds",
     "byte_count",
     "milliseconds",
@@ -63,23 +65,31 @@ DEFAULT: Final = Default.DEFAULT
 MAX_MS = 1 << 53
 """The last Unix ms that an expiry may name: every language that reads the wire holds it exactly."""
 
-_TIME_UNITS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
-_SIZE_UNITS = {
-    "": 1,
-    "b": 1,
-    "kb": 10**3,
-    "mb": 10**6,
-    "gb": 10**9,
-    "tb": 10**12,
-    "kib": 1 << 10,
-    "mib": 1 << 20,
-    "gib": 1 << 30,
-    "tib": 1 << 40,
+_TIME_UNITS = {
+    name: ms
+    for names, ms in (
+        ("ms msec msecs millis millisecond milliseconds", 1),
+        ("s sec secs second seconds", 1_000),
+        ("m min mins minute minutes", 60_000),
+        ("h hr hrs hour hours", 3_600_000),
+        ("d day days", 86_400_000),
+        ("w week weeks", 604_800_000),
+    )
+    for name in names.split()
+}
+_SIZE_UNITS = {"": 1} | {
+    f"{letter}{binary}": base**power
+    for power, letter in enumerate("kmgt", 1)
+    for binary, base in (("", 1_000), ("i", 1_024))
 }
 _MOST_BYTES = 1 << 62
-_SECONDS = re.compile(r"\d+(?:\.\d+)?", re.ASCII)
-_TIME = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|[smhdw])\s*", re.ASCII)
-_SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([a-z]*)", re.ASCII)
+_DECIMAL = r"\d+(?:_\d+)*(?:\.\d+)?"
+NUMBER: Final = re.compile(rf"{_DECIMAL}(?:[eE][+-]?\d{{1,3}})?", re.ASCII)
+"""A number in text: 90, 0.5, 50_000 as in Python, or 2.56e+08 as Helm prints a large one."""
+_TIME = re.compile(rf"({_DECIMAL})\s*([a-z]+)\s*", re.ASCII)
+# A capital M means months in many programs. After a larger unit, or before seconds, it can only mean minutes.
+_MONTHS = re.compile(rf"({_DECIMAL})\s*M(?![A-Za-z])(?!\s*{_DECIMAL}\s*(?i:s|ms|milli))", re.ASCII)
+_SIZE = re.compile(rf"({NUMBER.pattern})\s*([a-z]*)", re.ASCII)
 
 
 def milliseconds(time: object, name: str) -> int:
@@ -93,6 +103,8 @@ def milliseconds(time: object, name: str) -> int:
     """
     if time.__class__ is int:
         ms = time * 1_000
+    elif type(time) is float and time.is_integer() and -1e9 < time < 1e9:  # as the adapters pass most times
+        ms = int(time) * 1_000
     elif isinstance(time, str):
         ms = _parse_time(time, name)
     elif isinstance(time, timedelta):
@@ -130,14 +142,17 @@ def span_ms(time: object, name: str) -> int:
 
 
 def _parse_time(text: str, name: str) -> int:
+    if months := _MONTHS.match(text.strip()):
+        cure = f"write '{months[1]}min', or months in days, as in '30d'"
+        warnings.warn(f"{name}={text!r}: 'M' is read as minutes, not months; {cure}", stacklevel=2)
     total = 0.0
     at = 0
     stripped = text.strip().lower()
-    if _SECONDS.fullmatch(stripped):  # as a variable or a command line has it
-        stripped += "s"
+    if NUMBER.fullmatch(stripped):  # seconds, as a variable or a command line has them
+        total, at = float(stripped) * 1_000, len(stripped)
     while at < len(stripped):
         part = _TIME.match(stripped, at)
-        if part is None:
+        if part is None or part[2] not in _TIME_UNITS:
             break
         total += float(part[1]) * _TIME_UNITS[part[2]]
         at = part.end()
@@ -177,6 +192,8 @@ def moment(ms: int) -> datetime:
 def byte_count(size: object, name: str) -> int:
     """`size` in bytes: a whole number, or text such as "256MB" (10**6 each) or "256MiB" (2**20 each).
 
+    The B may be left out, as Kubernetes does: "256M", "256Mi".
+
     Raises ValueError for text that is no size and for sizes that are not positive, and TypeError for another type.
 
     >>> byte_count("256MB", "max_bytes")
@@ -186,9 +203,10 @@ def byte_count(size: object, name: str) -> int:
         count = size
     elif isinstance(size, str):
         part = _SIZE.fullmatch(size.strip().lower())
-        if part is None or part[2] not in _SIZE_UNITS:
+        unit = part[2].removesuffix("b") if part is not None else ""
+        if part is None or unit not in _SIZE_UNITS:
             raise ValueError(f"{name}={size!r}: not a size; write 1000000, '256MB' or '256MiB'")
-        count = int(min(float(part[1]) * _SIZE_UNITS[part[2]], _MOST_BYTES))
+        count = int(min(float(part[1]) * _SIZE_UNITS[unit], _MOST_BYTES))
     else:
         raise TypeError(f"{name}={size!r}: a whole number of bytes, or text such as '256MB'")
     if count <= 0:

@@ -8,23 +8,25 @@ from __future__ import annotations
 
 import logging
 import weakref
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import AbstractContextManager, suppress
+from functools import partial
 from typing import NamedTuple
 
 import trio
 
-from crdtcache.core.messages import Hello
 from crdtcache.core.replica import Replica
+from crdtcache.core.wire.messages import Hello
 from crdtcache.network.conditions import PASSING_S, Conditions
-from crdtcache.network.handshake import NotAPeer, Refused, check_opening, greet
-from crdtcache.network.link import Link, LinkLost, hung_up, tune
+from crdtcache.network.handshake import FOREIGN, WRONG_SECRET, NotAPeer, Refused, check_opening, greet
+from crdtcache.network.link import FrameStream, LinkLost, hung_up, tune
 from crdtcache.network.quotas import Stranger, Strangers
 from crdtcache.network.tls import Credentials, CredentialSource
+from crdtcache.network.transport import ends
 from crdtcache.process.clocks import TimeSource
 from crdtcache.tuning import LARGEST_FRAME, Tuning
 
-__all__ = ["Admission", "Greeted"]
+__all__ = ["Admission", "Greeted", "knock"]
 
 # A greeting may take this many times `silent_ms`. If forty workers start on two cores, giving up only adds work.
 _PATIENCE = 3
@@ -35,7 +37,7 @@ _log = logging.getLogger("crdtcache")
 class Greeted(NamedTuple):
     """A link that may carry the protocol, its name for logs, and both HELLOs."""
 
-    link: Link
+    link: FrameStream
     name: str
     own: Hello
     hello: Hello
@@ -45,6 +47,7 @@ class Admission:
     """Greets for one node. Belongs to the thread of the driver.
 
     `met`: is called with each connection before this node says what it is; its address may come from there.
+    `connect`: makes another connection to an address, or says why there is none.
     """
 
     def __init__(
@@ -56,6 +59,7 @@ class Admission:
         tuning: Tuning,
         conditions: Conditions,
         met: Callable[[trio.abc.Stream], None],
+        connect: Callable[[str], Awaitable[trio.abc.Stream | str]],
     ) -> None:
         self.refused: dict[str, str] = {}  # by called address: why the two do not belong together
         self.streams: weakref.WeakSet[trio.abc.Stream] = weakref.WeakSet()  # all that were greeted on and are open
@@ -67,27 +71,41 @@ class Admission:
         self._tuning = tuning
         self._conditions = conditions
         self._met = met
+        self._connect = connect
         self._failures = 0  # of accepted connections
 
-    def hello(self) -> Hello:
-        """The HELLO of this node, with the time."""
+    def _hello(self, stream: trio.abc.Stream, calling: str | None = None) -> Hello:
+        """The HELLO of this node on a connection, with the time. `calling`: the address that was dialled."""
+        at = ends(stream)[0]
         with self._lock:
-            return self._replica.hello(self._clock.reading())
+            return self._replica.links.hello(self._clock.reading(), calling)._replace(at=at)
 
     async def call(self, stream: trio.abc.Stream, address: str, advice: Callable[[], str]) -> Greeted | str:
         """Greet the node at `address`, which was dialled. Returns why if there is no link. `advice` ends a refusal."""
-        self.streams.add(stream)
+
+        def introduce(connection: trio.abc.Stream) -> Hello:
+            self._met(connection)
+            self._check_use(address)
+            return self._hello(connection, address)
+
         limit_s = _PATIENCE * self._tuning.silent_ms / 1_000
         greeted: Greeted | str = f"no greeting within {limit_s:g} s"
         try:
             self._check_use(address)
+            with self._lock:
+                excuses = FOREIGN if self._replica.links.directory.book.may_be_reused(address) else []
+            there = ends(stream)[1]
             with trio.move_on_after(limit_s):
-                greeted = await self._greet(stream, address, caller=True)
+                link, own, hello = await self._knock(stream, address, introduce, excuses)
+                # The core compares texts, and one address has many.
+                greeted = _checked(link, own, hello._replace(at=address) if hello.at == there else hello, address)
         except Refused as refused:
             who = "this node refused" if refused.here else "this node was refused by"
             greeted = self.refused[address] = f"{who} {address}: {refused.reason}{advice()}"
             with self._lock:
-                self._replica.refused(address)
+                self._replica.links.directory.book.refused(
+                    address, self._clock.reading().mono_ns, foreign=refused.code in FOREIGN
+                )
             self.review()
             if address in self.refused:
                 self._conditions.begin(f"refused {address}", greeted)
@@ -100,8 +118,10 @@ class Admission:
                 await _close(stream)
         if isinstance(greeted, str):
             _log.debug("calling %s: %s", address, greeted)
-        else:
+        elif address in (greeted.hello.at, greeted.hello.advertise):
             self.agrees(address)
+        else:
+            self.review()  # other nodes behind this address may still refuse
         return greeted
 
     def agrees(self, address: str, text: str = "agrees now") -> None:
@@ -125,19 +145,39 @@ class Admission:
         """
         for address in list(self.refused):
             with self._lock:
-                missed = self._replica.misses(address, self._clock.reading())
+                missed = self._replica.links.directory.misses(address, self._clock.reading().mono_ns)
             if not missed:
                 self.agrees(address, "is connected now, or no peer any more")
 
-    async def belongs_here(self, stream: trio.abc.Stream) -> bool:
-        """Whether a node of this cluster answers on a new connection, which is closed again."""
-        try:
-            _, _, hello = await greet(stream, lambda: self.hello()._replace(origin=0), self._own(), caller=True)
-            return hello.cluster == self._replica.cluster
-        except (NotAPeer, LinkLost, Refused):
-            return False
-        finally:
-            await _close(stream)
+    async def probe(self, stream: trio.abc.Stream, address: str, *, quietly: bool = False) -> Hello | None:
+        """The greeting of the node of this cluster that answers on a new connection, which is closed again.
+
+        `quietly`: a node of another cluster is to log no refusal.
+        """
+
+        def introduce(connection: trio.abc.Stream) -> Hello:
+            return self._hello(connection)._replace(origin=0)
+
+        # The node may be busy for seconds, with forty workers on two cores.
+        with trio.move_on_after(self._tuning.silent_ms / 1_000), suppress(NotAPeer, LinkLost, Refused):
+            link, _, hello = await self._knock(stream, address, introduce, FOREIGN if quietly else [])
+            await link.close()
+            return hello
+        return None
+
+    async def _knock(
+        self,
+        stream: trio.abc.Stream,
+        address: str,
+        introduce: Callable[[trio.abc.Stream], Hello],
+        excuses: Collection[bytes],
+    ) -> tuple[FrameStream, Hello, Hello]:
+        def note(connection: trio.abc.Stream) -> Hello:
+            self.streams.add(connection)
+            return introduce(connection)
+
+        self.streams.add(stream)
+        return await knock(stream, self._own(), note, self._connect, address, excuses)
 
     async def answer(self, stream: trio.abc.Stream, stranger: Stranger) -> Greeted | None:
         """Greet the caller of an accepted connection; None if it is no member, and is closed."""
@@ -147,12 +187,12 @@ class Admission:
             stranger.scope.deadline = trio.current_time() + self._tuning.silent_ms / 1_000
             with stranger.scope:
                 try:
-                    await check_opening(stream, self._own())
+                    credentials = await check_opening(stream, self._own())
                     stranger.spoke = True
                     stranger.scope.deadline = trio.current_time() + _PATIENCE * self._tuning.silent_ms / 1_000
-                    greeted = await self._greet(stream, stranger.source, caller=False)
+                    greeted = await self._welcome(stream, stranger.source, credentials)
                 except Refused as refused:
-                    failure = refused.reason
+                    failure = "" if refused.excused else refused.reason
                 except NotAPeer as error:
                     failure = str(error)
                 except LinkLost as lost:
@@ -172,23 +212,18 @@ class Admission:
             self.strangers.greeted(stranger.source)
         return greeted
 
-    async def _greet(self, stream: trio.abc.Stream, where: str, *, caller: bool) -> Greeted:
+    async def _welcome(self, stream: trio.abc.Stream, where: str, credentials: Credentials) -> Greeted:
         def introduce() -> Hello:
             self._met(stream)
-            if caller:
-                self._check_use(where)
-            return self.hello()
+            return self._hello(stream)
 
         tune(stream)
-        link, own, hello = await greet(stream, introduce, self._own(), caller=caller)
-        if not hello.origin:
-            raise LinkLost("it only asked whether a node is here")
-        link.raise_limit(LARGEST_FRAME)
+        greeted = _checked(*await greet(stream, introduce, credentials, caller=False), where)
         # On a busy machine the caller may have given up before the answer. This node may have dialled it meanwhile.
         # A dead link would replace that new one, again and again.
-        if not caller and await hung_up(stream):
+        if await hung_up(stream):
             raise LinkLost("closed before the answer")
-        return Greeted(link, f"{hello.name} at {where}", own, hello)
+        return greeted
 
     def _check_use(self, address: str) -> None:
         """Raises `LinkLost` if the member at `address` is connected by now.
@@ -197,7 +232,7 @@ class Admission:
         machine spend a third of their first seconds on links that are closed at once.
         """
         with self._lock:
-            if not self._replica.wants(address):
+            if not self._replica.links.directory.book.wants(address):
                 raise LinkLost("this member has called meanwhile")
 
     def _note_failure(self, source: str, why: str) -> None:
@@ -210,6 +245,39 @@ class Admission:
         text = "a connection ended by an error of this package or of the system; the node goes on"
         self._conditions.begin("connection", text, lasts_s=PASSING_S, error=error)
         return f"greeting failed: {type(error).__name__}"
+
+
+async def knock(
+    stream: trio.abc.Stream,
+    credentials: Credentials,
+    introduce: Callable[[trio.abc.Stream], Hello],
+    connect: Callable[[str], Awaitable[trio.abc.Stream | str]],
+    address: str,
+    excuses: Collection[bytes] = (),
+) -> tuple[FrameStream, Hello, Hello]:
+    """Greet as the caller, with one secret after the other. After an exception, no connection is left open."""
+    untried = list(credentials.choices or (credentials,))
+    while True:
+        choice = untried.pop(0)
+        try:
+            tune(stream)
+            expected = [*excuses, WRONG_SECRET] if untried else excuses
+            return await greet(stream, partial(introduce, stream), choice, caller=True, excuses=expected)
+        except BaseException as error:
+            await _close(stream)
+            if not (untried and isinstance(error, Refused) and error.code == WRONG_SECRET):
+                raise
+        again = await connect(address)
+        if isinstance(again, str):
+            raise LinkLost(again)
+        stream = again
+
+
+def _checked(link: FrameStream, own: Hello, hello: Hello, where: str) -> Greeted:
+    if not (hello.origin or hello.follows):
+        raise LinkLost("it only asked whether a node is here")
+    link.raise_limit(LARGEST_FRAME)
+    return Greeted(link, f"{hello.name} at {where}", own, hello)
 
 
 async def _close(stream: trio.abc.Stream) -> None:

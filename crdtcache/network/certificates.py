@@ -15,6 +15,7 @@ This module imports `cryptography`, so import it only if a node has a secret or 
 
 from __future__ import annotations
 
+import codecs
 import hashlib
 import os
 import ssl
@@ -25,6 +26,7 @@ from datetime import datetime
 from fnmatch import fnmatchcase
 from functools import lru_cache
 from pathlib import Path
+from typing import NoReturn
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -51,21 +53,27 @@ def _derived(secret: bytes, cluster: str) -> bytes:
 
 @lru_cache(64)
 def from_secrets(secrets: tuple[bytes, ...], cluster: str) -> Credentials:
-    """The credentials of a node that shows the first secret and accepts all of them.
+    """The credentials of a node that accepts all these secrets, and can show each of them (`choices`).
 
     Made once per process and its forks. Example: `from_secrets((b"new", b"old"), "shop")` during a rotation.
     """
+    # A secret with its quotes is shown before the clean one. Nodes of release 0.2.0 know only that, and log a refusal.
+    ordered = sorted(secrets, key=lambda secret: secret == secrets[0] or secrets[0] not in secret)
     with unforked:
-        derived = [_derived(secret, cluster) for secret in secrets]
+        derived = [_derived(secret, cluster) for secret in ordered]
         authorities = [Ed25519PrivateKey.from_private_bytes(each[:_KEY_BYTES]) for each in derived]
-        own = Ed25519PrivateKey.generate()
-        shown = _signed(own, x509.Name([]), authorities[0], ca=False).public_bytes(Encoding.PEM)
-        key = own.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         accepted = b"".join(_signed(a, _name(a), a, ca=True).public_bytes(Encoding.DER) for a in authorities)
-        with _file(shown + key) as path:
-            server, client = (_context(path, None, accepted, server=server) for server in (True, False))
-        tags = tuple(each[_KEY_BYTES:] for each in derived)
-        return Credentials("secret=", tags, server, client, session=family_session(server, client))
+        choices = [_showing(a, each[_KEY_BYTES:], accepted) for a, each in zip(authorities, derived, strict=True)]
+    return choices[0]._replace(choices=tuple(choices))
+
+
+def _showing(authority: Ed25519PrivateKey, tag: bytes, accepted: bytes) -> Credentials:
+    own = Ed25519PrivateKey.generate()
+    shown = _signed(own, x509.Name([]), authority, ca=False).public_bytes(Encoding.PEM)
+    key = own.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    with _file(shown + key) as path:
+        server, client = (_context(path, None, accepted, server=server) for server in (True, False))
+    return Credentials("secret=", (tag,), server, client, session=family_session(server, client))
 
 
 def _name(key: Ed25519PrivateKey) -> x509.Name:
@@ -109,10 +117,33 @@ def _file(content: bytes) -> Iterator[str]:
 
 
 def _context(cert: str, key: str | None, authorities: bytes | str, *, server: bool) -> ssl.SSLContext:
+    """`authorities`: their certificates in DER, or the path of a PEM file, in which OpenSSL skips any comment."""
     made = context(server=server)
-    made.load_cert_chain(cert, key)
-    made.load_verify_locations(cadata=authorities)
+    made.load_cert_chain(cert, key, password=_no_password)
+    if isinstance(authorities, bytes):
+        made.load_verify_locations(cadata=authorities)
+    else:
+        made.load_verify_locations(cafile=authorities)
     return made
+
+
+def _no_password() -> NoReturn:
+    """Without this function, OpenSSL would ask on the terminal and wait for ever."""
+    raise ValueError("key= is encrypted: `openssl pkey -in OLD -out NEW` writes it without a password")
+
+
+def _pem(argument: str, path: str, label: str) -> bytes:
+    """The content of a file that has a PEM block with this `label`. Raises ValueError, which says what it has else."""
+    content = Path(path).read_bytes()
+    if f"{label}-----".encode() in content:
+        return content
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        why = "it is UTF-16; save it as UTF-8"
+    elif content.startswith(b"\x30\x82"):
+        why = "it seems to be DER or PKCS #12; convert it with `openssl`"
+    else:
+        why = "it has other content" if content.strip() else "it is empty"
+    raise ValueError(f"{argument}= has no {label.lower()} in PEM: {why}")
 
 
 class FromFiles:
@@ -131,7 +162,7 @@ class FromFiles:
                 with unforked:
                     self._current = self._read()
                 self._state = state
-        except (OSError, ValueError) as error:  # of `ssl` too
+        except Exception as error:  # noqa: BLE001 - `ssl` and `cryptography` have many kinds for a bad file
             text = f"{self._files}: {error}"
             if self._current is None:
                 raise ConfigError(text) from None
@@ -140,8 +171,9 @@ class FromFiles:
 
     def _read(self) -> Credentials:
         ca, cert, key = self._files.paths
-        accepted = Path(ca).read_text()
-        own = names_of(x509.load_pem_x509_certificate(Path(cert).read_bytes()))
+        _pem("ca", ca, "CERTIFICATE")
+        _pem("key", key, "PRIVATE KEY")
+        own = names_of(x509.load_pem_x509_certificate(_pem("cert", cert, "CERTIFICATE")))
         names = self._files.names or own
         if not names:
             raise ValueError(f"cert={cert!r} has no name, so others could not be told apart: give names=")
@@ -152,7 +184,7 @@ class FromFiles:
                 return ""
             return f"its certificate is for {theirs}, and names= accepts {list(names)}"[:400]
 
-        server, client = (_context(cert, key, accepted, server=server) for server in (True, False))
+        server, client = (_context(cert, key, ca, server=server) for server in (True, False))
         return Credentials("tls=", (bytes(TAG_BYTES),), server, client, refusal)
 
 

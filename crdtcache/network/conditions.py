@@ -114,6 +114,13 @@ class Conditions:
             if subject not in lasting:
                 self.end(prefix + subject, f"{subject} {text}")
 
+    def note_clock(self, suspicion: str) -> None:
+        """Report once when the clock becomes suspect, and when its peers agree with it again."""
+        if not suspicion:
+            self.end("clock", "this clock agrees with its peers'")
+        elif "clock" not in self._kinds:
+            self.begin("clock", f"the clock is suspect: {suspicion}; see status()['clock']")
+
     def note(self, event: Event, own_name: str) -> None:
         """Log an event of the replica that an operator may want to know; some are conditions.
 

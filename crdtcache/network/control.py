@@ -19,14 +19,16 @@ import os
 import socket
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
 
 import trio
 
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.forks import close_in_children
-from crdtcache.process.own_sockets import check_own, directory, is_stale
+from crdtcache.process.own_sockets import LOOK_S, listen_at, own_directory, remove_if_left
+from crdtcache.process.system import Unsupported, close_here
 
 __all__ = ["Control"]
 
@@ -54,10 +56,10 @@ class Control:
 
     def open(self, conditions: Conditions) -> bool:
         """Open the socket, and return whether it is open. A failure becomes a condition."""
-        if not hasattr(socket, "AF_UNIX"):
-            return False
         try:
             self._path = self._bind()
+        except Unsupported:  # no problem of this node; the command says why it cannot ask
+            return False
         except OSError as error:
             self.abandon()
             conditions.begin("control", _FAILED, warn=False, error=error)
@@ -66,12 +68,19 @@ class Control:
         return True
 
     async def serve(self, conditions: Conditions) -> None:
-        """Answer requests at the open socket until cancelled. A failure becomes a condition."""
+        """Answer requests at the open socket until cancelled. A failure becomes a condition.
+
+        Many systems clean the folder for temporary files. If the socket is removed, it is opened again.
+        """
         own = self._socket
         assert own is not None, "`open` comes first"
         try:
-            listener = trio.SocketListener(trio.socket.from_stdlib_socket(own))
-            await trio.serve_listeners(self._converse, [listener])
+            async with trio.open_nursery() as conversations:
+                while True:
+                    await self._accept_while_there(own, conversations)
+                    while not self.open(conditions):  # noqa: ASYNC110 - there is no event for it
+                        await trio.sleep(LOOK_S)
+                    own = cast("socket.socket", self._socket)
         except* Exception as error:  # noqa: BLE001 - the node works without it
             conditions.begin("control", _FAILED, warn=False, error=error)
         finally:
@@ -81,25 +90,28 @@ class Control:
                     self._path.unlink()
                 self.abandon()
 
+    async def _accept_while_there(self, own: socket.socket, conversations: trio.Nursery) -> None:
+        listener = trio.SocketListener(trio.socket.from_stdlib_socket(own))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(trio.serve_listeners, self._converse, [listener], handler_nursery=conversations))
+            await trio.sleep(LOOK_S)
+            while self._path.exists():  # noqa: ASYNC110 - there is no event for it
+                await trio.sleep(LOOK_S)
+            nursery.cancel_scope.cancel()
+
     def abandon(self) -> None:
         """Close the socket in this process only. The parent of a fork goes on serving it."""
         own, self._socket = self._socket, None
-        number = own.detach() if own is not None else -1
-        if number >= 0:
-            os.close(number)
+        if own is not None:
+            close_here(own)
 
     def _bind(self) -> Path:
-        place = directory()
-        place.mkdir(mode=0o700, exist_ok=True)
-        check_own(place)
-        _remove_stale(place)
-        path = place / f"{os.getpid()}-{self._origin:016x}"[:-8]
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._socket.bind(str(path))
-        path.chmod(0o600)
-        self._socket.listen()
-        # Renamed only now. So a socket with this suffix that refuses a connection is always stale.
-        return path.rename(path.with_suffix(".sock"))
+        place = own_directory()
+        for other in place.glob("*.sock"):
+            remove_if_left(other, refused=False)
+        path = place / f"{os.getpid()}-{self._origin >> 32:08x}.sock"
+        self._socket = listen_at(path)
+        return path
 
     async def _converse(self, stream: trio.SocketStream) -> None:
         close_in_children(stream.socket)
@@ -143,13 +155,3 @@ async def _send_all(stream: trio.SocketStream, answers: _Changes) -> None:
             async for answer in answers:
                 await stream.send_all(json.dumps(answer).encode() + b"\n")
         nursery.cancel_scope.cancel()
-
-
-def _remove_stale(place: Path) -> None:
-    """Remove the sockets of processes that were killed."""
-    for path in place.glob("*.sock"):
-        try:
-            os.kill(int(path.name.partition("-")[0]), 0)
-        except (OSError, ValueError):
-            if is_stale(path):  # not so for a process of another container that shares this directory
-                path.unlink(missing_ok=True)

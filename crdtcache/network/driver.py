@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import itertools
 import logging
-import os
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
@@ -25,9 +24,9 @@ from typing import Any
 
 import trio
 
-from crdtcache.core.messages import Hello
 from crdtcache.core.outcome import Change, Dial, Event, LinkBroken
 from crdtcache.core.replica import Replica
+from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
 from crdtcache.network.admission import Greeted
 from crdtcache.network.client_port import ClientPorts
@@ -38,13 +37,15 @@ from crdtcache.network.goodbye import STOP_S, hand_over
 from crdtcache.network.link import HEADER, SEND_BYTES, LinkLost, Traffic, Wire
 from crdtcache.network.listener import Doors
 from crdtcache.network.local_nodes import nodes
+from crdtcache.network.reach import Reach
 from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wait import Waiters
 from crdtcache.tuning import Tuning
 
 __all__ = ["Driver"]
 
 _TURN_NS = 5_000_000  # of merging before other tasks run
-_HEIR_S = 3.0  # a full node that leaves waits so long until another process of its host has taken over
+_SHORT_BYTES = 256  # that a reader sends by itself
 _FUTILE_NS = 1_000_000  # of work for one read that changed nothing; after more, its link rests
 
 _log = logging.getLogger("crdtcache")
@@ -52,11 +53,11 @@ _log.addHandler(logging.NullHandler())
 
 
 class Driver:
-    """Runs one replica on trio. All methods except `wake` and `soon` belong to the thread of `run`.
+    """Runs one replica on trio. All methods except `wake`, `flush` and `soon` belong to the thread of `run`.
 
     `lock` guards the replica. `deliver` gets every event, outside the lock, in the thread of `run`. `control` and
-    `clients`: the ports for the `crdtcache` command and for other programs. `tick`: called often. `leave`: called until
-    it returns True, before the entries are handed over; `left` after that. `doors`: arguments of `Doors`.
+    `clients`: the ports for the `crdtcache` command and for other programs. `tick`: called often. `take_follower`: gets
+    the connection of each follower. `waiters`: callers that wait for answers of peers. `doors`: arguments of `Doors`.
     """
 
     def __init__(
@@ -70,8 +71,8 @@ class Driver:
         control: Control | None = None,
         clients: ClientPorts | None = None,
         tick: Callable[[], object] = lambda: None,
-        leave: Callable[[], bool] = lambda: True,
-        left: Callable[[], object] = lambda: None,
+        take_follower: Callable[[Greeted], None] = lambda _: None,
+        waiters: Waiters | None = None,
         **doors: Any,
     ) -> None:
         self._replica = replica
@@ -79,9 +80,10 @@ class Driver:
         self._clock = clock
         self._deliver = deliver
         self._tuning = tuning if tuning is not None else replica.tuning
+        self._waiters = waiters if waiters is not None else Waiters()
         self._direct = DirectSender(replica, lock, clock)
         self._doors = Doors(replica, lock, clock, tuning=self._tuning, **doors)
-        self._control, self._tick, self._leave, self._left = control, tick, leave, left
+        self._control, self._tick, self._take_follower = control, tick, take_follower
         self.clients = clients if clients is not None else ClientPorts()
         self.conditions = self._doors.conditions  # of this node, also those of the supervisor
         self._numbers = itertools.count(1)
@@ -101,7 +103,7 @@ class Driver:
         self._timer = trio.lowlevel.ParkingLot()
         self._leaving = False
         with self._lock:
-            self._replica.stopped(self._clock.reading())
+            self._replica.links.stopped(self._clock.reading())
 
     @property
     def address(self) -> str:
@@ -114,20 +116,32 @@ class Driver:
         return self._nursery is not None
 
     @property
-    def refused(self) -> tuple[str, bool]:
-        """The reason why a peer refuses this node, "" if none does; and whether all seeds refuse it."""
-        return self._doors.refusal()
+    def refusal(self) -> str:
+        """The reason why a peer refuses this node; "" if none does."""
+        return self._doors.refusal
 
     @property
     def names_only_itself(self) -> bool:
         """Whether every address of every peer that was given is this node, and no other node of this host may call."""
-        return self._doors.awaited is False and self._doors.only_itself
+        return self._doors.only_itself
 
     def wake(self) -> None:
         """Wake the writers after a write. Any thread may call it. It is cheap. Call it if `asleep`."""
+        if threading.get_ident() in self._waiters.holding:
+            self._waiters.unsent = True
+        else:
+            self._send(urgent=False)
+
+    def flush(self) -> None:
+        """As `wake`, for a caller that is about to wait for the answer. If possible, its own thread sends."""
+        self._send(urgent=True)
+
+    def _send(self, *, urgent: bool) -> None:
         # In the thread of `run`, all writes of a task are sent together. A finalizer may have interrupted trio itself
         # there, so the writers are never woken at once.
-        if self.asleep and (threading.get_ident() == self._thread or not self._direct.send(self._parked, self.soon)):
+        inside = threading.get_ident() == self._thread
+        self._waiters.unsent = False
+        if self.asleep and (inside or not self._direct.send(self._parked, self.soon, urgent=urgent)):
             self.asleep = False
             self.soon(self._ring)
 
@@ -162,6 +176,9 @@ class Driver:
                 self._thread = threading.get_ident()
                 nursery.start_soon(self._doors.stand, self._take_link, self._retime)
                 nursery.start_soon(self._keep_time)
+                self._reach = Reach(self._replica, self._lock, self.conditions, self._doors.ask)
+                if not self._doors.shared:  # a firewall may allow only the port of the first worker
+                    nursery.start_soon(self._reach.watch)
                 if self._control is not None and self._control.open(self.conditions):
                     nursery.start_soon(self._control.serve, self.conditions)
                 self.clients.start(nursery, self.conditions)
@@ -177,8 +194,8 @@ class Driver:
             self.clients.open(shared=self._doors.shared)
         except ConfigError:
             others: list[object] = []
-            with suppress(OSError):  # the folder with their sockets may belong to another user
-                others += await trio.to_thread.run_sync(nodes, self._replica.cluster) if os.name == "posix" else []
+            with suppress(OSError, RuntimeError):  # their folder may belong to another user; no more threads
+                others += await trio.to_thread.run_sync(nodes, self._replica.profile.cluster)
             self.clients.open(shared=bool(others))  # the former owner may have ended meanwhile
 
     async def stop(self, seconds: float = STOP_S) -> None:
@@ -188,16 +205,12 @@ class Driver:
         if nursery is None or self._leaving:  # everything is handed over already
             return
         end = trio.current_time() + seconds
-        with trio.move_on_after(min(0.3 * seconds, _HEIR_S)):
-            while not self._leave():  # noqa: ASYNC110 - there is no event for it, and this runs only once
-                await trio.sleep(0.01)
         await self.clients.stop()  # or they would be told of writes that no peer gets
         await hand_over(self._replica, self._lock, self._clock, self._rouse, seconds)
         self._leaving = True
         self._doors.close()
-        self._left()
         with self._lock:
-            self._replica.leave()
+            self._replica.links.leave()
         self._ring()
         with trio.move_on_at(end):
             while self._wires:  # noqa: ASYNC110 - several tasks may stop it at once
@@ -219,6 +232,10 @@ class Driver:
 
     def _take_link(self, greeted: Greeted, dialed: str | None) -> None:
         assert self._nursery is not None, "doors are open only while the driver runs"
+        if greeted.hello.follows:
+            self._take_follower(greeted)
+            self._nursery.start_soon(greeted.link.close)  # it does nothing if the socket was taken
+            return
         self._nursery.start_soon(self._serve, Wire(next(self._numbers), *greeted[:2]), *greeted[2:], dialed)
 
     @trio.lowlevel.enable_ki_protection
@@ -233,7 +250,9 @@ class Driver:
         try:
             with self._lock:
                 reading = self._clock.reading()
-                reason = self._replica.connected(wire.number, hello, reading, dialed=dialed, greeted_as=own.origin)
+                reason = self._replica.links.connected(
+                    wire.number, hello, reading, dialed=dialed, greeted_as=own.origin
+                )
                 events = self._replica.take_events()
             if reason is None:
                 self._wires[wire.number] = wire
@@ -246,15 +265,15 @@ class Driver:
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(self._write, wire)
                         nursery.start_soon(self._read, wire)
+                        nursery.start_soon(self._reach.check, wire.number, hello, dialed)
             else:
                 _log.debug("link to %s not needed: %s", wire.name, reason)
-                self._doors.await_neighbours()
         finally:
             with self._lock:  # no other thread sends on this socket from here on
                 self._parked.pop(wire.number, None)
             await wire.link.close()
             with self._lock:  # also if `connected` failed in the middle
-                self._replica.disconnected(wire.number, self._clock.reading(), wire.reason or "stopped")
+                self._replica.links.disconnected(wire.number, self._clock.reading(), wire.reason or "stopped")
                 events = self._replica.take_events()
             if self._wires.pop(wire.number, None) is not None:
                 self._doors.count(len(self._wires))
@@ -301,41 +320,45 @@ class Driver:
         held = self._replica.map
         try:
             while True:
-                began = futile_ns = 0
+                began, futile_ns, plain = 0, 0, True
                 for frame in await wire.link.receive_some():
                     with self._lock:
                         reading = self._clock.reading()
-                        changes = held.replaced
-                        self._replica.receive(wire.number, frame, reading)
-                        if held.replaced == changes:
+                        changes = held.journal.replaced
+                        plain = self._replica.receive(wire.number, frame, reading) and plain
+                        if held.journal.replaced == changes:
                             futile_ns += self._clock.reading().mono_ns - reading.mono_ns
                         events = self._replica.take_events()
-                    self._act(events)
+                    if events:
+                        self._act(events)
                     began = began or reading.mono_ns
                     if reading.mono_ns - began > _TURN_NS:
                         began = 0
                         self._rouse()
                         await trio.lowlevel.checkpoint()
                 self._rouse()
-                self._retime()
+                if not plain:  # plain writes leave the timer asleep, as own ones do
+                    self._retime()
+                self._waiters.ring()
                 if futile_ns > _FUTILE_NS:
                     await trio.sleep(futile_ns / 1e9)
         except LinkLost as lost:
             wire.end(str(lost))
 
     def _rouse(self) -> None:
-        """Wake the sleeping writers that have something to send. Most messages need no answer."""
+        """Wake the sleeping writers that have something to send. Most messages need no answer.
+
+        A short answer, such as a receipt, is sent at once. Waking its writer would take three turns of the loop.
+        """
         with self._lock:
             ready = self._replica.ready()
         for number in ready:
             with self._lock:
                 wire = self._parked.get(number)  # None: its writer is awake, and sleeps only when nothing is left
-                frame = self._replica.poll(number, self._clock.reading()) if wire is not None else None
-                events = self._replica.take_events()
-                if wire is not None and frame is not None:
-                    wire.made.append(frame)
+                if wire is not None and not self._direct.drain(wire, self._clock.reading(), _SHORT_BYTES):
                     del self._parked[number]
                     wire.bell.unpark()
+                events = self._replica.take_events()
             self._act(events)
 
     def _ring(self) -> None:
@@ -360,7 +383,8 @@ class Driver:
                     self._replica.advance(reading)
                 events = self._replica.take_events()
             self._act(events)
-            self._doors.note_clock(self._replica.correction)
+            self.conditions.note_clock(self._replica.correction.reason)
+            self._doors.look_for_neighbours()
             self._tick()
             if late:
                 self._rouse()

@@ -35,11 +35,11 @@ async def hand_over(
 
     def owes(*, expected: bool = False) -> bool:
         with lock:
-            return replica.owes() and (not expected or replica.expects(clock.reading()))
+            return replica.handover.owes() and (not expected or replica.handover.expects(clock.reading()))
 
     def is_done() -> bool:
         with lock:
-            done = replica.hand_over(clock.reading())
+            done = replica.handover.step(clock.reading())
         rouse()
         return done
 
@@ -55,5 +55,8 @@ async def hand_over(
         _log.warning("closing with unsent writes: peers may lack the latest changes")
     if not is_done():
         with lock:
-            count = replica.left_behind()
-        _log.warning("closing before another node had everything: %d values may be lost", count)
+            count = replica.handover.left_behind()
+        if count:
+            _log.warning("closing before another node had everything: %d values may be lost", count)
+        else:
+            _log.warning("closing before another node confirmed the latest deletes and touches; it has all values")

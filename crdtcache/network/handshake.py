@@ -6,6 +6,7 @@
     HELLO                       ->
                                                 <-  HELLO
                                                 <-  or, at any time, REFUSED {four letters}, and the end
+    SORRY {four letters}        ->                                  after a refusal that needs no warning in the log
 
 A listener sends nothing to a stranger. The tag comes from the secret. Without it, no byte reaches a parser, not even
 that of TLS. The tag is no proof, because an attacker on the path can copy it; the certificates are. A HELLO is a row of
@@ -19,21 +20,23 @@ from __future__ import annotations
 
 import hmac
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import NoReturn, get_type_hints
 
 import trio
 
-from crdtcache.core.messages import Hello
+from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError, JoinRefused
-from crdtcache.network.link import FrameTooLong, Link, LinkLost
+from crdtcache.network.link import FrameStream, FrameTooLong, LinkLost
 from crdtcache.network.tls import TAG_BYTES, Credentials, TlsStream
 
 __all__ = [
+    "FOREIGN",
     "GREETING_BYTES",
     "MAGIC",
     "OPENING_BYTES",
+    "WRONG_SECRET",
     "NotAPeer",
     "Refused",
     "check_hello",
@@ -46,6 +49,7 @@ __all__ = [
 GREETING_BYTES = 4_096  # the greatest frame before trust
 MAGIC = b"crdtcache"
 OPENING_BYTES = len(MAGIC) + 1 + TAG_BYTES
+WRONG_SECRET = b"KEY!"
 _TEXT = 255  # the longest name or address, in characters
 _REFUSING_S, _REFUSING_READS = 1.0, 4  # the most that one refusal costs
 _FIELDS = get_type_hints(Hello)
@@ -54,12 +58,15 @@ _NETWORK = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 # Read as the length of a frame, each is far above the limit.
 _REFUSALS = {
-    b"KEY!": "wrong secret= (or another cluster=, from whose name its key is made too)",
+    WRONG_SECRET: "wrong secret= (or another cluster=, from whose name its key is made too)",
     b"CLUS": "another cluster=",
     b"WIRE": "no common wire version: one of both runs a much older crdtcache",
     b"NAME": "names= does not accept this certificate",
     **{b"IS:" + letter: f"the two are secured differently: {kind} there" for kind, letter in _KINDS.items()},
 }
+FOREIGN = [code for code in _REFUSALS if code not in (b"WIRE", b"NAME")]
+"""The refusals that a process cannot begin to give while it runs: it belongs to another cluster."""
+_SORRY = b"OOPS"
 _OTHERS = {b"HTTP": "HTTP", b"SSH-": "SSH", b"-ERR": "Redis"}  # the first bytes of other protocols
 
 
@@ -76,12 +83,16 @@ class Refused(JoinRefused):
 
     State: both sides know the reason.
     Do: close the link and log the reason. It contains no text of the other side.
+
+    `code`: the four letters, if any were sent. `excused`: the caller has said that it expected this refusal.
     """
 
-    def __init__(self, reason: str, *, here: bool) -> None:
+    def __init__(self, reason: str, *, here: bool, code: bytes = b"", excused: bool = False) -> None:
         super().__init__(reason)
         self.reason = reason
         self.here = here
+        self.code = code
+        self.excused = excused
 
 
 def check_hello(own: Hello) -> None:
@@ -95,11 +106,17 @@ def check_hello(own: Hello) -> None:
 
 
 async def greet(
-    stream: trio.abc.Stream, introduce: Callable[[], Hello], credentials: Credentials, *, caller: bool
-) -> tuple[Link, Hello, Hello]:
+    stream: trio.abc.Stream,
+    introduce: Callable[[], Hello],
+    credentials: Credentials,
+    *,
+    caller: bool,
+    excuses: Collection[bytes] = (),
+) -> tuple[FrameStream, Hello, Hello]:
     """Open a link on a new connection; returns it, the HELLO that was sent, and that of the other side.
 
-    `introduce` makes the HELLO when it is due, because it holds the time.
+    `introduce` makes the HELLO when it is due, because it holds the time. `excuses`: the refusals that a caller
+    expects, and answers with SORRY.
 
     Raises `Refused` (configurations differ), `NotAPeer` (not this protocol) and `LinkLost`. The caller limits the time,
     closes the stream after an exception, and raises the link's limit afterwards.
@@ -107,6 +124,9 @@ async def greet(
     try:
         return await (_call if caller else _answer)(stream, introduce, credentials)
     except FrameTooLong as error:
+        if error.start in excuses:
+            with suppress(LinkLost):
+                await _send(stream, _SORRY)
         _explain(error, credentials)
     except ssl.SSLError as error:
         _explain_tls(error)
@@ -114,14 +134,14 @@ async def greet(
 
 async def _call(
     stream: trio.abc.Stream, introduce: Callable[[], Hello], credentials: Credentials
-) -> tuple[Link, Hello, Hello]:
+) -> tuple[FrameStream, Hello, Hello]:
     opening = MAGIC + _KINDS[credentials.kind] + credentials.tags[0]
     if credentials.client is None:
         await _send(stream, opening)
     else:
         stream = TlsStream(stream, credentials.client, server=False, session=credentials.session, opening=opening)
         await _encrypt(stream, credentials)
-    link, own = Link(stream, GREETING_BYTES), introduce()
+    link, own = FrameStream(stream, GREETING_BYTES), introduce()
     await link.send([pack(own)])
     try:
         hello = unpack(await link.receive())
@@ -129,14 +149,17 @@ async def _call(
         if isinstance(stream, TlsStream) and stream.alert:  # in TLS 1.3 the caller hears only now if it was refused
             raise Refused(f"it does not accept this node's certificate: {stream.alert}", here=False) from None
         raise
-    _, reason = _mismatch(hello, own)
+    code, reason = _mismatch(hello, own)
     if reason:
-        raise Refused(reason, here=True)
+        raise Refused(reason, here=True, code=code)
     return link, own, hello
 
 
-async def check_opening(stream: trio.abc.Stream, credentials: Credentials) -> None:
-    """Read the first bytes of an accepted connection. Raises the same exceptions as `greet`, which comes next."""
+async def check_opening(stream: trio.abc.Stream, credentials: Credentials) -> Credentials:
+    """Read the first bytes of an accepted connection. Raises the same exceptions as `greet`, which comes next.
+
+    Returns the credentials that show the caller's own secret: it may know no other.
+    """
     opening = b""
     while len(opening) < OPENING_BYTES:
         try:
@@ -155,17 +178,19 @@ async def check_opening(stream: trio.abc.Stream, credentials: Credentials) -> No
         await _refuse(
             stream, b"IS:" + own_kind, f"the two are secured differently: {theirs} there, {credentials.kind} here"
         )
-    if not any(hmac.compare_digest(tag, accepted) for accepted in credentials.tags):
-        await _refuse(stream, b"KEY!")
+    fitting = [choice for choice in credentials.choices or (credentials,) if hmac.compare_digest(tag, choice.tags[0])]
+    if not fitting:
+        await _refuse(stream, WRONG_SECRET)
+    return fitting[0]
 
 
 async def _answer(
     stream: trio.abc.Stream, introduce: Callable[[], Hello], credentials: Credentials
-) -> tuple[Link, Hello, Hello]:
+) -> tuple[FrameStream, Hello, Hello]:
     if credentials.server is not None:
         stream = TlsStream(stream, credentials.server, server=True)
         await _encrypt(stream, credentials)
-    link = Link(stream, GREETING_BYTES)
+    link = FrameStream(stream, GREETING_BYTES)
     hello = unpack(await link.receive())
     own = introduce()
     code, reason = _mismatch(hello, own)
@@ -194,12 +219,15 @@ def _mismatch(hello: Hello, own: Hello) -> tuple[bytes, str]:
 
 async def _refuse(stream: trio.abc.Stream, code: bytes, reason: str = "") -> NoReturn:
     """Send the code, and wait until the other side has read it. Closing at once could reset the connection before."""
+    last = b""
     with trio.move_on_after(_REFUSING_S), suppress(*_NETWORK):
         await stream.send_all(code)
         for _ in range(_REFUSING_READS):
-            if not await stream.receive_some(GREETING_BYTES):
+            data = await stream.receive_some(GREETING_BYTES)
+            if not data:
                 break
-    raise Refused(reason or _REFUSALS[code], here=True)
+            last = bytes(data)
+    raise Refused(reason or _REFUSALS[code], here=True, code=code, excused=last.endswith(_SORRY))
 
 
 async def _send(stream: trio.abc.Stream, data: bytes) -> None:
@@ -213,7 +241,8 @@ def _explain(error: FrameTooLong, credentials: Credentials) -> NoReturn:
     """Raise the exception that the first four bytes of the other side stand for."""
     reason = _REFUSALS.get(error.start)
     if reason is not None:
-        raise Refused(f"{reason}, {credentials.kind} here" if error.start.startswith(b"IS:") else reason, here=False)
+        here = f", {credentials.kind} here" if error.start.startswith(b"IS:") else ""
+        raise Refused(reason + here, here=False, code=error.start)
     other = _OTHERS.get(error.start)
     raise NotAPeer(f"it speaks {other}, not crdtcache" if other else f"it does not speak this protocol: {error}")
 
@@ -240,6 +269,8 @@ def unpack(frame: bytes) -> Hello:
     values: list[str | int] = []
     start = 0
     for name, kind in _FIELDS.items():
+        if start == len(frame) and name in Hello._field_defaults:
+            break  # an earlier release
         stop = start + 2 + int.from_bytes(frame[start : start + 2], "big")
         value = _value(frame[start + 2 : stop], kind) if start + 2 <= stop <= len(frame) else None
         if value is None:

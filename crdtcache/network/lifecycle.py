@@ -24,9 +24,11 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from crdtcache.errors import ConfigError, WouldBlock
+from crdtcache.network.stages import Disk, Running, Shifting, Stage
+from crdtcache.process.exits import needed_at_exit
 from crdtcache.process.forks import free, notice, watch_forks
 from crdtcache.process.host import check_host
 from crdtcache.process.loops import aside, event_loop
@@ -36,8 +38,6 @@ from crdtcache.process.wake import Waiter, Wakeable
 if TYPE_CHECKING:
     from trio.lowlevel import TrioToken
 
-    from crdtcache.network.conditions import Conditions
-    from crdtcache.network.driver import Driver
     from crdtcache.network.thread import NetworkThread
 
 __all__ = ["Life"]
@@ -45,42 +45,11 @@ __all__ = ["Life"]
 _log = logging.getLogger("crdtcache")
 
 
-class Disk(Protocol):
-    """The file in which a node keeps its entries (`crdtcache.storage`)."""
-
-    @property
-    def locks(self) -> list[Any]:
-        """While these are held, the process may fork."""
-        ...
-
-    @property
-    def conditions(self) -> Conditions:
-        """The current problems of the disk."""
-        ...
-
-    @property
-    def state(self) -> str | None:
-        """One word for the work of this process with the file."""
-        ...
-
-    def start(self) -> None:
-        """Read the file, and save changes from now on."""
-        ...
-
-    def close(self) -> None:
-        """Save the last changes."""
-        ...
-
-    def after_fork(self) -> None:
-        """In the child: leave the file to the parent."""
-        ...
-
-
 class Life:
     """Starts and ends the driver of one node.
 
-    `make` returns a new driver. `attach` is called with the object that a write must wake. `share` is called before a
-    fork of a process with a running node. `renew` is called in the child. Its arguments are the address of the parent,
+    `make` returns the runner of its drivers. `attach` is called with the object that a write must wake. Call `use`
+    before anything else. `renew` is called in a forked child. Its arguments are the address of the parent,
     if that ran, and whether the fork came in the middle of a change. `lock` is that of the node, and `also` another
     lock that is held during a fork.
 
@@ -90,9 +59,8 @@ class Life:
 
     def __init__(
         self,
-        make: Callable[[], Driver],
+        make: Callable[[], Shifting],
         attach: Callable[[Wakeable | None], None],
-        share: Callable[[], None],
         renew: Callable[[str | None, bool], None],
         lock: AbstractContextManager[object],
         also: AbstractContextManager[object],
@@ -100,14 +68,15 @@ class Life:
         thread: bool | None,
         switch_s: float,
     ) -> None:
-        self.driver: Driver | None = None
+        self.roles: Stage
+        self._shifts: Shifting | None = None
+        self._wakeable: Wakeable | None = None
         self.prepare: Callable[[], object] = lambda: None  # called before each fork; saves each child work
         self.began = False  # whether it ever ran
         self.disk: Disk | None = None
         self._wrote: Callable[[], bool] = lambda: False
         self._make = make
         self._attach = attach
-        self._share = share
         self._renew = renew
         self._lock = lock
         self._also = also
@@ -123,12 +92,34 @@ class Life:
         self._token: TrioToken | None = None  # of the trio run that the block is in
         self._host: object = None  # the trio task that the block is in
         self._moves = False  # that task is starting or ending it, and other tasks wait
-        watch_forks(self)
+        needed_at_exit(lock)
+
+    @property
+    def driver(self) -> Running | None:
+        """The driver of the current role, from a start until the end."""
+        shifts = self._shifts
+        return shifts.driver if shifts is not None else None
+
+    def attach(self, wakeable: Wakeable | None) -> None:
+        """From now on, writes wake this."""
+        self._wakeable = wakeable
+        self._attach(wakeable)
+
+    def wakeable(self) -> Wakeable | None:
+        """The object that writes wake, while the node is started."""
+        return self._wakeable if self._shifts is not None else None
 
     @property
     def running(self) -> bool:
         """Whether the network is up. False while it waits to be started again after a failure."""
-        return self.driver is not None and self.driver.running
+        shifts = self._shifts
+        return shifts is not None and shifts.running
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the driver listens, or has made its first attempt to follow."""
+        shifts = self._shifts
+        return shifts is not None and shifts.has_started
 
     @property
     def mode(self) -> str | None:
@@ -150,29 +141,39 @@ class Life:
         self._wrote = wrote
         _with_peers.add(self)
 
+    def use(self, roles: Stage) -> None:
+        """Complete this object."""
+        self.roles = roles
+        watch_forks(self)
+
     def never_sent(self) -> bool:
         """Whether this node has writes, and never ran."""
         return not self.began and self._wrote()
 
-    def _prepare(self) -> Driver:
+    def _prepare(self) -> Shifting:
         # Attached before it runs. Otherwise a local call that does housekeeping would take the events of the driver.
-        self.driver = self._make()
-        self._attach(self.driver)
+        try:
+            self._shifts = self._make()
+        except BaseException:
+            self._forget()
+            raise
         self.began = True
-        return self.driver
+        return self._shifts
 
     def _read_disk(self) -> None:
+        self.roles.choose()
         if self.disk is not None:
             self.disk.start()
 
     def _forget(self) -> None:
         """The end of a run. It waits for the disk."""
         try:
+            self.roles.release()
             if self.disk is not None:
                 self.disk.close()
         finally:  # a signal handler may raise meanwhile
-            self._attach(None)
-            self.driver = self._thread = self._token = self._host = None
+            self.attach(None)
+            self._shifts = self._thread = self._token = self._host = None
             if self._switched_s:
                 sys.setswitchinterval(self._switched_s)
                 self._switched_s = 0.0
@@ -183,26 +184,26 @@ class Life:
         """Returns the locks of this node. While they are held, none of its data is half changed."""
         self.prepare()
         _with_peers.discard(self)  # the children have its writes, and may send them
-        return [self._lock, self._also, *(self.disk.locks if self.disk is not None else ())]
+        return [self._lock, self._also, *self.roles.locks, *(self.disk.locks if self.disk is not None else ())]
 
     def at_fork(self) -> None:
         """The process forks now, and the locks are held."""
         if self.driver is not None:
-            self._share()  # the child will connect to this process, which has all this data
+            self.roles.share()  # the child will connect to this process, which has all this data
 
     def after_fork(self) -> None:
         """In a forked child: release what belongs to the parent, and become another member."""
-        driver, ran = self.driver, self._thread is not None
+        shifts, driver, ran = self._shifts, self.driver, self._thread is not None
         if self.disk is not None:
             self.disk.after_fork()
         free(self._also)
         half_changed = free(self._lock)
         self._turn = threading.RLock()
-        self._block = self._token = self._host = self._thread = self.driver = None
+        self._block = self._token = self._host = self._thread = self._shifts = None
         self._moves = False
         self._blocks.clear()  # they end in the parent; the last `with` of the child hands over its writes
-        if driver is not None:
-            driver.abandon()
+        if shifts is not None:
+            shifts.abandon()
         self._renew(driver.address if driver is not None and ran else None, half_changed)
 
     # ---- in a thread of its own -----------------------------------------------------------------------------------
@@ -231,12 +232,13 @@ class Life:
         except (RuntimeError, MemoryError) as error:
             # The system gives no thread. So no task can try again later; the next write or miss does it.
             self._again_s = time.monotonic() + thread.supervisor.failed(error)
-            self._attach(Waiter(self._start_again))
+            self.attach(Waiter(self._start_again))
             return
         except BaseException:
             self._forget()
             raise
-        self._attach(self.driver)
+        if isinstance(self._wakeable, Waiter):
+            self.attach(self.driver)
         if self._switch_s:
             self._switched_s = sys.getswitchinterval()
             sys.setswitchinterval(self._switch_s)
@@ -363,7 +365,7 @@ class Life:
 
         from crdtcache.network.goodbye import STOP_S
 
-        driver = self.driver
+        driver = self._shifts
         if driver is not None:
             await driver.stop(min(limit_s, STOP_S))
             while driver.running:  # it was cancelled, and is closing its sockets

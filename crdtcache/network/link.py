@@ -11,6 +11,7 @@ frames.
 
 from __future__ import annotations
 
+import abc
 import contextlib
 import os
 import socket
@@ -19,18 +20,22 @@ from collections.abc import Iterable
 
 import trio
 
+from crdtcache.process.system import POSIX
+
 __all__ = [
     "HEADER",
     "READ_BYTES",
     "SEND_BYTES",
     "FrameTooLong",
-    "Link",
+    "FrameStream",
     "LinkLost",
+    "Layer",
     "Splitter",
     "Traffic",
     "Wire",
     "hung_up",
     "joined",
+    "read_some",
     "tune",
 ]
 
@@ -84,6 +89,8 @@ class Splitter:
         if self._rest:
             self._rest += data
             data = self._rest
+        elif int.from_bytes(data[:HEADER]) == len(data) - HEADER <= self.limit:  # one whole frame, as on an idle link
+            return [bytes(data[HEADER:])]
         frames: list[bytes] = []
         limit = self.limit
         start, end = 0, len(data)
@@ -129,16 +136,47 @@ class Traffic:
         self.sent = self.received = 0
 
 
-class Link:
+class Layer(trio.abc.HalfCloseableStream):
+    """A stream that encodes its bytes for the `stream` below it."""
+
+    stream: trio.abc.Stream
+
+    @abc.abstractmethod
+    def encode_now(self, data: bytes) -> bytes | None:
+        """The bytes to send below for `data`, in any thread. None if it would have to wait for another thread."""
+
+
+async def read_some(stream: trio.abc.Stream) -> bytes | bytearray:
+    """As `stream.receive_some`. A socket is read only when it is readable.
+
+    Trio tries the read first. On an idle link that fails each time, and costs half as much as the frame that follows.
+    """
+    if not POSIX or not isinstance(stream, trio.SocketStream):
+        return await stream.receive_some(READ_BYTES)
+    while (number := stream.socket.fileno()) >= 0:
+        await trio.lowlevel.wait_readable(number)
+        try:
+            return os.read(stream.socket.fileno(), READ_BYTES)  # another task may have closed it meanwhile
+        except BlockingIOError:
+            continue
+    await trio.lowlevel.checkpoint()
+    raise trio.ClosedResourceError("the socket is closed")
+
+
+class FrameStream:
     """Frames over one stream. One task may receive and one may send at a time.
 
     `limit` is the greatest accepted frame in bytes. It may be raised when the peer is trusted.
+    `direct`: whether `send_now` can be used. It needs a socket, with or without a layer.
     """
 
-    __slots__ = ("_ready", "_splitter", "_stream", "traffic", "unsent")
+    __slots__ = ("_below", "_layer", "_ready", "_splitter", "direct", "stream", "traffic", "unsent")
 
     def __init__(self, stream: trio.abc.Stream, limit: int) -> None:
-        self._stream = stream
+        self.stream = stream
+        self._layer = stream if isinstance(stream, Layer) else None
+        self._below = stream if self._layer is None else self._layer.stream
+        self.direct = POSIX and isinstance(self._below, trio.SocketStream)
         self.traffic = Traffic()
         self.unsent = b""  # the rest of what `send_now` could not send; the next `send` begins with it
         self._splitter = Splitter(limit)
@@ -180,7 +218,7 @@ class Link:
         if self._splitter.stuck:
             self._splitter.feed(b"")
         try:
-            data = await self._stream.receive_some(READ_BYTES)
+            data = await read_some(self.stream)
         except _NETWORK as error:
             raise LinkLost(f"reading failed: {_cause(error)}") from None
         if not data:
@@ -192,36 +230,42 @@ class Link:
         """Send some frames at once. Returns when the kernel has them. Raises `LinkLost`."""
         unsent, self.unsent = self.unsent, b""
         try:
-            data = unsent + joined(frames)
+            if unsent:
+                await self._below.send_all(unsent)
+            data = joined(frames)
             self.traffic.sent += len(data)
-            await self._stream.send_all(data)
+            await self.stream.send_all(data)
         except _NETWORK as error:
             raise LinkLost(f"sending failed: {_cause(error)}") from None
 
-    @property
-    def direct(self) -> bool:
-        """Whether `send_now` works: on a plain socket, which needs no other thread."""
-        return os.name == "posix" and isinstance(self._stream, trio.SocketStream)
+    def send_now(self, frame: bytes) -> bool:
+        """Send one frame without waiting, in any thread. False if it is left to `send`.
 
-    def send_now(self, frame: bytes) -> None:
-        """Send one frame without waiting, in any thread. No `send` may be under way. The rest goes to `unsent`."""
-        data = joined([frame])
-        sent = 0
-        with contextlib.suppress(OSError):  # full, or broken: the next `send` finds out
-            sent = os.write(self._stream.socket.fileno(), data)  # type: ignore[attr-defined]
-        self.traffic.sent += sent
-        self.unsent = data[sent:]
+        No `send` may be under way, and nothing may be `unsent`. What the kernel does not take goes there.
+        """
+        plain = len(frame).to_bytes(HEADER) + frame
+        data = plain if self._layer is None else self._layer.encode_now(plain)
+        if data is None:
+            return False
+        try:
+            self.unsent = data[os.write(self._below.socket.fileno(), data) :]  # type: ignore[attr-defined]
+        except OSError as error:  # full, or broken: the next `send` finds out
+            if error.errno is None:  # a signal handler has raised it, perhaps after the write
+                raise
+            self.unsent = data
+        self.traffic.sent += len(plain)
+        return True
 
     async def finish(self) -> None:
         """Tell the other side that nothing follows. The link can still receive."""
-        if isinstance(self._stream, trio.abc.HalfCloseableStream):
+        if isinstance(self.stream, trio.abc.HalfCloseableStream):
             with contextlib.suppress(*_NETWORK):
-                await self._stream.send_eof()
+                await self.stream.send_eof()
 
     async def close(self) -> None:
         """Close at once, without waiting for the network. Works in a cancelled task too."""
         with trio.CancelScope(shield=True):
-            await trio.aclose_forcefully(self._stream)
+            await trio.aclose_forcefully(self.stream)
 
 
 def _cause(error: BaseException) -> str:
@@ -257,7 +301,7 @@ class Wire:
 
     __slots__ = ("bell", "link", "made", "name", "number", "reason", "scope")
 
-    def __init__(self, number: int, link: Link, name: str) -> None:
+    def __init__(self, number: int, link: FrameStream, name: str) -> None:
         self.number = number
         self.link = link
         self.name = name

@@ -17,28 +17,29 @@ from __future__ import annotations
 
 import copy
 import logging
-import os
 import random
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from typing import TypeAlias
 
 import trio
 
 from crdtcache.config.addresses import Address, parse
 from crdtcache.config.xdist import WORKER
-from crdtcache.core.members.correction import Correction
 from crdtcache.core.replica import Replica
+from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
 from crdtcache.network import transport as discovery
 from crdtcache.network.admission import Admission, Greeted
 from crdtcache.network.conditions import Conditions
 from crdtcache.network.handshake import check_hello
-from crdtcache.network.local_nodes import nodes
+from crdtcache.network.neighbours import await_neighbours
 from crdtcache.network.quotas import Stranger
+from crdtcache.network.reach import learn_own_address
 from crdtcache.network.tls import NONE, CredentialSource
-from crdtcache.network.transport import FULL, Listening, PortTaken, Seeds, SeedSource, Transport
+from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken, Seeds, SeedSource, Transport
 from crdtcache.process.clocks import TimeSource
+from crdtcache.process.system import close_here
 from crdtcache.tuning import Tuning
 
 __all__ = ["Doors", "OnLink"]
@@ -77,7 +78,6 @@ class Doors:
         self.address = ""  # the "host:port" where it listens, once open
         self.conditions = Conditions()
         self.found: list[str] = []  # the addresses of all seeds; empty while any seed has none
-        self.awaited: bool | None = None  # whether other nodes of this host may still call; None: not looked for yet
         self._replica = replica
         self._lock = lock
         self._clock = clock
@@ -88,25 +88,29 @@ class Doors:
         self._parent = parent
         self._tuning = tuning
         self._transport = transport
-        self._given = str(parse(replica.advertise, "advertise=")) if replica.advertise else ""
+        self._given = str(parse(replica.profile.advertise, "advertise=")) if replica.profile.advertise else ""
         if self._given and parse(self._given, "advertise=").wildcard:
-            raise ConfigError(f"advertise={replica.advertise!r} is a place to listen, not one to call")
-        check_hello(replica.hello(clock.reading()))
+            raise ConfigError(f"advertise={replica.profile.advertise!r} is a place to listen, not one to call")
+        check_hello(replica.links.hello(clock.reading()))
         self._admission = self._new_admission()
         self._listening: Listening | None = None
         self._nursery: trio.Nursery | None = None
-        self._suspect = False
+        self._unasked = False
         self._links = 0
         self._fewer = trio.Event()
 
     def _new_admission(self) -> Admission:
         credentials = self._credentials or (lambda: NONE)
-        met = self._learn_own_address
-        return Admission(self._replica, self._lock, self._clock, credentials, self._tuning, self.conditions, met)
+        calls = self._learn_own_address, self._connect
+        return Admission(self._replica, self._lock, self._clock, credentials, self._tuning, self.conditions, *calls)
+
+    async def _connect(self, address: str) -> trio.abc.Stream | str:
+        return await self._transport.call(address, self._tuning.dial_timeout_ms / 1_000, self._limiter)
 
     async def open(self) -> None:
         """Listen as `listen` says. Raises `ConfigError`, with nothing left open."""
         former, self._listening = self._listening, None
+        self._limiter = trio.CapacityLimiter(_MOST_RESOLVERS)
         self.address = ""
         advertise = self._given
         if self._credentials is not None:
@@ -123,19 +127,17 @@ class Doors:
                 advertise = self.address
             _log.info("listening at %s", self.address)
             if listening.taken is not None:
-                chosen = f"port {listening.taken.port} was taken, so {self.address} was chosen"
-                _log.info("%s", chosen)
-                if self._listen == "auto" and not (self._seeds or self._parent):
-                    text = f"{chosen}, and without peers= it calls no node: give peers=['localhost'] to meet the first"
-                    self.conditions.begin("alone", text, warn=False)
+                _log.info("port %d was taken, so %s was chosen", listening.taken.port, self.address)
                 given = parse(advertise, "advertise=") if advertise else None
                 if given is not None and given.port == listening.taken.port:  # the other worker has that port
                     advertise = str(given._replace(port=listening.address.port))
         with self._lock:
-            self._replica.advertise = advertise
+            self._replica.profile.advertise = advertise
+            self._unasked = not self.shared  # the owner of the port looks for neighbours, and the others wait for it
+            self._replica.joining.doubt("neighbours", holds=self._unasked)
             # Not only in `_find_seeds`: this node may end before that runs.
             if self._near and not self._seeds and (self._parent or not WORKER):
-                self._replica.learn_seeds(self._near, self._clock.reading())
+                self._replica.links.learn_seeds(self._near, self._clock.reading())
 
     async def _bind(self, listen: str) -> Listening:
         local, exposed = self._seeds.loopback, self._exposed
@@ -157,20 +159,19 @@ class Doors:
 
     async def _is_ours(self, address: Address | str) -> bool | None:
         """Whether a node of this cluster listens there: another worker of this service. None without an answer."""
-        limit_s = self._tuning.silent_ms / 1_000  # it may be busy for seconds, with forty workers on two cores
-        stream = await self._transport.call(str(address), self._tuning.dial_timeout_ms / 1_000, trio.CapacityLimiter(1))
-        if isinstance(stream, str):
-            return None
-        with trio.move_on_after(limit_s):
-            return await self._admission.belongs_here(stream)
-        return False
+        stream = await self._connect(str(address))
+        return None if isinstance(stream, str) else await self._admission.probe(stream, str(address)) is not None
+
+    async def ask(self, address: str) -> Hello | None:
+        """The greeting of the node of this cluster at `address`, if there is one. No link comes of it."""
+        stream = await self._connect(address)
+        return None if isinstance(stream, str) else await self._admission.probe(stream, address, quietly=True)
 
     @trio.lowlevel.enable_ki_protection
     async def stand(self, on_link: OnLink, on_change: Callable[[], None]) -> None:
         """Accept, call and resolve until `close`. `on_change` is called when the core has new addresses to call."""
         self._on_link = on_link
         self._on_change = on_change
-        self._limiter = trio.CapacityLimiter(_MOST_RESOLVERS)
         self._alone_since = trio.current_time()
         self._links = 0
         try:
@@ -183,6 +184,8 @@ class Doors:
                     nursery.start_soon(self._inherit, nursery, taken)
                 if self._seeds or self._near:
                     nursery.start_soon(self._find_seeds)
+                elif taken is not None:
+                    nursery.start_soon(self._warn_of_sibling, taken)
                 try:
                     await trio.sleep_forever()
                 finally:
@@ -204,6 +207,19 @@ class Doors:
         for listener in heirs:
             nursery.start_soon(self._accept, nursery, listener)
         _log.info("listening at port %d too, which is free now", taken.port)
+        self.conditions.end("apart", "the other process has ended")
+
+    @trio.lowlevel.enable_ki_protection
+    async def _warn_of_sibling(self, taken: Address) -> None:
+        """This node has no `peers=`, and its port was taken. The owner may be another worker of the same service."""
+        other = await self.ask(str(taken))
+        if other is not None and not self._links:
+            self.conditions.begin(
+                "apart",
+                f"{other.name} on this machine has port {taken.port} and the same cluster=, but without peers= the two "
+                "do not share their cache: rate limits count for each process, and invalidations miss the other. Give "
+                "peers=['localhost'] (CRDTCACHE_PEERS=localhost), or listen=None for a cache of one process",
+            )
 
     @property
     def shared(self) -> bool:
@@ -229,9 +245,8 @@ class Doors:
     def abandon(self) -> None:
         """Close every socket of this process. Trio is not told, because it runs elsewhere (see `Driver.abandon`)."""
         for each in (*self._listeners, *self._admission.streams):
-            number = each.socket.detach() if isinstance(each, trio.SocketListener | trio.SocketStream) else -1
-            if number >= 0:
-                os.close(number)
+            if isinstance(each, trio.SocketListener | trio.SocketStream):
+                close_here(each.socket)
 
     def renewed(self) -> Doors:
         """A copy for a new run. Tasks of an abandoned run cannot reach it."""
@@ -241,7 +256,7 @@ class Doors:
 
     def reset(self) -> None:
         """Forget the connections of the last run."""
-        self._nursery, self.awaited = None, None
+        self._nursery = None
         self._admission = self._new_admission()
 
     def call(self, address: str) -> None:
@@ -250,37 +265,24 @@ class Doors:
             self._nursery.start_soon(self._call, address)
         else:
             with self._lock:
-                self._replica.dial_failed(address, self._clock.reading())
+                self._replica.links.dial_failed(address, self._clock.reading())
 
-    def refusal(self) -> tuple[str, bool]:
-        """Why a node refuses this one ("" if none does), and whether all seeds refuse it."""
-        with self._lock:
-            seeds = self._replica.members.seeds()
-        refused = self._admission.refused
-        return next(iter(refused.values()), ""), bool(seeds) and all(seed in refused for seed in seeds)
+    @property
+    def refusal(self) -> str:
+        """Why a node refuses this one; "" if none does."""
+        return next(iter(list(self._admission.refused.values())), "")
 
     @property
     def only_itself(self) -> bool:
-        """Whether every address of every seed turned out to be this node."""
+        """Whether every address of every seed turned out to be this node, and no other node is expected to call."""
         with self._lock:
-            return bool(self.found) and not self._replica.members.seeds()
+            return bool(self.found) and self._replica.joining.ready and not self._replica.links.directory.book.seeds()
 
-    def await_neighbours(self) -> None:
-        """If this node has reached only itself, give other nodes of this host time to call.
-
-        The former owner of the port may just have ended. Then this node is empty, and the others have its entries.
-        """
-        if self.awaited is None and self.only_itself and self._nursery is not None:
-            self.awaited = True
-            self._nursery.start_soon(self._await_neighbours)
-
-    async def _await_neighbours(self) -> None:
-        with suppress(OSError, ValueError, RuntimeError):  # the folder may belong to another user; no more threads
-            if os.name == "posix":
-                found = await trio.to_thread.run_sync(nodes, self._replica.cluster, abandon_on_cancel=True)
-                if any(node["name"] != self._replica.name for _, node in found):
-                    await trio.sleep(2 * self._tuning.redial_ms / 1_000)
-        self.awaited = False
+    def look_for_neighbours(self) -> None:
+        """If this node is about to found a cluster, first look for other nodes on this machine."""
+        if self._unasked and self._replica.joining.only_doubts and self._nursery is not None:
+            self._unasked = False
+            self._nursery.start_soon(await_neighbours, self._replica, self._lock, self._on_change)
 
     def count(self, links: int) -> None:
         """Note the number of links. If it has fallen, look up the addresses of the seeds again."""
@@ -289,6 +291,7 @@ class Doors:
             self._fewer.set()
         if links:
             self.conditions.end("alone", "connected again")
+            self.conditions.end("apart", "another node is connected now")
         elif self._links:
             self._alone_since = trio.current_time()
         self._links = links
@@ -317,7 +320,7 @@ class Doors:
     async def _call(self, address: str) -> None:
         greeted: Greeted | str = "failed"
         try:
-            stream = await self._transport.call(address, self._tuning.dial_timeout_ms / 1_000, self._limiter)
+            stream = await self._connect(address)
             if isinstance(stream, str):
                 _log.debug("calling %s: %s", address, stream)
                 greeted = stream
@@ -329,44 +332,29 @@ class Doors:
         finally:
             if isinstance(greeted, str):
                 with self._lock:
-                    self._replica.dial_failed(address, self._clock.reading())
+                    self._replica.links.dial_failed(address, self._clock.reading(), vacant=greeted == VACANT)
                 self._on_change()
         if isinstance(greeted, str):
             self._note_alone(address, greeted)
-        else:
-            self._on_link(greeted, address)
-
-    def note_clock(self, correction: Correction) -> None:
-        """Report once when the clock becomes suspect, and when its peers agree with it again."""
-        if correction.reason and not self._suspect:
-            self.conditions.begin("clock", f"the clock is suspect: {correction.reason}; see status()['clock']")
-        elif not correction.reason:
-            self.conditions.end("clock", "this clock agrees with its peers'")
-        self._suspect = bool(correction.reason)
+            return
+        with self._lock:
+            others = {*self._replica.links.directory.book.seeds()} - {address}
+        if greeted.hello.origin == self._replica.origin and not others:
+            self.conditions.end("alone", "peers= names only this node now")
+        self._on_link(greeted, address)
 
     def _note_alone(self, address: str, why: str) -> None:
         # The nodes of a service start together. So an unreachable peer in the first moments is no reason to warn.
         alone_s = trio.current_time() - self._alone_since
-        if not self._links:
+        if not self._links and not self.only_itself:
+            if why == self._admission.refused.get(address):
+                why = "refused"  # the reason is a condition of its own
             text = f"no other node can be reached ({address}: {why}); working alone, calling on"
             self.conditions.begin("alone", text, warn=alone_s * 1_000 > self._tuning.silent_ms)
 
     def _learn_own_address(self, stream: trio.abc.Stream) -> None:
-        """If this node listens at all addresses, advertise its own end of the first link."""
-        if self._given or self._listening is None or not self._listening.address.wildcard:
-            return
-        with suppress(OSError):
-            host = (
-                discovery.callable_host(stream.socket.getsockname()) if isinstance(stream, trio.SocketStream) else None
-            )
-            if host is None:
-                return
-            address = Address(host, self._listening.address.port)
-            with self._lock:
-                known = self._replica.advertise
-                if not known or (parse(known, "advertise").loopback and not address.loopback):
-                    self._replica.advertise = str(address)
-                    _log.debug("others may call this node at %s", address)
+        if not self._given and self._listening is not None and self._listening.address.wildcard:
+            learn_own_address(self._replica, self._lock, stream, self._listening.address.port)
 
     @trio.lowlevel.enable_ki_protection
     async def _find_seeds(self) -> None:
@@ -377,21 +365,22 @@ class Doors:
             self.conditions.end_others("seed ", failures, "has addresses now")
             for seed, why in failures.items():
                 self.conditions.begin(f"seed {seed}", f"no address for {seed}: {why}; asking again")
+            with self._lock:
+                self._replica.joining.doubt("names", holds=bool(failures) or not addresses)
             addresses += self._near
             if addresses != known:
                 known = addresses
                 # Another worker of pytest-xdist may have the port that both were told to use.
                 seeds = [each for each in addresses if not WORKER or await self._is_ours(each) is not False]
                 with self._lock:
-                    self._replica.learn_seeds(seeds, self._clock.reading())
+                    self._replica.links.learn_seeds(seeds, self._clock.reading())
                 self._admission.review()
                 self._on_change()
             self.found = [] if failures else addresses
-            self.await_neighbours()
             if not self._seeds.changing:
                 return
-            slow = self._tuning.redial_slow_ms
-            wait_ms = min(wait_ms * 2, slow) if failures or not self._links else slow
+            # Also after a lost link the waits grow step by step: a name server may list the ended pod for a while.
+            wait_ms = min(wait_ms * 2, self._tuning.redial_slow_ms)
             self._fewer = trio.Event()
             with trio.move_on_after(wait_ms * random.uniform(0.8, 1.2) / 1_000):
                 await self._fewer.wait()

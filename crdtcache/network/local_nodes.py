@@ -5,17 +5,20 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Collection, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from heapq import nlargest
 from pathlib import Path
 from typing import Any
 
 from crdtcache.errors import ConfigError
-from crdtcache.process.own_sockets import check_own, directory, is_stale, other_users
+from crdtcache.process.own_sockets import check_own, directory, is_stale, other_users, remove_if_left
 
 __all__ = ["NotRunning", "ask", "ask_nodes", "choose", "connected", "follow", "hot_keys_of", "nodes", "running"]
 
 _Found = dict[str, Any]
+
+_AT_ONCE = 32  # nodes that are asked together
 
 
 class NotRunning(OSError):
@@ -67,21 +70,24 @@ def nodes(cluster: str | None = None) -> list[tuple[Path, _Found]]:
     if not place.exists():
         return []
     check_own(place)
-    found: list[tuple[Path, _Found]] = []
-    for path in sorted(place.glob("*.sock")):
-        try:
-            node = ask(path, {"do": "node"}, 1.0)
-        except NotRunning as error:
-            if not path.exists() or is_stale(path):
-                path.unlink(missing_ok=True)
-                continue
-            node = {"name": "?", "pid": int(path.name.partition("-")[0]), "error": str(error)}
-        if cluster is None or node.get("cluster", cluster) == cluster:
-            found.append((path, node))
-    return found
+    paths = sorted(place.glob("*.sock"))
+    with ThreadPoolExecutor(_AT_ONCE) as pool:  # or each stopped process would add a second
+        found = [(path, node) for path, node in zip(paths, pool.map(_node_at, paths), strict=True) if node is not None]
+    return [(path, node) for path, node in found if cluster is None or node.get("cluster", cluster) == cluster]
 
 
-def choose(name: str | None, cluster: str | None = None) -> Path:
+def _node_at(path: Path) -> _Found | None:
+    """None if the process has ended."""
+    try:
+        return ask(path, {"do": "node"}, 1.0)
+    except NotRunning as error:
+        if path.exists() and not is_stale(path):
+            return {"name": "?", "pid": int(path.name.partition("-")[0]), "error": str(error)}
+    remove_if_left(path, refused=True)
+    return None
+
+
+def choose(name: str | Path | None, cluster: str | None = None) -> Path:
     """The socket of the node with this name or pid; None: of one that is connected to all others here.
 
     Raises the same as `connected`.
@@ -89,7 +95,7 @@ def choose(name: str | None, cluster: str | None = None) -> Path:
     return connected(name, cluster)[0][0]
 
 
-def connected(name: str | None, cluster: str | None = None) -> list[tuple[Path, _Found]]:
+def connected(name: str | Path | None, cluster: str | None = None) -> list[tuple[Path, _Found]]:
     """As `running`, without the nodes for which another one of them holds all keys.
 
     Raises `ConfigError` if the nodes are not connected: they may hold different entries.
@@ -110,8 +116,13 @@ def _is_connected_to(path: Path, others: list[str]) -> bool:
     return connected.issuperset(others)
 
 
-def running(name: str | None, cluster: str | None = None) -> list[tuple[Path, _Found]]:
-    """The nodes with this name or pid, as `nodes` returns them; None: all. Raises `NotRunning` if there are none."""
+def running(name: str | Path | None, cluster: str | None = None) -> list[tuple[Path, _Found]]:
+    """The nodes with this name, pid or socket, as `nodes` returns them; None: all. Raises `NotRunning` for none."""
+    if isinstance(name, Path):
+        node = ask(name, {"do": "node"})
+        if cluster not in (None, node["cluster"]):
+            raise NotRunning(f"the node at {name} belongs to cluster {node['cluster']!r}, not to {cluster!r}")
+        return [(name, node)]
     found = nodes(cluster)
     if name is not None:
         found = [(path, node) for path, node in found if name in (node["name"], str(node["pid"]))]

@@ -14,7 +14,9 @@ from collections import Counter
 
 import trio
 
-__all__ = ["Stranger", "Strangers", "open_files"]
+from crdtcache.process.system import open_files
+
+__all__ = ["Stranger", "Strangers"]
 
 _MOST = 128
 _SHARE = 8  # an address from which a member has come may have so many times as much
@@ -22,16 +24,6 @@ _SILENT = 8  # so many times as much does a connection weigh that has said nothi
 _MOST_KNOWN = 1_024
 _AT_ONCE = 20  # failed connections that are closed without delay, and so many more in each second
 _HOLD_S = 1.0  # how long a further one is kept
-
-
-def open_files() -> int:
-    """How many file descriptors this process may open."""
-    try:
-        import resource
-    except ImportError:  # Windows has no such limit
-        return 8_192
-    soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return 1 << 20 if soft == resource.RLIM_INFINITY else soft
 
 
 class Stranger:

@@ -19,7 +19,7 @@ import trio
 
 from crdtcache.errors import ConfigError
 from crdtcache.network.conditions import PASSING_S, leaves
-from crdtcache.network.driver import Driver
+from crdtcache.network.stages import Runner
 
 __all__ = ["Supervisor"]
 
@@ -31,7 +31,7 @@ _STEADY_S = 60.0  # after so long without a failure, the next pause is the first
 class Supervisor:
     """Runs one driver until it is stopped. Its methods belong to the thread that runs the driver."""
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: Runner) -> None:
         self._driver = driver
         self._pause_s = 0.0
         self._failed_s = -inf

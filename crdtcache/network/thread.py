@@ -19,8 +19,8 @@ from contextlib import asynccontextmanager, suppress
 import trio
 
 from crdtcache.errors import ConfigError
-from crdtcache.network.driver import Driver
 from crdtcache.network.goodbye import GOODBYE_S
+from crdtcache.network.stages import Runner
 from crdtcache.network.supervisor import Supervisor
 from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
 
@@ -35,7 +35,7 @@ class NetworkThread:
     All methods may be called in any thread, but not concurrently with each other.
     """
 
-    def __init__(self, driver: Driver, name: str = "crdtcache") -> None:
+    def __init__(self, driver: Runner, name: str = "crdtcache") -> None:
         self._driver = driver
         self.supervisor = Supervisor(driver)
         self._name = name
@@ -158,7 +158,7 @@ class NetworkThread:
 
 
 @asynccontextmanager
-async def running(driver: Driver) -> AsyncIterator[None]:
+async def running(driver: Runner) -> AsyncIterator[None]:
     """Run `driver` in a nursery around the body of an `async with`, in the caller's own trio run.
 
     An exception of the body comes out as it is, not wrapped in a group. No failure of the driver cancels the body.

@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeAlias
 
 import trio
 
-from crdtcache.network.link import HEADER, READ_BYTES, FrameTooLong, LinkLost
+from crdtcache.network.link import HEADER, READ_BYTES, FrameTooLong, Layer, LinkLost, read_some
 from crdtcache.process.forks import unforked
 
 __all__ = ["NONE", "TAG_BYTES", "Credentials", "CredentialSource", "TlsStream", "context", "family_session"]
@@ -30,11 +30,12 @@ class Credentials(NamedTuple):
     """The credentials that this node shows on a link, and those that it accepts."""
 
     kind: str  # the argument that gave them: "secret=", "tls=", or "no secret="
-    tags: tuple[bytes, ...]  # of the accepted secrets; a caller shows the first one before anything else
+    tags: tuple[bytes, ...]  # of the secret that is shown; a caller sends the first one before anything else
     server: ssl.SSLContext | None = None
     client: ssl.SSLContext | None = None
     accepts: Callable[[bytes], str] | None = None  # why a peer's certificate is refused, or ""
     session: ssl.SSLSession | None = None  # with which the forks of one process know each other (`family_session`)
+    choices: tuple[Credentials, ...] = ()  # one for each secret, in the order in which a caller tries them
     problem: str = ""  # why these are the former ones: a changed file cannot be read
 
 
@@ -76,7 +77,7 @@ def family_session(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLSes
     return caller.session
 
 
-class TlsStream(trio.abc.HalfCloseableStream):
+class TlsStream(Layer):
     """An encrypted stream over `stream`. One task may receive and one may send at a time.
 
     `opening`: is sent before the encryption begins.
@@ -148,39 +149,58 @@ class TlsStream(trio.abc.HalfCloseableStream):
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send all of `data`."""
-        rest = memoryview(data)
         try:
             with unforked:
-                while rest:
-                    rest = rest[self._tls.write(rest) :]
+                encrypted = self.encrypted(data)
         except ssl.SSLError as error:
             raise trio.BrokenResourceError(f"TLS: {error.reason}") from error
-        await self.stream.send_all(self._going.read())
+        await self.stream.send_all(encrypted)
+
+    def encode_now(self, data: bytes) -> bytes | None:
+        """As `encrypted`, in a thread that holds the lock of a node, and so must not wait for `unforked`."""
+        try:
+            return self.encrypted(data) if unforked.acquire(blocking=False) else None
+        except ssl.SSLError:
+            return None  # `send_all` reports it
+        finally:
+            try:  # noqa: SIM105 - a signal handler can raise at any call, so none may come before this one
+                unforked.release()
+            except RuntimeError:
+                pass
+
+    def encrypted(self, data: bytes | bytearray | memoryview) -> bytes:
+        """The bytes to send for `data`. The caller keeps the process from forking meanwhile. Raises `ssl.SSLError`."""
+        rest = memoryview(data)
+        while rest:
+            rest = rest[self._tls.write(rest) :]
+        return self._going.read()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:  # noqa: ARG002 - as much as one read brought
         """Everything that has come, decrypted, after at most one read that completes a record; b"" at the end."""
         data = b""
         if self._fresh:  # something may have come with the end of the handshake
             self._fresh = False
-            data = self._decrypted()
+            with unforked:
+                data = self.decrypted(b"")
             if data:
                 await trio.lowlevel.cancel_shielded_checkpoint()
         while not data:
-            received = await self.stream.receive_some(READ_BYTES)
+            received = await read_some(self.stream)
             if not received:
                 return b""  # a truncated stream is no danger: every frame has its length
-            self._coming.write(received)
-            data = self._decrypted()
+            with unforked:
+                data = self.decrypted(received)
         return data
 
-    def _decrypted(self) -> bytes:
+    def decrypted(self, received: bytes | bytearray) -> bytes:
+        """The data that `received` completes. The caller keeps the process from forking meanwhile."""
+        self._coming.write(received)
         parts = []
         try:
-            with unforked:
-                while part := self._tls.read(READ_BYTES):
-                    parts.append(part)
-                    if not self._coming.pending and not self._tls.pending():
-                        break  # another read would raise, which costs more than the read itself
+            while part := self._tls.read(READ_BYTES):
+                parts.append(part)
+                if not self._coming.pending and not self._tls.pending():
+                    break  # another read would raise, which costs more than the read itself
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:

@@ -14,7 +14,6 @@ from __future__ import annotations
 import encodings.idna  # noqa: F401 - `getaddrinfo` asks for it; a fork in the middle of its import would never have it
 import errno
 import ipaddress
-import os
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
@@ -24,9 +23,11 @@ import trio
 from crdtcache.config.addresses import ANY, DEFAULT_PORT, Address, parse, parse_peers
 from crdtcache.errors import ConfigError
 from crdtcache.process.forks import close_in_children
+from crdtcache.process.system import bind_alone
 
 __all__ = [
     "FULL",
+    "VACANT",
     "Listening",
     "PortTaken",
     "SeedSource",
@@ -36,6 +37,7 @@ __all__ = [
     "bind",
     "call",
     "callable_host",
+    "ends",
     "inherit",
     "remote",
 ]
@@ -47,6 +49,8 @@ _BACKLOG = 128
 _MOST_ADDRESSES = 10_000
 #: The errors of a system that is short of file descriptors or memory for a moment
 FULL = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
+VACANT = "Connection refused"
+"""The result of `call` if the host is there, and no process listens."""
 _T = TypeVar("_T")
 
 
@@ -112,7 +116,7 @@ async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) ->
                     try:
                         return await _connected(host, to.port)
                     except OSError as error:
-                        why = _words(error)
+                        why = VACANT if isinstance(error, ConnectionRefusedError) else _words(error)
         except (OSError, UnicodeError, ConfigError, RuntimeError) as error:
             return _words(error)  # RuntimeError: the interpreter is ending, and starts no more threads
         else:
@@ -302,10 +306,7 @@ def _bind_one(host: str, port: int) -> socket.socket:
     v6 = ":" in host
     sock = socket.socket(socket.AF_INET6 if v6 else socket.AF_INET, socket.SOCK_STREAM)
     try:
-        if os.name == "nt":
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)  # type: ignore[attr-defined,unused-ignore]
-        else:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        bind_alone(sock)
         if v6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(host != "::"))
         sock.bind((host, port))
@@ -340,6 +341,18 @@ def callable_host(sockname: tuple[object, ...]) -> str | None:
     if ip.is_unspecified or (ip.is_link_local and ip.version == 6):
         return None
     return str(ip)
+
+
+def ends(stream: trio.abc.Stream) -> tuple[str, str]:
+    """The "ip:port" of this end of a connection and of the other one; empty where that is not known."""
+    if not isinstance(stream, trio.SocketStream):
+        return "", ""
+    try:
+        names = stream.socket.getsockname(), stream.socket.getpeername()
+    except OSError:
+        return "", ""
+    here, there = (str(Address(callable_host(name) or name[0].partition("%")[0], name[1])) for name in names)
+    return here, there
 
 
 def remote(stream: trio.abc.Stream) -> str:

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 import trio
 
 from crdtcache.network.thread import running
-from tests.network.support import Party, until
+from tests.unit.network.support import Party, until
 
 STEPS = [(b"old", b"new"), (b"new", b"old"), (b"new",)]
 
@@ -51,3 +51,20 @@ async def test_a_secret_is_changed_under_writes_without_a_loss():
         await until(lambda: all(node.get(key) for node in nodes.values() for key in written))
     assert alone == []
     assert len(written) > 100
+
+
+async def test_one_common_secret_is_enough_and_no_refusal_is_logged(caplog):
+    """The two others know one spelling each, as a node of release 0.2.0 and one with a clean file of variables."""
+    clean, quoted = Party("clean", secret=b"hush"), Party("quoted", secret=b'"hush"')
+    async with running(clean.driver), running(quoted.driver):
+        for seed in clean, quoted:
+            both = Party("both", secret=(b"hush", b'"hush"'), peers=[seed.driver.address])
+            async with running(both.driver):
+                await until(both.links)
+    both = Party("both", secret=(b"hush", b'"hush"'))
+    for secret in b"hush", b'"hush"':
+        async with running(both.driver):
+            caller = Party("caller", secret=secret, peers=[both.driver.address])
+            async with running(caller.driver):
+                await until(caller.links)
+    assert "refused" not in caplog.text

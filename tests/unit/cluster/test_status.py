@@ -12,7 +12,7 @@ import pytest
 
 from crdtcache.cluster.status import sentence
 from crdtcache.core.entry import Version, live_entry
-from crdtcache.core.replica import Peer
+from crdtcache.core.report import Peer
 from crdtcache.errors import ConfigError, KeyTypeError
 from crdtcache.node import Node
 from crdtcache.process.wait import wait_until
@@ -124,8 +124,8 @@ def test_default_names_differ():
 
 def test_neither_import_nor_constructor_loads_trio_or_asyncio():
     code = (
-        "import sys, crdtcache.node\n"
-        "node = crdtcache.node.Node(['10.0.0.1']); node['a'] = 1; len(node)\n"
+        "import sys, crdtcache\n"
+        "node = crdtcache.Node(['10.0.0.1']); node['a'] = 1; len(node)\n"
         "node.cached(lambda x: x)(1); repr(node)\n"
         "print([name for name in ('trio', 'asyncio') if name in sys.modules])"
     )
@@ -166,10 +166,10 @@ def test_why_a_key_is_here_or_not(clock):
 def test_why_a_key_that_was_here_is_not(clock):
     node = Node(clock=clock, name="n", maxsize=1)
     node["a"] = 1
-    assert node.inspect("b").endswith("never written, or deleted so long ago that it is forgotten")
+    assert node.inspect("b").endswith("in cluster 'default', or deleted so long ago that it is forgotten")
     node["b"] = 1
     assert len(node) == 1
-    assert "forgotten, or evicted here before anybody else had it" in node.inspect("a")
+    assert "forgotten, or evicted, and then forgotten to make room" in node.inspect("a")
 
 
 def test_why_a_key_that_is_here_is_a_miss(clock):
@@ -192,9 +192,12 @@ def test_why_a_key_that_is_here_is_a_miss(clock):
 def test_a_node_that_is_being_filled_does_not_call_a_key_unknown():
     with Node(listen="127.0.0.1:0") as old:
         old.update((number, number) for number in range(10_000))
-        with Node([old.status()["address"]], listen=None) as new:
-            assert "perhaps not yet: this node does not have all entries of its peers" in new.inspect("a")
-            assert new.wait_ready()
+        new = Node([old.status()["address"]], listen=None)
+        with old._parts.state.lock:  # so that it sends nothing yet
+            said = new.start().inspect("a")
+        with new:
+            assert "perhaps not yet: this node does not have all entries of its peers" in said
+            assert new.wait_ready(60)
             assert "nothing is known of it; never written" in new.inspect("a")
 
 
@@ -205,7 +208,7 @@ def test_inspect_names_a_region_that_cannot_be_reached():
         near = Peer("eu-2", "eu", "", 2, 0, "", connected=True, lag_ms=0, standing="alive")
         far = near._replace(name="us-1", region="us", origin=3, connected=False, standing=standing)
         place = {"own": 1, "region": "eu", "evicted": 0, "unreadable": "", "now_ms": 0}
-        return sentence("k", entry, Version(0, 0), 1, [near, far], **place)
+        return sentence("k", entry, Version(0, 0), 1, [near, far], cluster="shop", **place)
 
     assert said(None, "down").endswith("written where it is not heard of (no node in us can be reached)")
     assert "seen by 1 of 1 peers (no node in us can be reached)" in said(live_entry(1, 1, 0, "v"), "down")
@@ -217,25 +220,26 @@ def test_who_has_seen_a_key_and_who_cannot_be_asked():
         one, other, cut_off = cluster
         cluster.cut(cut_off)
         one["a"] = one["b"] = 1
-        end = time.monotonic() + 5
+        end = time.monotonic() + 30
         while "seen by 1 of 2 peers (1 not connected)" not in one.inspect("b"):
             assert time.monotonic() < end, one.inspect("b")
             time.sleep(0.005)
         one.evict("b")
+        assert other.wait_seen(one.set("a", 1), 30)  # so no second copy of "b" is still on its way
         other.evict("b")
         assert "(evicted):" in one.inspect("b")
         assert "(evicted, here or before it was sent)" in other.inspect("b")
         cluster.heal()
         assert cluster.converged()
         assert cut_off["a"] == 1
-        end = time.monotonic() + 5
+        end = time.monotonic() + 30
         while "(evicted before it was sent)" not in cut_off.inspect("b"):  # at first it asks both for the value
             assert time.monotonic() < end, cut_off.inspect("b")
             time.sleep(0.005)
         assert cut_off.wait_ready(min_peers=2)
         assert cut_off.inspect("c").endswith("forgotten")
         cluster.cut(cut_off)
-        end = time.monotonic() + 5
+        end = time.monotonic() + 30
         for node, why in ((cut_off, "no peer is connected"), (one, "1 not connected")):
             while f"or written where it is not heard of ({why})" not in node.inspect("c"):
                 assert time.monotonic() < end, node.inspect("c")

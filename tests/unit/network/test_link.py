@@ -8,7 +8,7 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtcache.network.link import HEADER, FrameTooLong, Link, LinkLost, Splitter, hung_up, joined, tune
+from crdtcache.network.link import HEADER, FrameStream, FrameTooLong, LinkLost, Splitter, hung_up, joined, tune
 
 
 @given(st.lists(st.binary(max_size=40), max_size=12), st.lists(st.integers(1, 9), min_size=1))
@@ -64,7 +64,7 @@ def test_good_frames_before_a_bad_length_are_not_lost_and_the_next_call_raises()
 
 async def test_a_frame_that_came_with_the_last_one_before_trust_is_measured_by_the_new_limit():
     ours, theirs = trio.testing.memory_stream_pair()
-    link = Link(ours, 16)
+    link = FrameStream(ours, 16)
     await theirs.send_all(joined([b"hello", b"x" * 1_000]))
     assert await link.receive() == b"hello"
     link.raise_limit(1_000)
@@ -73,7 +73,7 @@ async def test_a_frame_that_came_with_the_last_one_before_trust_is_measured_by_t
 
 async def test_a_bad_length_behind_the_greeting_is_seen_at_once():
     ours, theirs = trio.testing.memory_stream_pair()
-    link = Link(ours, 16)
+    link = FrameStream(ours, 16)
     await theirs.send_all(joined([b"hello"]) + b"\xff\xff\xff\xff")
     assert await link.receive() == b"hello"
     with pytest.raises(FrameTooLong):
@@ -82,7 +82,7 @@ async def test_a_bad_length_behind_the_greeting_is_seen_at_once():
 
 async def test_a_bad_length_behind_a_good_frame_needs_no_further_byte_to_be_seen():
     ours, theirs = trio.testing.memory_stream_pair()
-    link = Link(ours, 16)
+    link = FrameStream(ours, 16)
     await theirs.send_all(joined([b"good"]) + b"\xff\xff\xff\xff")
     assert await link.receive_some() == [b"good"]
     with trio.fail_after(1), pytest.raises(FrameTooLong):
@@ -93,7 +93,7 @@ async def test_the_end_of_the_stream_is_a_lost_link_with_a_reason():
     ours, theirs = trio.testing.memory_stream_pair()
     await theirs.send_all(b"\x00\x00")
     await theirs.send_eof()
-    link = Link(ours, 16)
+    link = FrameStream(ours, 16)
     assert await link.receive_some() == []
     with pytest.raises(LinkLost, match="closed by the other side"):
         await link.receive_some()
@@ -112,7 +112,7 @@ async def test_a_caller_that_has_hung_up_is_noticed_without_reading():
 
 async def test_network_errors_become_lost_links_with_the_words_of_the_system():
     (ours, theirs) = await _sockets()
-    link = Link(ours, 16)
+    link = FrameStream(ours, 16)
     theirs.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_LINGER, b"\x01\x00\x00\x00\x00\x00\x00\x00")
     await theirs.aclose()  # a reset, not an end
     with pytest.raises(LinkLost, match=r"(?i)reset"):
@@ -126,7 +126,7 @@ async def test_network_errors_become_lost_links_with_the_words_of_the_system():
 
 async def test_closing_needs_no_network_and_works_in_a_cancelled_task():
     ours, theirs = await _sockets()
-    link = Link(ours, 16)
+    link = FrameStream(ours, 16)
     with trio.CancelScope() as scope:
         scope.cancel()
         await link.close()
@@ -137,7 +137,7 @@ async def test_closing_needs_no_network_and_works_in_a_cancelled_task():
 
 async def test_after_finish_the_other_side_reads_an_end_and_can_still_send():
     ours, theirs = await _sockets()
-    link = Link(ours, 16)
+    link = FrameStream(ours, 16)
     await link.finish()
     assert await theirs.receive_some() == b""
     await theirs.send_all(joined([b"last"]))

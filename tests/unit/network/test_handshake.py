@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtcache.config.settings import digest_seed
-from crdtcache.core.messages import Hello
-from crdtcache.core.replica import WIRE_MAX, WIRE_MIN
+from crdtcache.core.links import WIRE_MAX, WIRE_MIN
+from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError, JoinRefused
 from crdtcache.network.certificates import from_secrets
 from crdtcache.network.handshake import (
@@ -29,7 +29,7 @@ from crdtcache.network.handshake import (
 )
 from crdtcache.network.link import LinkLost, joined
 from crdtcache.network.tls import NONE
-from tests.core import strategies as draw
+from tests import strategies as draw
 
 HELLO = Hello(WIRE_MIN, WIRE_MAX, "shop", 1, "web-1", "eu", "z", 7, 1_000, "10.0.0.1:2738", 2_000, False)
 OTHER = HELLO._replace(name="web-2", origin=8)
@@ -182,7 +182,7 @@ async def test_a_refusal_is_four_letters():
 
 async def test_a_greeting_is_what_it_was_when_this_was_written():
     first = HELLO._replace(wire_min=1, wire_max=1)
-    assert pack(first) == (
+    assert pack(first).startswith(
         b"\0\x08\0\0\0\0\0\0\0\x01\0\x08\0\0\0\0\0\0\0\x01\0\x04shop\0\x08\0\0\0\0\0\0\0\x01\0\x05web-1\0\x02eu\0\x01z"
         b"\0\x08\0\0\0\0\0\0\0\x07\0\x08\0\0\0\0\0\0\x03\xe8\0\x0d10.0.0.1:2738\0\x08\0\0\0\0\0\0\x07\xd0"
         b"\0\x08\0\0\0\0\0\0\0\0"
@@ -191,13 +191,17 @@ async def test_a_greeting_is_what_it_was_when_this_was_written():
     assert unpack(pack(first) + b"\0\x04blue") == first  # of a newer version
 
 
-@pytest.mark.parametrize("number", range(len(HELLO)))
+@pytest.mark.parametrize("number", range(len(HELLO) - len(Hello._field_defaults)))
 def test_a_greeting_that_ends_early_names_the_field(number):
     start = sum(len(field) for field in _packed_fields()[:number])
     with pytest.raises(NotAPeer, match=HELLO._fields[number]):
         unpack(pack(HELLO)[:start])
     with pytest.raises(NotAPeer, match=HELLO._fields[number]):
         unpack(pack(HELLO)[: start + 2])
+
+
+def test_the_greeting_of_an_earlier_release_lacks_the_later_fields():
+    assert unpack(b"".join(_packed_fields()[: HELLO._fields.index("joining")])) == HELLO
 
 
 def _packed_fields():

@@ -61,7 +61,7 @@ class Party:
             maxsize=None,
             seeded=peers is not None,
         )
-        self.replica.listening = True
+        self.replica.operations.listening = True
         self.driver = Driver(
             self.replica,
             self.lock,
@@ -81,38 +81,38 @@ class Party:
 
     def set(self, key, value, expires_at=0):
         with self.lock:
-            version = self.replica.put(key, value, expires_at, self.clock.reading())
+            version = self.replica.operations.put(key, value, expires_at, self.clock.reading())
         if self.driver.asleep:
             self.driver.wake()
         return version
 
     def delete(self, key):
         with self.lock:
-            self.replica.delete(key, self.clock.reading())
+            self.replica.operations.delete(key, self.clock.reading())
         if self.driver.asleep:
             self.driver.wake()
 
     def get(self, key):
         with self.lock:
-            entry = self.replica.entry(key, self.clock.reading())
+            entry = self.replica.operations.entry(key, self.clock.reading())
         return None if entry is None else entry[VALUE]
 
     def stats(self):
         with self.lock:
-            return self.replica.stats()
+            return self.replica.report.stats()
 
     def links(self):
         return self.stats()["links_up"]
 
     def digest(self):
         with self.lock:
-            return self.replica.digest()
+            return self.replica.report.digest()
 
     def changes(self, kind):
         return [event for event in self.events if isinstance(event, Change) and event.kind == kind]
 
 
-async def until(true, seconds=5.0):
+async def until(true, seconds=30.0):
     """Wait until `true()`; AssertionError after `seconds`."""
     with trio.move_on_after(seconds):
         while not true():  # noqa: ASYNC110 - what is waited for tells nobody

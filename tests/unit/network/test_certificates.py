@@ -22,8 +22,8 @@ from crdtcache.errors import ConfigError
 from crdtcache.network.certificates import FromFiles, from_secrets
 from crdtcache.network.handshake import Refused
 from crdtcache.network.thread import running
-from tests.network.support import Party, until
-from tests.network.test_handshake import HELLO, OTHER, meet
+from tests.unit.network.support import Party, until
+from tests.unit.network.test_handshake import HELLO, OTHER, meet
 
 
 class Authority:
@@ -125,6 +125,45 @@ async def test_changed_files_are_read_again_and_broken_ones_change_nothing(autho
 def test_files_that_cannot_be_read_are_an_error_at_the_start(tmp_path):
     with pytest.raises(ConfigError, match=r"nowhere\.crt"):
         FromFiles(TLS(tmp_path / "ca", tmp_path / "nowhere.crt", tmp_path / "key"))()
+
+
+SAVED = {
+    "a comment in UTF-8": lambda pem: "# Müller GmbH\n".encode() + pem,
+    "a comment in Latin-1": lambda pem: "# Müller GmbH\n".encode("latin-1") + pem + "ß\n".encode("latin-1"),
+    "by Notepad": lambda pem: b"\xef\xbb\xbf" + pem.replace(b"\n", b"\r\n"),
+    "no last line end": bytes.rstrip,
+}
+
+
+@pytest.mark.parametrize("way", SAVED)
+async def test_files_as_people_save_them(authority, way):
+    files = authority.issue("cache.example")
+    for path in (files.ca, files.cert, files.key):
+        path.write_bytes(SAVED[way](path.read_bytes()))
+    assert await join(files, files) == (OTHER, HELLO)
+
+
+def encrypted(pem):
+    locked = serialization.BestAvailableEncryption(b"password")
+    key = serialization.load_pem_private_key(pem, None)
+    return key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, locked)
+
+
+@pytest.mark.parametrize(
+    ("file", "change", "message"),
+    [
+        ("ca", lambda pem: b"", "ca= has no certificate in PEM: it is empty"),
+        ("cert", lambda pem: pem.decode().encode("utf-16"), "cert= has no certificate in PEM: it is UTF-16"),
+        ("ca", lambda pem: b"\x30\x82\x01\x00", "ca= has no certificate in PEM: it seems to be DER"),
+        ("key", encrypted, "key= is encrypted"),
+    ],
+)
+def test_start_names_the_file_that_cannot_be_used_and_why(authority, file, change, message):
+    files = authority.issue("cache.example")
+    path = getattr(files, file)
+    path.write_bytes(change(path.read_bytes()))
+    with pytest.raises(ConfigError, match=message):
+        Node(listen="127.0.0.1:0", tls=files).start()
 
 
 # ---- secrets ----

@@ -7,12 +7,15 @@ import secrets
 import time
 from typing import Any
 
+import pytest
+
 from crdtcache import Node, Tuning
 from crdtcache.process.wait import wait_until
 from crdtcache.testing import LocalCluster
-from tests.hosts.stage import free_port
+from tests.ports import free_port
 
 
+@pytest.mark.slow
 def test_values_of_any_size_reach_all_nodes_of_two_regions() -> None:
     page, film = os.urandom(400_000), os.urandom(8_000_000)
     with LocalCluster(4, regions=["eu", "us"]) as cluster:
@@ -42,6 +45,7 @@ def test_a_value_arrives_whole_although_its_link_is_cut_twice() -> None:
         assert us["film"] == film
 
 
+@pytest.mark.slow
 def test_small_values_arrive_at_once_while_nodes_with_other_limits_take_over() -> None:
     """A rolling deploy from small limits to large ones, and back. All nodes write small keys and pages of 400 KB."""
     small = {"tuning": Tuning(inline_bytes=8_192), "max_value_bytes": 500_000}

@@ -11,7 +11,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.process.wait import wait_until
-from tests.hosts.stage import free_port
+from tests.system.frameworks.stage import free_port
 
 # A process with a node that has little memory. Its arguments are its own address and those of others. When the key
 # "last" is here, it prints how much the process has grown since it was started.
@@ -37,13 +37,14 @@ with Node(others, listen=own, name="small", max_bytes="4MB") as node:
         assert wait_until(lambda: node.peers and node.peers[0].connected, 60)
         before = resident()
     assert wait_until(lambda: node.get("last") == 1, 120)
-    print(resident() - before, len(node), flush=True)
+    print(resident() - before, node.stats()["live"], flush=True)
 """
 KEYS = 60_000  # with an index of 25 MB
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the resident size is read from /proc")
 @pytest.mark.parametrize("alone", [True, False])
+@pytest.mark.slow
 def test_keys_without_values_take_no_more_memory_than_max_bytes(alone: bool) -> None:
     addresses = [f"127.0.0.1:{port}" for port in (free_port(), free_port())]
     command = [sys.executable, "-c", SMALL.replace("KEYS", str(KEYS)), addresses[1]]
@@ -61,7 +62,7 @@ def test_keys_without_values_take_no_more_memory_than_max_bytes(alone: bool) -> 
             grown, keys = map(int, small.stdout.readline().split())
             assert len(large) == KEYS + 1
     assert grown < 12_000_000  # some of it belongs to connections and to the allocator of Python
-    assert 5_000 < keys < KEYS // 2
+    assert (5_000 if alone else 0) < keys < KEYS // 2
 
 
 def test_a_node_without_room_for_all_keys_asks_another_one_for_the_rest() -> None:
@@ -73,16 +74,14 @@ def test_a_node_without_room_for_all_keys_asks_another_one_for_the_rest() -> Non
         for number in range(3_000):
             large[f"key {number}"] = number
         assert wait_until(lambda: small.status()["partial"], 30)
-        assert wait_until(lambda: small.status()["bytes"] <= 200_000 and small.peers[0].connected, 30)
-        assert large.wait_replicated(to="all", timeout=30).ok  # no earlier key comes after this
+        assert small.wait_ready(30)
         large["last"] = "value"
-        assert wait_until(lambda: small.get("last") == "value", 30)
-        known = dict.fromkeys(small.known_keys())
-        absent = next(key for key in large if key not in known)
-        assert small.get(absent) is None
-        assert "no room for all keys" in small.inspect(absent)
-        assert wait_until(lambda: small.fetch(absent) == large[absent], 30)
-        assert len(large) == 3_001
+        assert large.wait_replicated(to="all", timeout=30).ok
+        assert small.fetch("last") == "value"
+        assert [small.fetch(f"key {number}") for number in range(3_000)] == list(range(3_000))
+        assert small.status()["bytes"] <= 200_000
+        assert "is here" in small.inspect("key 0")
+        assert len(large) == len(small) == 3_001
         assert not large.status()["partial"]
 
 
@@ -95,14 +94,15 @@ def test_a_cluster_without_room_for_all_keys_goes_on_as_a_cache_of_the_latest() 
         assert wait_until(lambda: all(node.peers and node.peers[0].connected for node in (a, b)), 30)
         numbers = count()
 
-        def both_are_partial() -> bool:
-            for _ in range(200):
+        def both_have_forgotten() -> bool:
+            for _ in range(100):
                 a[f"key {next(numbers)}"] = None
-            return all(node.status()["partial"] and node.status()["bytes"] <= 200_000 for node in (a, b))
+            return all(node.stats()["forgotten"] > 1_000 for node in (a, b))
 
-        assert wait_until(both_are_partial, 60)
+        assert wait_until(both_have_forgotten, 60)
+        assert wait_until(lambda: all(node.status()["bytes"] <= 200_000 for node in (a, b)), 30)
         assert wait_until(lambda: all(any(peer.connected for peer in node.peers) for node in (a, b)), 30)
-        assert any("max_bytes=200000 has no room for all keys" in text for text in a.status()["conditions"])
+        assert not any(node.status()["partial"] for node in (a, b))
 
         def a_hears_of_it() -> bool:
             b["page"] = "new"

@@ -29,6 +29,7 @@ cache.close()
 
 
 @pytest.mark.parametrize("peers", ["['localhost']", "['127.0.0.1:27412'], listen='127.0.0.1:27412'"])
+@pytest.mark.slow
 def test_two_workers_do_not_clear_each_others_cache(peers):
     workers = []
     for name in ("gw0", "gw1"):

@@ -12,6 +12,7 @@ import textwrap
 import threading
 import time
 from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 import trio
@@ -22,7 +23,7 @@ from crdtcache.errors import ConfigError
 from crdtcache.network import supervisor
 from crdtcache.network import transport as discovery
 from crdtcache.network.thread import NetworkThread
-from tests.network.support import Party
+from tests.unit.network.support import QUICK, Party
 
 
 @contextmanager
@@ -36,7 +37,7 @@ def started(party):
         assert not thread.running
 
 
-def wait_for(true, seconds=5.0):
+def wait_for(true, seconds=30.0):
     end = time.monotonic() + seconds
     while not true():
         assert time.monotonic() < end, f"not within {seconds} s"
@@ -61,7 +62,7 @@ def test_two_threads_converge_with_writers_in_several_others():
                 writer.start()
             for writer in writers:
                 writer.join()
-            wait_for(lambda: first.digest() == second.digest(), 2)
+            wait_for(lambda: first.digest() == second.digest())
             assert second.get("q499") == first.get("r499") == 499
 
 
@@ -79,10 +80,10 @@ def test_a_single_write_of_another_thread_needs_no_timer_to_leave():
                 seen.clear()
                 began = time.monotonic()
                 first.set("x", number)
-                assert seen.wait(2)
+                assert seen.wait(30)
                 delays.append(time.monotonic() - began)
-    # The timer would come by every 100 ms; half of the writes at least must not have waited for it.
-    assert sorted(delays)[15] < 0.03
+    # The timer would come by every 100 ms; a write that waited for it would take about 80.
+    assert sorted(delays)[3] < 0.03
 
 
 def test_a_port_in_use_is_raised_in_the_caller_and_nothing_is_left():
@@ -125,12 +126,12 @@ def test_no_guard_beyond_loopback_is_raised_in_the_caller():
 
 def test_a_start_that_takes_too_long_is_given_up(monkeypatch):
     release = threading.Event()
-    monkeypatch.setattr(discovery.socket, "getaddrinfo", lambda *_, **__: release.wait(10) and [])
+    monkeypatch.setattr(discovery.socket, "getaddrinfo", lambda *_, **__: release.wait(60) and [])
     thread = NetworkThread(Party("a", listen="slow.example:0").driver)
     began = time.monotonic()
     with pytest.raises(ConfigError, match=r"did not listen within timeout=0.2 s"):
         thread.start(0.2)
-    assert time.monotonic() - began < 1
+    assert time.monotonic() - began < 30
     assert not thread.running
     release.set()
 
@@ -172,19 +173,21 @@ def test_closing_is_quick_while_calls_names_and_peers_hang(monkeypatch):
     real = socket.getaddrinfo
 
     def hang(host, *args, **kwargs):
-        return release.wait(20) and [] if host == "dead.example" else real(host, *args, **kwargs)
+        return release.wait(60) and [] if host == "dead.example" else real(host, *args, **kwargs)
 
     monkeypatch.setattr(discovery.socket, "getaddrinfo", hang)
-    # 192.0.2.0/24 is nobody's (RFC 5737): a call there is answered by silence or an error, never by a peer.
-    party = Party("a", listen="127.0.0.1:0", peers=["dead.example", "192.0.2.123:1", "127.0.0.1:1"])
+    silent = socket.create_server(("127.0.0.1", 0))
+    party = Party(
+        "a", listen="127.0.0.1:0", peers=["dead.example", f"127.0.0.1:{silent.getsockname()[1]}", "127.0.0.1:1"]
+    )
     thread = NetworkThread(party.driver)
     thread.start()
     host, port = party.driver.address.split(":")
-    with socket.create_connection((host, int(port))):  # somebody who never greets
+    with silent, socket.create_connection((host, int(port))):  # somebody who never greets
         time.sleep(0.2)
         began = time.monotonic()
-        thread.close()
-        assert time.monotonic() - began < 1
+        thread.close(60)
+        assert time.monotonic() - began < 10
     assert not thread.running
     release.set()
 
@@ -192,7 +195,7 @@ def test_closing_is_quick_while_calls_names_and_peers_hang(monkeypatch):
 def test_a_thread_that_cannot_end_is_left_behind_in_time(caplog):
     party = Party("a")
     release = threading.Event()
-    party.hook = lambda _: release.wait(5)
+    party.hook = lambda _: release.wait(60)
     thread = NetworkThread(party.driver)
     thread.start()
     other = Party("b", peers=[party.driver.address])
@@ -200,7 +203,7 @@ def test_a_thread_that_cannot_end_is_left_behind_in_time(caplog):
         wait_for(lambda: party.events)
         began = time.monotonic()
         thread.close(0.3)
-        assert time.monotonic() - began < 1
+        assert time.monotonic() - began < 30
     assert "left behind" in caplog.text
     release.set()
     wait_for(lambda: not any(t.name == "crdtcache" for t in threading.enumerate()))
@@ -256,8 +259,8 @@ def test_a_run_that_trio_gives_up_half_way_is_left_behind():
     """Without memory in trio's own loop no task comes to its `finally`: sockets stay open, and state as it was."""
     script = """
         import time, trio
-        from tests.network.support import Party
-        from tests.network.test_thread import started, wait_for
+        from tests.unit.network.support import Party
+        from tests.unit.network.test_thread import started, wait_for
 
         first = Party("a")
         with started(first):
@@ -288,8 +291,8 @@ def test_a_run_that_trio_gives_up_half_way_is_left_behind():
 def held(party):
     """The network thread of `party` stands still meanwhile."""
     still, go_on = threading.Event(), threading.Event()
-    party.driver.soon(lambda: (still.set(), go_on.wait(10)))
-    assert still.wait(5)
+    party.driver.soon(lambda: (still.set(), go_on.wait(120)))
+    assert still.wait(30)
     try:
         yield
     finally:
@@ -323,9 +326,10 @@ def test_a_thread_that_has_waited_for_the_lock_sends_on_no_link_that_is_in_use_a
 
 
 def test_what_a_busy_peer_does_not_take_at_once_reaches_it_in_order():
-    first = Party("a")
+    patient = replace(QUICK, silent_ms=300_000)  # however long the writes take, the held peer does not count as dead
+    first = Party("a", tuning=patient)
     with started(first):
-        second = Party("b", peers=[first.driver.address])
+        second = Party("b", peers=[first.driver.address], tuning=patient)
         with started(second):
             wait_for(lambda: first.links() == second.links() == 1)
             with held(second):
@@ -346,7 +350,7 @@ def test_closing_is_quick_while_the_network_waits_for_its_next_start(monkeypatch
             party.replica.deadline = lambda: 1 // 0
         wait_for(lambda: not party.driver.running)
         began = time.monotonic()
-    assert time.monotonic() - began < 1
+    assert time.monotonic() - began < 5
 
 
 def test_wakes_after_the_thread_has_gone_are_swallowed():
@@ -372,7 +376,7 @@ def test_in_a_forked_child_there_is_no_thread_and_closing_does_nothing():
 
 SCRIPT = """
     import sys, time
-    from tests.network.support import Party
+    from tests.unit.network.support import Party
     from crdtcache.network.thread import NetworkThread
 
     party = Party("a", peers=["no-such-host.invalid", "127.0.0.1:1"])

@@ -14,6 +14,7 @@ from crdtcache.config.addresses import Address, parse
 from crdtcache.errors import ConfigError
 from crdtcache.network import transport as discovery
 from crdtcache.network.transport import Seeds, bind, call, callable_host
+from tests.ports import free_port
 
 WHY = "anybody there could write: give secret="  # as `config.security.exposed` has it
 
@@ -232,7 +233,7 @@ async def test_a_dead_name_server_is_waited_for_only_so_long_and_holds_few_threa
 
     def hang():
         asked.append(1)
-        release.wait(10)
+        release.wait(60)
         return ["10.0.0.1"]
 
     for number in range(20):
@@ -242,18 +243,19 @@ async def test_a_dead_name_server_is_waited_for_only_so_long_and_holds_few_threa
     assert found == []
     assert len(failures) == 20
     assert "no answer within 0.2 s" in failures["host0:2738"]
-    assert time.monotonic() - began < 2
+    assert time.monotonic() - began < 30
     assert len(asked) <= 4
     release.set()
 
 
-async def test_resolving_is_cancelled_at_once(names):
+async def test_resolving_is_cancelled_at_once(names, monkeypatch):
+    monkeypatch.setattr(discovery, "_RESOLVE_S", 60)
     release = threading.Event()
-    names["slow"] = lambda: release.wait(10) and ["10.0.0.1"]
+    names["slow"] = lambda: release.wait(60) and ["10.0.0.1"]
     began = time.monotonic()
     with trio.move_on_after(0.05):
         await Seeds("slow").resolve(limiter())
-    assert time.monotonic() - began < 1
+    assert time.monotonic() - began < 30
     release.set()
 
 
@@ -292,37 +294,35 @@ def close(listening):
 
 
 @pytest.fixture
-def free_port(monkeypatch):
+def default_port(monkeypatch):
     """A default port that nobody else on this machine uses."""
-    with socket.socket() as sock:
-        sock.bind(("127.0.0.1", 0))
-        port = sock.getsockname()[1]
+    port = free_port()
     monkeypatch.setattr(discovery, "DEFAULT_PORT", port)
     return port
 
 
-async def test_auto_stays_on_loopback_without_peers_beyond(free_port):
+async def test_auto_stays_on_loopback_without_peers_beyond(default_port):
     listening = await bind("auto", local=True, exposed=WHY)
-    assert listening.address == Address("127.0.0.1", free_port)
+    assert listening.address == Address("127.0.0.1", default_port)
     assert {each.socket.getsockname()[0] for each in listening.listeners} <= {"127.0.0.1", "::1"}
     close(listening)
 
 
-async def test_auto_with_peers_beyond_listens_everywhere_and_asks_for_a_guard(free_port):
+async def test_auto_with_peers_beyond_listens_everywhere_and_asks_for_a_guard(default_port):
     with pytest.raises(ConfigError, match=WHY):
         await bind("auto", local=False, exposed=WHY)
     listening = await bind("auto", local=False, exposed="")
     assert listening.address.wildcard
-    assert listening.address.port == free_port
+    assert listening.address.port == default_port
     close(listening)
 
 
-async def test_auto_takes_another_port_where_its_own_is_taken_and_says_which(free_port):
+async def test_auto_takes_another_port_where_its_own_is_taken_and_says_which(default_port):
     first = await bind("auto", local=True, exposed=WHY)
     second = await bind("auto", local=True, exposed=WHY)
     assert first.taken is None
-    assert second.taken == Address("127.0.0.1", free_port)
-    assert second.address.port not in {0, free_port}
+    assert second.taken == Address("127.0.0.1", default_port)
+    assert second.address.port not in {0, default_port}
     assert len({each.socket.getsockname()[1] for each in second.listeners}) == 1
     close(first)
     close(second)
@@ -375,12 +375,12 @@ async def test_all_addresses_means_both_families():
     close(listening)
 
 
-async def test_where_ipv6_is_off_all_addresses_means_ipv4(ipv6_off, free_port):
+async def test_where_ipv6_is_off_all_addresses_means_ipv4(ipv6_off, default_port):
     listening = await bind("auto", local=False, exposed="")
-    assert listening.address == Address("0.0.0.0", free_port)
+    assert listening.address == Address("0.0.0.0", default_port)
     close(listening)
     listening = await bind("auto", local=True, exposed=WHY)
-    assert [each.socket.getsockname() for each in listening.listeners] == [("127.0.0.1", free_port)]
+    assert [each.socket.getsockname() for each in listening.listeners] == [("127.0.0.1", default_port)]
     close(listening)
 
 

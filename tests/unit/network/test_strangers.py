@@ -9,11 +9,11 @@ from functools import partial
 import pytest
 import trio
 
-from crdtcache.core.codec import frame
+from crdtcache.core.wire.frames import frame
 from crdtcache.network.link import joined
 from crdtcache.network.quotas import Strangers
 from crdtcache.network.thread import running
-from tests.network.support import Party, drained, raw, until
+from tests.unit.network.support import Party, drained, raw, until
 
 SECRET = {"secret": b"s3cret"}
 GONE = (trio.BrokenResourceError, trio.ClosedResourceError)

@@ -1,0 +1,81 @@
+"""Lists of a replica's keys, for its ports and for its followers. The caller holds the lock of the node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from crdtcache.core.entry import DEAD, STATE, Key
+from crdtcache.core.exchange.rounds import is_note
+from crdtcache.core.map.keys import counter_of, text_of
+from crdtcache.core.replica import Replica
+from crdtcache.core.table.digest import GROUP_BITS
+from crdtcache.process.clocks import TimeSource
+
+__all__ = ["Swept", "keys_below", "keys_in", "scan"]
+
+_GROUPS: Final = 1 << GROUP_BITS
+_LOOKED: Final = 1_000  # keys that one call of `scan` looks at, at least, though none of them has a value here
+_FEW: Final = 5_000  # up to so many values, a look at each is cheaper than an index, which each write must maintain
+
+
+class Swept:
+    """The wait for a list that a follower gets. Entries that are due expire first, as before `len` in a replica."""
+
+    def __init__(
+        self, replica: Replica, clock: TimeSource, result: Callable[[], object], is_ready: Callable[[], bool]
+    ) -> None:
+        self._replica, self._clock, self._result, self._is_ready = replica, clock, result, is_ready
+
+    def step(self) -> bool:
+        """Expire some entries. Returns whether the list can be made."""
+        _, more = self._replica.operations.expire_step(self._clock.reading())
+        self._replica.operations.take_events()
+        return not more and self._is_ready()
+
+    def result(self) -> object:
+        """The list."""
+        return self._result()
+
+
+def keys_below(replica: Replica, below: str, *, known: bool) -> list[Key]:
+    """The keys that begin with `below` and have a value in memory. `known`: also those of evicted values."""
+    table = replica.table
+    if not (below or known):
+        return table.keys()
+    keys = replica.operations.keys_below(below)
+    if not known:
+        return list(filter(table.shown, keys))
+    entries = table.entries
+    return [k for k in keys if k in table.pinned or (k in entries and entries[k][STATE] != DEAD and not is_note(k))]
+
+
+def keys_in(replica: Replica, prefixes: tuple[str, ...]) -> list[Key]:
+    """The keys that begin with one of `prefixes` and have a value in memory. It uses the index where that is faster."""
+    table, index = replica.table, replica.map.table.prefixes
+    if table.budget.live <= _FEW or sum(len(index.candidates(prefix)) for prefix in prefixes) >= table.budget.live:
+        return [key for key in table.keys() if text_of(key).startswith(prefixes)]  # noqa: SIM118 - a store is no dict
+    return [key for prefix in prefixes for key in replica.operations.keys_below(prefix) if table.shown(key)]
+
+
+def scan(replica: Replica, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
+    """The next cursor, and about `count` keys with a value that begin with `prefix`. 0 begins, and 0 is the end.
+
+    The cursor is a group of keys in the digest. A key never leaves its group. So a key that is here all the time is
+    returned, whatever is written or deleted meanwhile.
+    """
+    held, most = replica.map, _LOOKED + 10 * count
+    entries, registers = held.table.entries, held.counters.registers
+    found: list[Key] = []
+    while cursor < _GROUPS and len(found) < count and most > 0:
+        keys = held.table.digest.keys_of_group(cursor)
+        for key in keys:
+            counter = counter_of(key)
+            # A counter has several entries, and is found with the first one.
+            if counter is None or (counter not in entries and next(iter(registers[counter])) == key):
+                shown = key if counter is None else counter
+                if held.table.shown(shown) and text_of(shown).startswith(prefix):
+                    found.append(shown)
+        most -= len(keys)
+        cursor += 1
+    return (cursor if cursor < _GROUPS else 0), found

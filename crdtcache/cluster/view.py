@@ -1,0 +1,111 @@
+"""The cluster as one node sees it, and the waits for it: through its own replica, or through its upstream."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, Protocol
+
+from crdtcache.cluster.receipts import Reach, Replicated
+from crdtcache.cluster.repair import RepairReport
+from crdtcache.core.entry import Entry, Key, Value, Version
+from crdtcache.core.report import Peer
+from crdtcache.follow.waits import Wait
+
+__all__ = ["Cluster", "Trace"]
+
+
+class Trace(NamedTuple):
+    """The state of one key in a replica. The fields are those of `status.sentence`."""
+
+    entry: Entry | None
+    mark: Version
+    seen: int
+    peers: list[Peer]
+    evicted: int
+    here: int | None
+
+
+class Cluster(Protocol):
+    """`local.Local` and `roles.followed.Followed`. Call the methods without the lock of the node.
+
+    A wait ends with its caller's time. `seconds` tells that to an upstream.
+    """
+
+    def peers(self, *, fresh: bool = True) -> list[Peer]:
+        """The other nodes. Unless `fresh`, no other process is asked for them."""
+        ...
+
+    def voters(self) -> list[int]:
+        """The origins among which one runs a handler with `scope="one"`; this node's first, or none."""
+        ...
+
+    def digest(self) -> int:
+        """A hash over all visible entries."""
+        ...
+
+    def count(self) -> int:
+        """The number of values in a replica's memory. This and the next four may be called under the lock, too."""
+        ...
+
+    def keys(self) -> list[Key]:
+        """The keys of those values. A follower whose upstream does not answer has only those that it holds."""
+        ...
+
+    def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
+        """Those of `keys` that begin with one of `prefixes`."""
+        ...
+
+    def known_keys(self) -> list[Key] | None:
+        """As `keys`, with those of evicted values. None if the upstream does not answer."""
+        ...
+
+    def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
+        """A part of `keys`, as in `listing.scan`."""
+        ...
+
+    def trace(self, key: Key) -> Trace:
+        """The state of `key`."""
+        ...
+
+    def conflicts(self) -> list[tuple[Key, Version, Version]]:
+        """The latest concurrent writes: key, winner, loser."""
+        ...
+
+    def conditions(self) -> list[str]:
+        """A line for each lack of memory."""
+        ...
+
+    def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Wait[Replicated]:
+        """As `Node.wait_replicated`. `skips`: its `skip_stalled`."""
+        ...
+
+    def seen(self, version: Version, seconds: float) -> Wait[bool]:
+        """As `Node.wait_seen`."""
+        ...
+
+    def repair(self, peer: str | None, seconds: float) -> Wait[RepairReport]:
+        """As `Node.repair`."""
+        ...
+
+    def elect(self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool) -> Wait[bool]:
+        """As `Node.add` with `confirm="region"`."""
+        ...
+
+    def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
+        """As `Node.wait_ready`. The result may raise `JoinRefused`."""
+        ...
+
+    def can_serve(self) -> bool:
+        """Whether lookups find what the cluster holds. Once that was so, it is as long as the node runs."""
+        ...
+
+    def is_filling(self) -> bool:
+        """Whether the node cannot serve yet, and clients of its ports should wait. It ends after 10 s in any case."""
+        ...
+
+    def is_behind(self) -> bool:
+        """Whether what is held may be old, because the process stood still. It ends by itself. Cheap."""
+        ...
+
+    def is_settled(self) -> bool:
+        """Whether a key that was not found is missing. While the replica of a host changes, it may only be unknown."""
+        ...

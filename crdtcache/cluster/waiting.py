@@ -1,0 +1,177 @@
+"""The calls of a node that wait for other nodes, each as a wait that a thread or a task can step."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Protocol, TypeVar, cast
+
+from crdtcache.cache.loads import Loads
+from crdtcache.cache.state import State
+from crdtcache.cluster.election import add_here
+from crdtcache.cluster.receipts import Reach, Replicated
+from crdtcache.cluster.repair import RepairReport
+from crdtcache.cluster.view import Cluster
+from crdtcache.config.units import MISSING, Default, Seconds, seconds
+from crdtcache.core.entry import Version
+from crdtcache.follow.waits import Done, Wait
+from crdtcache.network.lifecycle import Life
+from crdtcache.process.loops import event_loop
+from crdtcache.process.spans import span
+from crdtcache.process.wait import Waiters, await_until, now, wait_until
+
+__all__ = ["Waiting", "as_version"]
+
+T = TypeVar("T")
+D = TypeVar("D")
+
+
+class Viewer(Protocol):
+    """Has the view of the current role (`roles.roles`)."""
+
+    cluster: Cluster
+
+
+def as_version(version: Version | str) -> Version:
+    """`version`, or the one that this text stands for. Raises ValueError."""
+    return Version.parse(version) if isinstance(version, str) else version
+
+
+class Waiting:
+    """The waits of one node."""
+
+    def __init__(self, state: State, loads: Loads, life: Life, viewer: Viewer, waiters: Waiters) -> None:
+        self._state, self._loads, self._forms, self._mapping = state, loads, loads.forms, loads.mapping
+        self._life, self._viewer, self._waiters = life, viewer, waiters
+
+    def wait(self, wait: Wait[T], timeout: Seconds | None) -> T:
+        """The result of `wait`, after at most `timeout`."""
+        self._waiters.wait_until(wait.step, seconds(timeout))
+        return wait.result()
+
+    async def await_(self, wait: Wait[T], timeout: Seconds | None) -> T:  # noqa: ASYNC109
+        """As `wait`, in trio or asyncio."""
+        await self._waiters.await_until(wait.step, seconds(timeout))
+        return wait.result()
+
+    def can_wait(self) -> bool:
+        """Whether the network goes on while this thread sleeps."""
+        return not (
+            self._life.inside or (self._life.mode == "trio" and event_loop() == "trio") or self._state.interrupts()
+        )
+
+    def receipts(
+        self, version: Version | str | None, to: Reach, timeout: Seconds | None, *, skip_stalled: bool
+    ) -> Wait[Replicated]:
+        """Begin the wait of `Node.wait_replicated`."""
+        self._state.refuse_interrupt("wait_replicated()")
+        self._state.use()
+        if not isinstance(version, Version | None) and (version.__class__ is not str or "-" not in version):
+            raise ValueError(f"wait_replicated({version!r}): not a version; did you mean to={version!r}?")
+        wanted = as_version(version) if version is not None else None
+        return self._viewer.cluster.replicated(wanted, to, seconds(timeout), skips=skip_stalled)
+
+    def repairing(self, peer: str | None, timeout: Seconds) -> Wait[RepairReport]:
+        """Begin the wait of `Node.repair`."""
+        self._state.refuse_interrupt("repair()")
+        self._state.use()
+        return self._viewer.cluster.repair(peer, seconds(timeout))
+
+    def wait_region(self, patience_s: float) -> None:
+        """As `wait_replicated(to="region", skip_stalled=True)`, but it may block an event loop."""
+        if self.can_wait():
+            self.wait(self.receipts(None, "region", patience_s, skip_stalled=True), patience_s)
+
+    def write_confirmed(self, write: Callable[[], D], patience_s: float) -> D:
+        """Call `write`, and then `wait_region`. The changes and the request for receipts travel in one frame."""
+        try:
+            result = self._waiters.hold(write)
+            self.wait_region(patience_s)
+            return result
+        finally:
+            self._send_held()
+
+    def _send_held(self) -> None:
+        """After `Waiters.hold`: a wait that failed, or had nobody to ask, has sent nothing."""
+        if self._waiters.unsent and (driver := self._state.driver) is not None and not self._state.interrupts():
+            driver.flush()
+
+    def elect(
+        self, key: Any, value: object, ttl: Seconds | Default | None, patience_s: float | None, *, counter: bool
+    ) -> bool:
+        """As `add`, confirmed unless `patience_s` is None. It blocks an event loop, as a sync Redis client does."""
+        begin = partial(self.begin_add, key, value, ttl, patience_s if self.can_wait() else None, counter=counter)
+        try:
+            return self.wait(self._waiters.hold(begin), patience_s or 0)
+        finally:
+            self._send_held()
+
+    def begin_add(
+        self, key: Any, value: object, ttl: Seconds | Default | None, patience_s: float | None, *, counter: bool
+    ) -> Wait[bool]:
+        """Begin an `add`, which is confirmed unless `patience_s` is None."""
+        if counter and value.__class__ is not int:
+            raise TypeError(f"add({key!r}, {value!r}, counter=True): a whole number is needed")
+        self._state.refuse_interrupt("add()")
+        own, stored = self._forms.as_key(key), cast("int", value) if counter else self._forms.encoded(value, key=key)
+        expires = self._forms.expiry(ttl, None, self._state.wall_ms())
+        if self._state.recall(own) is not None or self._state.disabled:
+            return Done(False)
+        if patience_s is None:
+            added = self._state.change(
+                lambda at: add_here(self._state.backend, own, stored, expires, at, counter=counter), False
+            )
+            wait: Wait[bool] = Done(added)
+        else:
+            wait = self._viewer.cluster.elect(own, stored, expires, patience_s, counter=counter)
+        self._state.writes += not isinstance(wait, Done) or wait.result()
+        return wait
+
+    # ---- lookups ---------------------------------------------------------------------------------------------------
+
+    def is_behind(self) -> bool:
+        """As `Cluster.is_behind`."""
+        return self._viewer.cluster.is_behind()
+
+    def is_settled(self) -> bool:
+        """As `Cluster.is_settled`."""
+        return self._viewer.cluster.is_settled()
+
+    def catch_up(self, timeout: Seconds) -> float:
+        """Wait until the node is not behind. Returns the seconds that are left of `timeout`."""
+        end = now() + seconds(timeout)
+        if self.can_wait():
+            wait_until(lambda: not self.is_behind(), seconds(timeout))
+        return max(0.0, end - now())
+
+    async def acatch_up(self, timeout: Seconds) -> float:  # noqa: ASYNC109
+        """As `catch_up`, in trio or asyncio."""
+        end = now() + seconds(timeout)
+        await await_until(lambda: not self.is_behind(), seconds(timeout))
+        return max(0.0, end - now())
+
+    def fetch_missing(self, key: Any, default: object, timeout: Seconds) -> object:
+        """The rest of `fetch`, after `get` has found nothing."""
+        value: object = MISSING
+        if not self.is_settled():
+            wait_until(self.is_settled, seconds(timeout))
+            value = self._mapping.get(key, MISSING)
+        if value is MISSING:
+            if self._loads.begin_fetch(key):
+                with span("fetch"):
+                    wait_until(lambda: not self._loads.is_fetching(key), seconds(timeout))
+            value = self._mapping.peek(key, MISSING)  # also if it came by itself a moment ago
+        return default if value is MISSING else value
+
+    async def afetch_missing(self, key: Any, default: object, timeout: Seconds) -> object:  # noqa: ASYNC109
+        """As `fetch_missing`, in trio or asyncio."""
+        value: object = MISSING
+        if not self.is_settled():
+            await await_until(self.is_settled, seconds(timeout))
+            value = self._mapping.get(key, MISSING)
+        if value is MISSING:
+            if self._loads.begin_fetch(key):
+                with span("fetch"):
+                    await await_until(lambda: not self._loads.is_fetching(key), seconds(timeout))
+            value = self._mapping.peek(key, MISSING)  # also if it came by itself a moment ago
+        return default if value is MISSING else value

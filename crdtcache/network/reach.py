@@ -1,0 +1,95 @@
+"""The address that a node advertises: where it comes from, and whether other members can call it there.
+
+A container behind NAT advertises an address that means nothing outside of it. Its own calls to the seeds work, so all
+looks healthy until the seeds stop. Therefore both ends of a link to a seed call the address that the other advertises,
+and tell it the result.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, suppress
+
+import trio
+
+from crdtcache.config.addresses import Address, parse
+from crdtcache.core.replica import Replica
+from crdtcache.core.wire.messages import Hello
+from crdtcache.network.conditions import Conditions
+from crdtcache.network.transport import callable_host
+
+__all__ = ["Reach", "learn_own_address"]
+
+_log = logging.getLogger("crdtcache")
+
+
+def learn_own_address(replica: Replica, lock: AbstractContextManager[object], stream: object, port: int) -> None:
+    """For a node that listens at all addresses: advertise its own end of the first link that leaves the machine."""
+    with suppress(OSError):
+        host = callable_host(stream.socket.getsockname()) if isinstance(stream, trio.SocketStream) else None
+        if host is None:
+            return
+        address = Address(host, port)
+        with lock:
+            known = replica.profile.advertise
+            if not known or (parse(known, "advertise").loopback and not address.loopback):
+                replica.profile.advertise = str(address)
+                _log.debug("others may call this node at %s", address)
+
+
+class Reach:
+    """Checks the advertised addresses of peers, and reports on the own one. Belongs to the thread of the driver.
+
+    `ask`: returns the greeting of the node at an address, or None.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        conditions: Conditions,
+        ask: Callable[[str], Awaitable[Hello | None]],
+    ) -> None:
+        self._replica = replica
+        self._lock = lock
+        self._conditions = conditions
+        self._ask = ask
+        self._turn = trio.Lock()  # forty workers that start together must not get forty calls more at once
+
+    @trio.lowlevel.enable_ki_protection
+    async def check(self, link: int, hello: Hello, dialed: str | None) -> None:
+        """Call the peer of a link where it advertises, until it answers there. The end of the link cancels this."""
+        if not hello.at or hello.calls or hello.advertise in ("", dialed):
+            return  # a node of release 0.2.0, a link that no seed has made, or nothing to find out
+        tuning = self._replica.tuning
+        wait_ms, failures = tuning.silent_ms, 0
+        while True:
+            await trio.sleep(wait_ms / 1_000)
+            async with self._turn:
+                answer = await self._ask(hello.advertise)
+            reached = answer is not None and answer.origin == hello.origin
+            failures += not reached
+            if reached or failures == 2:
+                with self._lock:
+                    self._replica.links.tell_reached(link, reached=reached)
+            if reached:
+                return
+            wait_ms = min(tuning.redial_ms << min(failures - 1, 16), tuning.redial_slow_ms)
+
+    @trio.lowlevel.enable_ki_protection
+    async def watch(self) -> None:
+        """Keep the condition of the own address up to date."""
+        while True:
+            await trio.sleep(self._replica.tuning.redial_ms / 1_000)
+            with self._lock:
+                address, names = self._replica.profile.advertise, self._replica.links.unreached_by()
+            if names:
+                self._conditions.begin(
+                    "advertise",
+                    f"this node advertises {address}, and {names[0]} cannot reach it there, so members that are no "
+                    "seeds will miss each other: set advertise= to the host and port that others can call (behind NAT, "
+                    "the published ones), or listen=None for a node that only calls out",
+                )
+            else:
+                self._conditions.end("advertise", f"no member fails to reach this node at {address} any more")

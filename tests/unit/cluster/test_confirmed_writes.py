@@ -1,0 +1,64 @@
+"""A waiting writer sends one frame, and the answer wakes it."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+from crdtcache.process import wait
+from crdtcache.process.wait import Waiters, wait_until
+from crdtcache.testing import LocalCluster
+
+LONG_S = 60
+
+
+@pytest.fixture
+def no_polling(monkeypatch):
+    """Only a frame ends a pause in time."""
+    monkeypatch.setattr(wait, "_RUNG_S", LONG_S)
+
+
+@pytest.mark.usefixtures("no_polling")
+@pytest.mark.parametrize("in_loop", [False, True])
+def test_a_ring_between_the_look_and_the_sleep_is_not_lost(in_loop):
+    waiters, looks, began = Waiters(), [], wait.now()
+
+    def done():
+        looks.append(None)
+        ringer = threading.Thread(target=waiters.ring)
+        ringer.start()
+        ringer.join()
+        return len(looks) == 3
+
+    assert asyncio.run(waiters.await_until(done, LONG_S)) if in_loop else waiters.wait_until(done, LONG_S)
+    assert wait.now() - began < LONG_S
+
+
+def test_a_wait_that_is_rung_without_end_times_out():
+    waiters = Waiters()
+    assert not waiters.wait_until(lambda: bool(waiters.ring()), 0.05)
+
+
+@pytest.mark.usefixtures("no_polling")
+def test_the_receipt_wakes_the_writer():
+    with LocalCluster(2) as (writer, peer):
+        began = wait.now()
+        for number in range(10):
+            writer._parts.waiting.write_confirmed(lambda number=number: writer.set("k", number), LONG_S)
+            assert peer["k"] == number
+        assert wait.now() - began < LONG_S
+
+
+def test_a_held_write_is_sent_although_the_call_fails():
+    with LocalCluster(2) as (writer, peer):
+
+        def write():
+            writer["k"] = 1
+            raise KeyError
+
+        with pytest.raises(KeyError):
+            writer._parts.waiting.write_confirmed(write, LONG_S)
+        assert wait_until(lambda: "k" in peer, LONG_S)
+        assert not writer._parts.waiting._waiters.holding
