@@ -7,6 +7,7 @@ while the disk writes share the next write.
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 
 from crdtcache.errors import NotSaved
 
@@ -33,6 +34,13 @@ class Commits:
             if self._saved < number:
                 problem = self._problem or f"the disk has not answered for {_LONGEST_S:g} s"
                 raise NotSaved(f"the change was made in memory, but it is not on disk: {problem}")
+
+    def ask(self) -> Callable[[], bool]:
+        """As `wait`, but it returns a function that says whether the wait is over. A failing disk ends it, too."""
+        with self._turn:
+            number = self._taken + 1
+            self.wanted.set()
+        return lambda: self._saved >= number or bool(self._problem)
 
     def take(self) -> int:
         """The number of the checkpoint that is taken now. Call it under the lock of the node."""

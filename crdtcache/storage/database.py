@@ -19,11 +19,12 @@ from typing import NamedTuple
 
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
+from crdtcache.process.system import DURABLE_COMMITS
+from crdtcache.storage.records import FORMAT
 from crdtcache.storage.sqlite_file import SqliteFile
 
 __all__ = ["ENTRIES", "Contents", "Database", "Removed", "Unreadable", "set_aside"]
 
-_FORMAT = 1  # raised by each change that makes files unreadable for earlier versions
 ENTRIES, _ASIDE = "cache.db", "aside.db"
 _HASH_BYTES = 8
 _ROW_BYTES = 512  # of each row besides its data, about
@@ -32,7 +33,7 @@ _ANEW_S = 3_600.0  # a deleted value is gone from the file after this time
 _head = struct.Struct(">QQ")  # of row 0: the sum of the hashes, and the size when the file was last written anew
 _SETUP = (
     "PRAGMA journal_mode = WAL",
-    "PRAGMA synchronous = FULL",
+    *DURABLE_COMMITS,
     "PRAGMA secure_delete = ON",
     "PRAGMA journal_size_limit = 0",
     "CREATE TABLE IF NOT EXISTS log (id INTEGER PRIMARY KEY, data BLOB NOT NULL)",
@@ -75,10 +76,15 @@ class Database(SqliteFile):
                 self._run(statement)
             self.claim(cluster)
             if writes and not version:
-                self._run(f"PRAGMA user_version = {_FORMAT}")
+                self._run(f"PRAGMA user_version = {FORMAT}")
         except BaseException:
             self.close()
             raise
+
+    @property
+    def size(self) -> int:
+        """About how many bytes the log has, if it was loaded or written anew; otherwise those of the file."""
+        return self._bytes or self._path.stat().st_size
 
     @property
     def outdated(self) -> bool:
@@ -159,8 +165,8 @@ class Database(SqliteFile):
 
 
 def _check(version: int) -> None:
-    if version not in (0, _FORMAT):
-        raise Unreadable(f"it has format {version}, and this version of crdtcache reads format {_FORMAT}")
+    if version not in (0, FORMAT):
+        raise Unreadable(f"it has format {version}, and this version of crdtcache reads format {FORMAT}")
 
 
 def set_aside(folder: Path) -> Path:

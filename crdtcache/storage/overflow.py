@@ -17,20 +17,28 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
 
-from crdtcache.core.entry import DEAD, GHOST, STATE, Entry, Key
-from crdtcache.core.map.evicted import Evicted
+from crdtcache.core.content import wire_size
+from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key
+from crdtcache.core.map.eviction import Evicted
 from crdtcache.core.replica import Replica
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wait import wait_until
 from crdtcache.storage.records import portions
+from crdtcache.storage.room import Room
 from crdtcache.storage.value_file import ValueFile, remove_values
 
 __all__ = ["Overflow"]
 
 _SAVE_S = 0.5
 _RETRY_S = 5.0
+_ROOM_S = 5.0  # the entries wait so long for room
 _WAITING_BYTES = 32_000_000  # evicted values that wait for the disk; beyond it, more are not kept
 _SWEEPS = 3_600  # each value is looked at once in so many rounds, that is in half an hour
+
+
+class _InTheWay(Exception):
+    """The entries need the room of a file that cannot shrink."""
 
 
 class Overflow:
@@ -62,13 +70,16 @@ class Overflow:
         self._wanted: dict[Key, bool] = {}  # whether a lookup of this node wants the value, or only a peer
         self._wake = threading.Event()
         self._open = False
+        self.room = Room(folder)
+        self._room_wanted = False  # the entries wait for room
+        self._files = threading.Lock()  # held by the thread that uses the files of the values
         self._forgets = True  # whether keys were forgotten with the last values that were dropped
 
     # ---- lookups --------------------------------------------------------------------------------------------------
 
     def bring(self, key: Key) -> bool:
         """A caller wants an evicted value. Returns whether the disk is asked for it now."""
-        entry = self._replica.store.entries.get(key)
+        entry = self._replica.table.entries.get(key)
         if not self._open or entry is None or entry[STATE] != GHOST:
             return False
         self._wanted[key] = True
@@ -93,6 +104,33 @@ class Overflow:
     def waiting(self) -> tuple[Mapping[Key, Entry], Mapping[Key, Entry]]:
         """The evicted values that this disk may not have yet, the latest ones first. Callers hold the lock."""
         return self._evicted.values, self._writing
+
+    # ---- room for the entries -------------------------------------------------------------------------------------
+
+    def leave_room(self, size: int) -> bool:
+        """Drop evicted values until the disk has room for `size` more bytes of entries. Returns whether it has.
+
+        The thread that saves the entries calls it, without the lock.
+        """
+        self.room.expect(size)
+        if self.room.left() >= 0:
+            return True
+        self._room_wanted = True
+        self._wake.set()
+        wait_until(lambda: not self._room_wanted or not self._files.locked(), _ROOM_S)
+        if self.room.left() < 0 and self._files.acquire(blocking=False):
+            try:  # their thread has failed, or they are left of a process with another `max_disk_bytes`
+                remove_values(self._folder)
+            finally:
+                self._files.release()
+        return self.room.left() >= 0
+
+    def _give_way(self, file: ValueFile) -> None:
+        if self._room_wanted:
+            if not file.shrinks and self.room.left() < 0:
+                raise _InTheWay
+            self._make_room(file)
+            self._room_wanted = False
 
     # ---- the thread -----------------------------------------------------------------------------------------------
 
@@ -127,9 +165,10 @@ class Overflow:
         """In a forked child: leave the file to the parent."""
         self.still = threading.RLock()
         self._wake = threading.Event()
+        self._files = threading.Lock()
         self._open = False
         self._wanted = {}
-        self._replica.keep_evicted(None)
+        self._replica.persistence.keep_evicted(None)
 
     def _fails(self, error: Exception) -> None:
         self._conditions.begin("disk evicted", f"evicted values are not kept in {self._folder}", error=error)
@@ -138,9 +177,11 @@ class Overflow:
         while not closing.is_set():
             pause_s = _RETRY_S
             try:
-                with ValueFile(self._folder, self.still, self._most_bytes) as file:
-                    file.claim(self._replica.cluster)
+                with self._files, ValueFile(self._folder, self.still, self._most_bytes) as file:
+                    file.claim(self._replica.profile.cluster)
                     self._serve(file, closing, loaded, begun)
+            except _InTheWay:
+                pause_s = _SAVE_S  # `leave_room` removes the file meanwhile
             except sqlite3.DatabaseError as error:
                 if isinstance(error, sqlite3.OperationalError):  # the disk is full, or fails
                     self._fails(error)
@@ -159,9 +200,9 @@ class Overflow:
         """Keep no values any more, and let other nodes answer the lookups that wait."""
         self._open = False
         with self._lock:
-            self._replica.keep_evicted(None)
+            self._replica.persistence.keep_evicted(None)
             lost = [*self._writing, *self._evicted.take()]
-            self._replica.drop_ghosts(lost, self._clock.reading())
+            self._replica.persistence.drop_ghosts(lost, self._clock.reading())
         self._writing = {}
         for key in list(self._wanted):
             self._answer(key, None)
@@ -171,7 +212,7 @@ class Overflow:
     ) -> None:
         """Read and write until `closing`, and then write once more."""
         with self._lock:
-            self._replica.keep_evicted(self._keep, self._recall)
+            self._replica.persistence.keep_evicted(self._keep, self._recall)
         self._open = True
         begun.set()
         self._forgets = True
@@ -180,6 +221,7 @@ class Overflow:
             self._wake.wait(max(0.0, due_s - time.monotonic()))
             self._wake.clear()
             last = closing.is_set()
+            self._give_way(file)
             self._read(file)
             if not last and time.monotonic() < due_s and not self._evicted.many:
                 continue
@@ -194,26 +236,41 @@ class Overflow:
             self._writing = self._evicted.take()
         self._make_room(file)  # others may have filled the disk
         for some in portions(self._writing.items(), self._replica.tuning.step_entries):
-            file.write(some)
-            self._make_room(file)
+            # Rows take up to twice the size of their values, because few of them may fit into a page.
+            if self._make_room(file, 2 * sum(wire_size(key) + wire_size(entry[VALUE]) for key, entry in some)):
+                file.write(some)
+                self._make_room(file)
+            else:
+                with self._lock:
+                    self._replica.persistence.drop_ghosts([key for key, _ in some], self._clock.reading())
+            self._give_way(file)
             self._read(file)
         self._writing = {}
 
-    def _make_room(self, file: ValueFile) -> None:
-        """Drop the oldest values while there is too little room on disk, or in memory for the index of their keys."""
-        while (full := file.is_full()) or (self._forgets and self._replica.has_many_ghosts()):
+    def _make_room(self, file: ValueFile, more: int = 0) -> bool:
+        """Drop the oldest values while there is too little room on disk, or in memory for the index of their keys.
+
+        Returns whether the disk has room for `more` bytes then.
+        """
+
+        def left() -> int:
+            return self.room.left() - more
+
+        while (full := file.is_full(left)) or (self._forgets and self._replica.persistence.has_many_ghosts()):
             dropped = file.drop_oldest(self._current)
             if dropped is None:
-                return
+                return left() >= 0
             with self._lock:
-                forgotten = self._replica.drop_ghosts(dropped, self._clock.reading())
+                forgotten = self._replica.persistence.drop_ghosts(dropped, self._clock.reading())
             # Keys of an earlier process cannot be forgotten: another node may have heard of them then.
             self._forgets = full or forgotten > 0
+        return True
 
     def _read(self, file: ValueFile) -> None:
         for key in list(self._wanted):
             entry = self._current(key)
-            saved = self._evicted.get(key) or self._writing.get(key)
+            with self._lock:  # a value that the native front has evicted is kept when the lock is next taken
+                saved = self._evicted.get(key) or self._writing.get(key)
             if entry is not None and (saved is None or saved[:2] != entry[:2]):
                 saved = file.read(key, entry)
             self._answer(key, saved)
@@ -222,13 +279,13 @@ class Overflow:
         """End the wait for `key`. If the disk does not have the value, a lookup goes on and asks other nodes."""
         with self._lock:
             reading = self._clock.reading()
-            found = saved is not None and self._replica.take_back(key, saved, reading)
+            found = saved is not None and self._replica.persistence.take_back(key, saved, reading)
             if self._wanted.pop(key, False) and not found:
-                self._replica.bring(key, reading)
-            self._replica.recalled(key)
+                self._replica.operations.bring(key, reading)
+            self._replica.persistence.recalled(key)
         self._changed()
 
     def _current(self, key: Key) -> Entry | None:
         """The entry that the map holds, unless it is dead."""
-        entry = self._replica.store.entries.get(key)
+        entry = self._replica.table.entries.get(key)
         return entry if entry is not None and entry[STATE] != DEAD else None

@@ -1,22 +1,63 @@
-"""Turns entries and context into bytes, and back. Entries have the same form as on the wire."""
+"""Disk format 1: the bytes of the rows in `cache.db`. All of it is MessagePack.
+
+A row of changes is `[0, [8, 0, 0, keys, columns], [15, 0, forgotten keys]]`; the numbers are constants. The columns
+have one item for each key. "Packed" columns are unsigned 64-bit numbers, big-endian.
+
+=========  ====================================================================================================
+origins    the distinct writers
+writers    the index of each entry's writer in `origins`, as bytes or as a list; nil if there is one writer
+stamps     packed
+expiries   packed, Unix ms, 0 for never; nil if all are 0
+touches    `[index, stamp, origin]` for each entry that was touched after its write; nil if none was
+states     one byte each; nil if all are live
+encoded    one byte each, 1 for a `Packed` value; true if all are, nil if none is
+values     scalars; a tombstone may have `[stamp, origin]` of what it removed, a ghost `[size, hash]` of its value
+leads      stamp minus `as_of`; may be left out if all are 0
+=========  ====================================================================================================
+
+The forgotten keys may be followed by a list of keys whose values were in use, the least recently used first. Later rows
+continue that order.
+
+The context is `[stamp, clear mark, prune mark, [[origin, last, now], ...], dots, isolated]`.
+
+A reader ignores extra items at the end of a row, of its columns and of the context, so adding one keeps the format. Any
+other change raises `FORMAT`, and keeps a reader for the earlier formats. `tests/compat` holds golden files.
+
+Decision: no code shared with `core.wire.frames`, although wire version 2 has the same layout. The wire only has to be
+understood by the neighbouring release, and a file by every later one.
+"""
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TypeVar
+from typing import Any, Final, TypeVar
 
 import msgpack
 
-from crdtcache.core.codec import FrameError, Limits, decode, encode, frame
-from crdtcache.core.content import wire_size
-from crdtcache.core.entry import VALUE, Entry, Key
+from crdtcache.core.content import announced, wire_size
+from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, Packed
 from crdtcache.core.map.checkpoint import Accounted
-from crdtcache.core.messages import Offer, Row, Want
+from crdtcache.core.wire.messages import Row
 
-__all__ = ["Change", "decode_accounted", "decode_changes", "encode_accounted", "encode_changes", "portions"]
+__all__ = [
+    "FORMAT",
+    "Change",
+    "decode_accounted",
+    "decode_changes",
+    "encode_accounted",
+    "encode_changes",
+    "encode_used",
+    "portions",
+]
 
 E = TypeVar("E", bound="Entry | None")
 
+FORMAT: Final = 1
+"""The version of the disk format. It is the `user_version` of `cache.db`, and independent of the wire version."""
+
+_HELD, _FORGOTTEN = 8, 15
+_SIZED = (str, bytes)
 _PORTION_BYTES = 1_000_000  # with large values, portions of many entries would take gigabytes
 
 Change = tuple[Key, "Entry | None"]
@@ -24,31 +65,114 @@ Change = tuple[Key, "Entry | None"]
 
 
 def encode_changes(changes: Sequence[Change]) -> bytes:
-    """The changes as one frame of two messages: the entries, and the forgotten keys."""
-    held = [(key, entry) for key, entry in changes if entry is not None]
+    """The row for `changes`."""
+    keys = [key for key, entry in changes if entry is not None]
+    columns = _columns([entry for _, entry in changes if entry is not None])
     forgotten = [key for key, entry in changes if entry is None]
-    return frame(0, [encode(Offer(0, 0, held)), encode(Want(0, forgotten))])
+    row: bytes = msgpack.packb((0, (_HELD, 0, 0, keys, columns), (_FORGOTTEN, 0, forgotten)))
+    return row
 
 
-def decode_changes(data: bytes, limits: Limits) -> list[Change]:
-    """The changes of `encode_changes`. Values above the limits become ghosts. Raises `FrameError`."""
-    _, messages, _ = decode(data, limits)
-    match messages:
-        case [Offer() as offer, Want() as want]:
-            return [*offer.entries, *((key, None) for key in want.keys)]
-    raise FrameError("not the changes of a cache")
+def encode_used(keys: Sequence[Key]) -> bytes:
+    """A row without changes, which says that the values of `keys` were in use, the last one most recently."""
+    row: bytes = msgpack.packb((0, (_HELD, 0, 0, (), _columns([])), (_FORGOTTEN, 0, (), keys)))
+    return row
+
+
+def decode_changes(row: bytes, max_value_bytes: int, used: list[Key] | None = None) -> list[Change]:
+    """The changes in `row`. Larger values become ghosts. Raises ValueError if it is not a row of changes.
+
+    The keys in use are appended to `used`. Only the shape is checked: `Database` has verified the row's checksum.
+    """
+    try:
+        _, (first, _, _, keys, columns, *_), (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)
+        if (first, second) == (_HELD, _FORGOTTEN):
+            entries = _entries(columns, max_value_bytes)
+            if more and used is not None:
+                used += more[0]
+            return [*zip(keys, entries, strict=True), *((key, None) for key in forgotten)]
+    except (TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
+        raise ValueError(f"not a row of changes: {error}") from None
+    raise ValueError("not a row of changes")
+
+
+def _columns(entries: list[Entry]) -> list[object]:
+    if not entries:
+        return [(), None, b"", None, None, None, None, ()]
+    stamps, origins, touches, touchers, expiries, as_ofs, states, values = zip(*entries, strict=True)
+    places = {origin: place for place, origin in enumerate(dict.fromkeys(origins))}
+    writers = map(places.__getitem__, origins)
+    touched = None
+    if (touches, touchers) != (stamps, origins):
+        leases = enumerate(zip(touches, touchers, strict=True))
+        touched = [(index, *lease) for index, lease in leases if lease != (stamps[index], origins[index])]
+    encoded = bytes([value.__class__ is Packed for value in values])
+    numbers = struct.Struct(f">{len(entries)}Q")
+    columns: list[object] = [
+        list(places),
+        None if len(places) == 1 else bytes(writers) if len(places) < 256 else list(writers),
+        numbers.pack(*stamps),
+        numbers.pack(*expiries) if any(expiries) else None,
+        touched,
+        bytes(states) if any(states) else None,
+        True if all(encoded) else encoded if any(encoded) else None,
+        values,
+    ]
+    if as_ofs != stamps:
+        columns.append([stamp - as_of for stamp, as_of in zip(stamps, as_ofs, strict=True)])
+    return columns
+
+
+def _entries(columns: Sequence[Any], max_value_bytes: int) -> list[Entry]:
+    table, writers, stamps, expiries, touched, states, encoded, values, *more = columns
+    zeros = bytes(len(values))
+    numbers = struct.Struct(f">{len(values)}Q")
+    stamps = numbers.unpack(stamps)
+    origins = [table[place] for place in writers or zeros]
+    touches, touchers = list(stamps), list(origins)
+    for index, touch, toucher in touched or ():
+        touches[index], touchers[index] = touch, toucher
+    expiries = numbers.unpack(expiries) if expiries else zeros
+    as_ofs: Sequence[int] = stamps
+    if more and any(more[0]):
+        as_ofs = [stamp - lead for stamp, lead in zip(stamps, more[0], strict=True)]
+    if encoded is True:
+        values = [Packed(value) for value in values]
+    elif encoded:
+        values = [Packed(value) if mark else value for value, mark in zip(values, encoded, strict=True)]
+    entries = zip(stamps, origins, touches, touchers, expiries, as_ofs, states or zeros, values, strict=True)
+    if not states and {*map(type, values)} <= {*_SIZED, Packed} and max(map(len, values), default=0) <= max_value_bytes:
+        return list(entries)
+    return [_within(entry, max_value_bytes) if isinstance(entry[VALUE], _SIZED) else entry for entry in entries]
+
+
+def _within(entry: Any, max_value_bytes: int) -> Any:
+    """`entry`, whose value has a length, as a node with this limit keeps it."""
+    if entry[STATE] in (DEAD, GHOST):
+        return (*entry[:VALUE], None)
+    return entry if len(entry[VALUE]) <= max_value_bytes else (*entry[:STATE], GHOST, announced(entry[VALUE]))
 
 
 def encode_accounted(accounted: Accounted) -> bytes:
-    """The context as nested lists of numbers."""
-    data: bytes = msgpack.packb(accounted)
+    """The bytes of the context."""
+    rows = [(row.origin, row.last, row.now) for row in accounted.rows]
+    data: bytes = msgpack.packb(
+        (accounted.stamp, accounted.clear_mark, accounted.prune_mark, rows, accounted.dots, accounted.isolated)
+    )
     return data
 
 
 def decode_accounted(data: bytes) -> Accounted:
     """The context of `encode_accounted`. Raises ValueError or TypeError."""
     stamp, clear_mark, prune_mark, rows, dots, *more = msgpack.unpackb(data, use_list=False)
-    return Accounted(stamp, clear_mark, prune_mark, [Row(*row) for row in rows], list(dots), more[:1] == [True])
+    return Accounted(
+        stamp=stamp,
+        clear_mark=clear_mark,
+        prune_mark=prune_mark,
+        rows=[Row(origin=origin, last=last, now=now) for origin, last, now in rows],
+        dots=list(dots),
+        isolated=more[:1] == [True],
+    )
 
 
 def portions(entries: Iterable[tuple[Key, E]], count: int) -> Iterator[list[tuple[Key, E]]]:

@@ -3,6 +3,9 @@
 Entries and context are taken from the replica in one turn of its lock, and stored in one transaction. So a file never
 has a context without its entries. A context alone would delete these entries on all nodes.
 
+The order of use is saved when the node closes, and whenever the file is written anew. Without it, the next process
+would evict the values that were written first, and those are often the hottest.
+
 Nothing that happens to the disk reaches the application. A file that cannot be used is set aside, and a disk that fails
 is tried again. `status()` says so.
 """
@@ -16,27 +19,31 @@ import sqlite3
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, TypeVar
 
-from crdtcache.core.codec import FrameError
-from crdtcache.core.entry import GHOST, STATE, Entry, Key
-from crdtcache.core.map.checkpoint import Checkpoint
-from crdtcache.core.map.removal import clear_step
+from crdtcache.core.content import wire_size
+from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
+from crdtcache.core.map.checkpoint import Accounted
+from crdtcache.core.map.clearing import clear_step
 from crdtcache.core.replica import Replica
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
+from crdtcache.process.system import lock_for_file
 from crdtcache.storage.commits import Commits
 from crdtcache.storage.database import Database, Removed, Unreadable, set_aside
 from crdtcache.storage.overflow import Overflow
-from crdtcache.storage.records import decode_accounted, decode_changes, encode_accounted, encode_changes, portions
-
-try:
-    import fcntl
-except ImportError:  # Windows; there SQLite alone refuses a second writer
-    fcntl = None  # type: ignore[assignment]
+from crdtcache.storage.records import (
+    decode_accounted,
+    decode_changes,
+    encode_accounted,
+    encode_changes,
+    encode_used,
+    portions,
+)
+from crdtcache.storage.staging import Staged, staging_for
 
 __all__ = ["Saver"]
 
@@ -72,7 +79,7 @@ class Saver:
         self._replica = replica
         self._lock = lock
         self._clock = clock
-        self._limits = replica.limits
+        self._max_value_bytes = replica.profile.limits.value_bytes
         self.overflow = Overflow(folder, replica, lock, clock, self.conditions, max_disk_bytes, changed)
         self._still = threading.RLock()  # held during calls of SQLite, and while this process forks
         self._thread: threading.Thread | None = None
@@ -107,6 +114,11 @@ class Saver:
             self._commits.wait()
         finally:
             self._waiting.pop(here, None)
+
+    def commit(self) -> Callable[[], bool]:
+        """Save all earlier changes now. Returns a function that says whether that is done, or cannot be done."""
+        done = self._commits.ask()
+        return lambda: self.state != "saving" or done()
 
     def start(self) -> None:
         """Start the thread, and wait until it has read the file. Does nothing if it runs."""
@@ -157,7 +169,7 @@ class Saver:
         if self._lock_file >= 0:
             os.close(self._lock_file)
             self._lock_file = -1
-        self._replica.untrack()
+        self._replica.persistence.untrack()
 
     def _fails(self, error: Exception) -> None:
         text = f"the cache is not saved in {self._folder}"
@@ -206,8 +218,7 @@ class Saver:
         with self._still:  # a forked child closes its copy, or it would keep the lock
             self._lock_file = os.open(self._folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            if fcntl is not None:
-                fcntl.flock(self._lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_for_file(self._lock_file)
             yield
         finally:
             with self._still:
@@ -215,7 +226,7 @@ class Saver:
                 self._lock_file = -1
 
     def _open(self, *, writes: bool = True) -> Database:
-        return Database(self._folder, self._replica.cluster, self._still, writes=writes)
+        return Database(self._folder, self._replica.profile.cluster, self._still, writes=writes)
 
     def _keep(self, closing: threading.Event, loaded: threading.Event) -> None:
         """Read the file once, and write to it until `closing`, whatever the disk does.
@@ -250,7 +261,7 @@ class Saver:
                 self._fails(error)
             finally:
                 with self._lock:
-                    self._replica.untrack()
+                    self._replica.persistence.untrack()
             loaded.set()
             if last:
                 return
@@ -261,12 +272,13 @@ class Saver:
 
         Raises `Unreadable` if a part of the file is damaged, after the other parts were taken.
         """
-        entries: dict[Key, Entry | None] = {}
+        entries = staging_for(self._replica.table)
+        used: list[Key] = []
 
         def take(data: bytes) -> bool:
             try:
-                changes = decode_changes(data, self._limits)
-            except FrameError:
+                changes = decode_changes(data, self._max_value_bytes, used)
+            except ValueError:
                 return False
             entries.update(changes)
             return True
@@ -275,18 +287,21 @@ class Saver:
         saved = decode_accounted(context) if context else None
         clear_mark, stamp = (saved.clear_mark, saved.stamp) if saved is not None else ((0, 0), 0)
         with self._lock:
-            self._replica.track()
+            self._replica.persistence.track()
             if entries and not (whole and saved is not None and saved.isolated):
                 self._replica.map.isolated = False
-        left = ((key, entry) for key, entry in entries.items() if entry is not None)
-        for some in _batches(left, self._replica.tuning.step_entries):
+        in_use = ((key, entries.pop(key, None)) for key in reversed(used))
+        for were_used, pairs in ((True, in_use), (False, entries.items())):
+            held = ((key, entry) for key, entry in pairs if entry is not None)
+            for some in _batches(held, self._replica.tuning.step_entries):
+                with self._lock:
+                    self._replica.persistence.restore(some, self._clock.reading(), clear_mark, stamp, used=were_used)
+        # A saved clear of a namespace has hidden the keys that were written after it.
+        while self._replica.map.clears.pending:
             with self._lock:
-                self._replica.restore(some, self._clock.reading(), clear_mark, stamp)
-        while self._replica.map.clearing:  # a saved clear of a namespace has hidden the keys that were written after it
-            with self._lock:
-                clear_step(self._replica.map, self._clock.reading(), self._replica.tuning.step_entries)
+                clear_step(self._replica.map, self._clock.reading())
         with self._lock:
-            adopted = self._replica.account(saved, whole=whole)
+            adopted = self._replica.persistence.account(saved, whole=whole)
         if not whole:
             raise Unreadable("a part of it is damaged")
         return adopted
@@ -301,32 +316,67 @@ class Saver:
             wanted.clear()
             last = closing.is_set()
             anew = anew or database.outdated
+            whole = self._copy() if anew else None
             with self._lock:
-                if anew:
-                    replica.track()
-                saved = replica.checkpoint() if anew or replica.unsaved(mark) else None
+                recent = replica.table.recent() if anew or last else []
+                due = anew or recent or replica.persistence.unsaved(mark)
+                saved = replica.persistence.checkpoint() if due else None
                 evicted = self.overflow.waiting()
                 number = self._commits.take()
             if saved is not None:
-                self._write(database, saved, evicted, anew=anew)
+                if whole is not None:
+                    whole.update(saved.entries.items())
+                self._write(database, whole or saved.entries, saved.accounted, evicted, recent, anew=anew)
                 mark = saved.accounted.clear_mark
-            anew = False
+            anew, whole = False, None
             database.check_place()
             self._commits.save(number)
             self._state = "saving"
             self.conditions.end("disk", f"the cache is saved in {self._folder} again")
 
+    def _copy(self) -> Staged:
+        """All entries, read in many turns of the lock. The next checkpoint has those that change meanwhile."""
+        table = self._replica.table
+        with self._lock:
+            self._replica.persistence.checkpoint()  # its changes are in the table
+            keys = list(table.entries)
+        entries = staging_for(table)
+        for some in _batches(keys, self._replica.tuning.step_entries):
+            with self._lock:
+                found = list(map(table.entries.get, some))
+            entries.update(zip(some, found, strict=True))
+        return entries
+
     def _write(
-        self, database: Database, saved: Checkpoint, evicted: Iterable[Mapping[Key, Entry]], *, anew: bool
+        self,
+        database: Database,
+        saved: Staged,
+        accounted: Accounted,
+        evicted: Iterable[Mapping[Key, Entry]],
+        recent: list[Key],
+        *,
+        anew: bool,
     ) -> None:
-        entries = _with_values(saved.entries, evicted)
-        rows = map(encode_changes, portions(entries, self._replica.tuning.step_entries))
-        database.save(rows, encode_accounted(saved.accounted), anew=anew)
+        entries = _with_values(saved, evicted)
+        self.overflow.room.begin(database.size)
+        size = sum(wire_size(key) + wire_size(entry[VALUE]) for key, entry in entries if entry) if any(evicted) else 0
+        if not self.overflow.leave_room(size):
+            evicted = ()  # the disk has no room for them beside the values in memory
+        self.overflow.room.begin(database.size)
+        database.save(self._rows(saved, evicted, recent), encode_accounted(accounted), anew=anew)
+        self.overflow.room.begin(database.size)
+
+    def _rows(self, saved: Staged, evicted: Iterable[Mapping[Key, Entry]], recent: list[Key]) -> Iterator[bytes]:
+        """The rows of a checkpoint and of the order of use, each as soon as evicted values have made room for it."""
+        step = self._replica.tuning.step_entries
+        changes = map(encode_changes, portions(_with_values(saved, evicted), step))
+        used = map(encode_used, _batches(filter(self._replica.table.is_used, reversed(recent)), step))
+        for row in chain(changes, used):
+            self.overflow.leave_room(len(row))
+            yield row
 
 
-def _with_values(
-    entries: Mapping[Key, Entry | None], evicted: Iterable[Mapping[Key, Entry]]
-) -> Iterator[tuple[Key, Entry | None]]:
+def _with_values(entries: Staged, evicted: Iterable[Mapping[Key, Entry]]) -> Iterator[tuple[Key, Entry | None]]:
     """`entries`, with the values that were evicted and are not on disk yet. A crash would lose them otherwise."""
     for key, entry in entries.items():
         if entry is not None and entry[STATE] == GHOST:

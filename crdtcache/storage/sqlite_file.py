@@ -13,18 +13,13 @@ import sqlite3
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from xxhash import xxh32_intdigest
 
-try:
-    import fcntl
-except ImportError:  # Windows
-    fcntl = None  # type: ignore[assignment]
+from crdtcache.process.system import UNLOCKED_SQLITE, lock_for_process
 
 __all__ = ["Foreign", "SqliteFile"]
-
-_UNLOCKED: Final = "&vfs=unix-none" if os.name == "posix" else ""  # Windows has no forks, and no lock of the folder
 
 
 class Foreign(Exception):
@@ -42,11 +37,11 @@ class SqliteFile:
         self._still = still
         # A process that was killed leaves a journal, which `immutable` ignores. Without a journal, only that works.
         reads = "mode=ro" if _has_journal(path) else "mode=ro&immutable=1"
-        source = f"{path.absolute().as_uri()}?{'mode=rw' if writes else reads}{_UNLOCKED}"
+        source = f"{path.absolute().as_uri()}?{'mode=rw' if writes else reads}{UNLOCKED_SQLITE}"
         self._file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600) if writes else -1  # the journal gets the same mode
         try:
-            if writes and fcntl is not None:
-                fcntl.lockf(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if writes:
+                lock_for_process(self._file)
             with still:
                 self._connection = sqlite3.connect(source, uri=True, isolation_level=None, timeout=0)
         except BaseException:

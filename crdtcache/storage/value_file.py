@@ -10,7 +10,6 @@ With 1 kB, it takes three times as much.
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -21,7 +20,6 @@ from xxhash import xxh3_64_intdigest
 
 from crdtcache.core.content import part_of, value_of
 from crdtcache.core.entry import ORIGIN, STAMP, VALUE, Entry, Key, key_bytes
-from crdtcache.storage.database import ENTRIES
 from crdtcache.storage.sqlite_file import SqliteFile
 
 __all__ = ["ValueFile", "remove_values"]
@@ -34,8 +32,8 @@ _LARGE_BYTES = 32_768
 _PAGE_BYTES = 4_096
 _SHARE = 100  # the part of the rows that makes room at once
 _INSERT = "INSERT OR IGNORE INTO evicted (id, proof, kind, key, value) VALUES (?, ?, ?, ?, ?)"
+_NEW_FILE = (f"PRAGMA page_size = {_PAGE_BYTES}", "PRAGMA auto_vacuum = INCREMENTAL")
 _SETUP = (
-    f"PRAGMA page_size = {_PAGE_BYTES}",
     "PRAGMA locking_mode = EXCLUSIVE",
     "PRAGMA journal_mode = TRUNCATE",  # a deleted value is in the journal, too
     "PRAGMA synchronous = OFF",
@@ -56,7 +54,10 @@ def _id(key: Key, entry: Entry) -> int:
 
 
 class ValueFile(SqliteFile):
-    """The values in `folder`, with at most about `most_bytes`."""
+    """The values in `folder`, with at most about `most_bytes`.
+
+    `shrinks`: whether the file can give room back to the disk. One that version 0.2.0 has made cannot.
+    """
 
     def __init__(self, folder: Path, still: AbstractContextManager[object], most_bytes: int) -> None:
         super().__init__(folder / _NAME, still)
@@ -67,8 +68,10 @@ class ValueFile(SqliteFile):
         self._sizes: dict[int, int] = {}  # of the large values, by id
         self._large_bytes = 0
         try:
-            for statement in _SETUP:
+            [[pages]] = self._run("PRAGMA page_count")
+            for statement in _SETUP if pages else (*_NEW_FILE, *_SETUP):
                 self._run(statement)
+            self.shrinks = self._run("PRAGMA auto_vacuum") != [(0,)]
             self._find_large()
         except BaseException:
             self.close()
@@ -122,12 +125,20 @@ class ValueFile(SqliteFile):
         self._looked_at = upto if last is not None and upto < last else 0
         self._delete([number for number, packed in rows if not _is_current(number, packed, current)])
 
-    def is_full(self) -> bool:
-        """Whether the values take more room than they may, or leave too little to write the entries anew."""
-        [[pages]], [[free]] = self._run("PRAGMA page_count"), self._run("PRAGMA freelist_count")
-        left = shutil.disk_usage(self._folder).free + _PAGE_BYTES * int(free)
-        needed = 2 * sum(file.stat().st_size for file in self._folder.glob(ENTRIES))  # SQLite zeroes the old ones
-        return _PAGE_BYTES * int(pages - free) + self._large_bytes > self._most_bytes or left < needed
+    def is_full(self, left: Callable[[], int]) -> bool:
+        """Whether values have to go: they take more room than they may, or the disk has no bytes `left` for them.
+
+        Pages of deleted values are first given back to the disk, if it needs them. Otherwise new values reuse them.
+        """
+        while True:
+            [[pages]], [[free]] = self._run("PRAGMA page_count"), self._run("PRAGMA freelist_count")
+            size, unused = _PAGE_BYTES * int(pages), _PAGE_BYTES * int(free)
+            journal = 3 * size // _SHARE  # `drop_oldest` needs room for it
+            short = left() + (0 if self.shrinks else unused) < journal
+            if not (self.shrinks and unused and (short or size > self._most_bytes + journal)):
+                return short or size - unused + self._large_bytes > self._most_bytes
+            with self._still:  # `execute` would stop after one page
+                self._connection.executescript(f"PRAGMA incremental_vacuum({max(16, pages // _SHARE)})")
 
     def _delete(self, numbers: list[int]) -> None:
         if not numbers:
@@ -188,6 +199,6 @@ def _is_current(number: int, packed: bytes, current: Current) -> bool:
 
 
 def remove_values(folder: Path) -> None:
-    """Delete the SQLite file, because it is damaged. Then the large values have no row, and go as well."""
-    for suffix in ("-journal", ""):
-        (folder / f"{_NAME}{suffix}").unlink(missing_ok=True)
+    """Delete all evicted values, with their SQLite file. It must not be open."""
+    for path in (folder / f"{_NAME}-journal", folder / _NAME, *(folder / _LARGE).glob("?" * 16)):
+        path.unlink(missing_ok=True)

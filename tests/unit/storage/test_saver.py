@@ -20,7 +20,7 @@ from crdtcache.core.entry import VALUE
 from crdtcache.errors import NotSaved
 from crdtcache.node import Node
 from crdtcache.storage import database, saver
-from tests.storage.support import Process
+from tests.unit.storage.support import Process
 
 
 def eventually(done: Callable[[], object]) -> None:
@@ -56,7 +56,7 @@ def test_large_values_are_saved_whole(tmp_path):
 def test_changes_are_on_disk_soon_without_an_end(tmp_path):
     with Process(tmp_path) as first:
         first.put(x=1)
-        eventually(lambda: not first.replica.unsaved((0, 0)))
+        eventually(lambda: not first.replica.persistence.unsaved((0, 0)))
     assert (tmp_path / "cache.db").stat().st_size
 
 
@@ -150,7 +150,7 @@ def test_a_full_disk_is_a_condition_until_there_is_room(tmp_path, monkeypatch):
         eventually(lambda: first.conditions)
         assert "database or disk is full" in first.conditions[0]
         first.put(z=3)
-        eventually(lambda: first.replica.map.unsaved is None)  # nothing piles up in memory
+        eventually(lambda: first.replica.map.journal.unsaved is None)  # nothing piles up in memory
         full[0] = False
         eventually(lambda: not first.conditions)
     with Process(tmp_path) as second:
@@ -197,7 +197,7 @@ def test_a_log_with_many_outdated_rows_is_written_anew(tmp_path, monkeypatch):
     with Process(tmp_path) as first:
         for i in range(100):
             first.put(x=f"{i}" * 1_000)
-            eventually(lambda: not first.replica.unsaved((0, 0)))
+            eventually(lambda: not first.replica.persistence.unsaved((0, 0)))
     assert (tmp_path / "cache.db").stat().st_size < 100_000
     assert b"11" * 500 not in (tmp_path / "cache.db").read_bytes(), "deleted values are wiped"
 
@@ -205,7 +205,7 @@ def test_a_log_with_many_outdated_rows_is_written_anew(tmp_path, monkeypatch):
 _FORKING = """
 import os, sys, gc
 from pathlib import Path
-from tests.storage.support import Process
+from tests.unit.storage.support import Process
 first = Process(Path(sys.argv[1]))
 with first:
     first.put(x=1)
@@ -229,7 +229,7 @@ def test_a_forked_child_leaves_the_file_alone(tmp_path):
 _INHERITING = """
 import os, signal, sys
 from pathlib import Path
-from tests.storage.support import Process
+from tests.unit.storage.support import Process
 first = Process(Path(sys.argv[1]))
 first.saver.start()
 first.put(x=1)
@@ -294,14 +294,15 @@ def test_values_written_after_a_clear_of_their_namespace_are_there_when_the_star
     with Process(tmp_path) as first:
         first.put(**{"page:1": "old"})
         with first.lock:
-            first.replica.clear_space("page", first.clock.reading())
+            first.replica.operations.clear_space("page", first.clock.reading())
         first.put(**{"page:1": "new"})
     with Process(tmp_path) as second:
-        entry = second.replica.store.shown("page:1")
+        entry = second.replica.table.shown("page:1")
         assert entry is not None
         assert entry[VALUE] == "new"
 
 
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")  # threads of pytest and of other tests
 def test_a_child_of_multiprocessing_saves_its_last_changes(tmp_path):
     nodes = []
 
@@ -341,3 +342,26 @@ def test_a_second_signal_at_the_end_of_the_process_loses_no_change(tmp_path):
     assert done.stderr == ""
     with Node(path=tmp_path, listen=None) as node:
         assert node["a"] == 1
+
+
+def test_changes_while_the_entries_are_copied_for_a_new_file_are_in_it(tmp_path, monkeypatch):
+    first = Process(tmp_path)
+    first.put(**{f"key {number}": number for number in range(2_000)})
+    batches = saver._batches
+
+    def change_between(items, count):
+        for some in batches(items, count):
+            yield some
+            if some[0] == "key 0":
+                first.put(**{"key 0": "copied before", "key 1999": "copied after", "new": 1})
+                with first.lock:
+                    first.replica.operations.delete("key 1", first.clock.reading())
+
+    monkeypatch.setattr(saver, "_batches", change_between)
+    with first:
+        first.saver.wait()
+        monkeypatch.undo()
+    with Process(tmp_path) as second:
+        assert first.values()["key 0"] == "copied before"
+        assert dict(second.replica.table.entries) == dict(first.replica.table.entries)
+        assert second.continues

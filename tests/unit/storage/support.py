@@ -39,7 +39,7 @@ class Process:
     def put(self, **values: object) -> None:
         with self.lock:
             for key, value in values.items():
-                self.replica.put(key, value, 0, self.clock.reading())
+                self.replica.operations.put(key, value, 0, self.clock.reading())
 
     @property
     def conditions(self) -> list[str]:
@@ -55,4 +55,4 @@ class Process:
 
     def values(self) -> dict[object, object]:
         with self.lock:
-            return {key: entry[VALUE] for key, entry in self.replica.store.entries.items()}
+            return {key: entry[VALUE] for key, entry in self.replica.table.entries.items()}

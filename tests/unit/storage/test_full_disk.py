@@ -5,14 +5,16 @@ from __future__ import annotations
 import logging
 import os
 import subprocess
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from crdtcache import Node
-from crdtcache.storage import overflow, saver
-from tests.storage.test_saver import eventually
+from crdtcache.core.entry import live_entry
+from crdtcache.storage import overflow, saver, value_file
+from tests.unit.storage.test_saver import eventually
 
 
 @pytest.fixture
@@ -70,9 +72,65 @@ def test_a_node_starts_with_its_entries_while_the_disk_is_full(small_disk):
 
 
 @pytest.mark.parametrize("small_disk", [60], indirect=True)
+@pytest.mark.slow
 def test_evicted_values_leave_room_for_the_entries(small_disk):
     with Node(listen=None, path=small_disk / "cache", max_bytes="1MB", durability="safe") as node:
         for number in range(200):
             node[f"page {number}"] = os.urandom(500_000)
         assert node.status()["conditions"] == []
         assert node.fetch("page 190") is not None
+
+
+def values_in(folder: Path) -> value_file.ValueFile:
+    folder.mkdir(exist_ok=True)
+    return value_file.ValueFile(folder, threading.RLock(), 1 << 30)
+
+
+def fill_with_evicted_values(folder: Path, size: int) -> list[tuple]:
+    """14 MB of them, as an earlier process has left them."""
+    values = [(f"old {number}", live_entry(1, 1, 0, bytes(size))) for number in range(14_000_000 // size)]
+    with values_in(folder) as file:
+        file.write(values)
+    return values
+
+
+@pytest.mark.parametrize("small_disk", [16], indirect=True)
+@pytest.mark.parametrize("case", ["rows", "files", "a file that cannot shrink", "max_disk_bytes=0", "no byte is free"])
+def test_evicted_values_give_their_room_back_when_the_entries_grow(small_disk, case, monkeypatch):
+    folder = small_disk / "cache"
+    with monkeypatch.context() as before:
+        if case == "a file that cannot shrink":
+            before.setattr(value_file, "_NEW_FILE", ())
+        fill_with_evicted_values(folder, 100_000 if case == "files" else 8_000)
+    settings = {"max_disk_bytes": 0} if case == "max_disk_bytes=0" else {}
+    new = {f"new {number}": bytes(250_000) for number in range(20)}
+    with Node(listen=None, path=folder, durability="safe", **settings) as node:
+        if case == "no byte is free":
+            node["first"] = 1
+            fill(small_disk / "other_program.log")
+        node.update(new)  # it raises NotSaved if the disk is full even for a moment
+    with Node(listen=None, path=folder, **settings) as node:
+        assert {key: node.get(key) for key in new} == new
+
+
+@pytest.mark.parametrize("small_disk", [16], indirect=True)
+def test_only_the_oldest_evicted_values_give_way(small_disk):
+    values = fill_with_evicted_values(small_disk / "cache", 8_000)
+    with Node(listen=None, path=small_disk / "cache", durability="safe") as node:
+        node.update({f"new {number}": bytes(150_000) for number in range(20)})
+        assert node.status()["conditions"] == []
+    with values_in(small_disk / "cache") as file:
+        kept = [file.read(*value) is not None for value in values]
+    assert kept == sorted(kept)
+    assert 0.3 < sum(kept) / len(kept) < 0.9
+
+
+def test_evicted_values_that_still_wait_do_not_crowd_the_entries_out_of_their_own_file(small_disk, monkeypatch):
+    """They filled the journal, which could then never be copied into the file."""
+    monkeypatch.setattr(overflow, "_SAVE_S", 60.0)
+    with Node(listen=None, path=small_disk / "cache", maxsize=100, durability="safe") as node:
+        for turn in range(2):
+            node.update({f"page {turn} {number}": bytes(3_000) for number in range(600)})
+        assert node.status()["disk"] == "saving"
+    with Node(listen=None, path=small_disk / "cache", maxsize=100) as node:
+        assert node["page 1 599"] == bytes(3_000)

@@ -17,7 +17,7 @@ from crdtcache.node import Node
 from crdtcache.storage import database
 from crdtcache.storage.sqlite_file import SqliteFile
 from tests.node_clock import FakeClock
-from tests.storage.support import Process
+from tests.unit.storage.support import Process
 
 
 def test_entries_of_a_killed_process_are_read_from_a_folder_that_is_read_only(tmp_path):

@@ -17,7 +17,7 @@ from crdtcache.core.entry import live_entry
 from crdtcache.storage import overflow
 from crdtcache.storage.value_file import ValueFile
 from tests.node_clock import FakeClock
-from tests.storage.test_saver import eventually
+from tests.unit.storage.test_saver import eventually
 
 _COUNT = 300
 _SMALL: dict[str, Any] = {"listen": None, "maxsize": 50}
@@ -169,11 +169,15 @@ def test_the_index_of_evicted_keys_leaves_half_of_the_memory_for_values(tmp_path
         eventually(lambda: node.stats()["bytes"] <= 1_000_000)
         assert len(node) > 500
         assert node.stats()["visible"] < 5_000
-        evicted = [key for key in node.known_keys() if key not in node]
+        evicted = sorted(key for key in node._parts.reader.known_keys() if key not in node)
     with Node(listen=None, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
-        node.update(dict.fromkeys(range(20_000, 25_000), "x" * 200))
-        assert len(node) > 500
         assert sum(node.fetch(key) is not None for key in evicted[-200:]) > 150, "the old values are still on disk"
+        node.update(dict.fromkeys(range(20_000, 25_000), "x" * 200))
+        eventually(lambda: node.stats()["bytes"] <= 1_000_000)
+        assert len(node) > 500
+        evicted = sorted(key for key in node._parts.reader.known_keys() if key not in node)
+        assert evicted[0] >= 20_000, "the keys of an earlier process go first"
+        assert sum(node.fetch(key) is not None for key in evicted[-200:]) > 150
 
 
 def test_a_node_may_keep_no_evicted_values_on_disk(tmp_path):
@@ -202,9 +206,9 @@ def test_another_node_gets_a_value_that_is_only_on_disk_here(tmp_path):
     with Node(listen="127.0.0.1:0", maxsize=50, path=tmp_path) as old:
         old["large"] = large
         old.update({f"key {number}": number for number in range(_COUNT)})
+        assert old.peek("key 0") is None
         with Node(old.status()["address"], listen="127.0.0.1:0", maxsize=1_000) as new:
             assert new.wait_ready(30)
-            assert old.get("key 0") is None
             assert [new.fetch(f"key {number}") for number in range(_COUNT)] == list(range(_COUNT))
             assert new.fetch("large") == large
 
