@@ -1,15 +1,19 @@
-"""A codec of the user's own: how values that are no scalars become bytes, in place of MessagePack.
+"""A codec of the user's own: how values become bytes, in place of MessagePack.
 
-Scalars (None, bool, int of 64 bits, float, str, bytes) are stored as they are, whatever the codec. Keys always have one
-encoding, or two nodes would mean different entries. A packed value begins with the `tag` of its codec. A node with
-another codec passes it on unchanged, and a lookup there is a miss. A node with a codec still reads values that were
-stored without one. So a cluster can change its codec node by node.
+None, bool, int of 64 bits and float are stored as they are, whatever the codec. So are text and bytes, unless the codec
+has `all_values = True`. A codec that encrypts needs that, or a token stays in clear text. Keys always have one
+encoding, or two nodes would mean different entries.
+
+A packed value begins with the `tag` of its codec. A node with another codec passes it on unchanged, and a lookup there
+is a miss. A node with a codec still reads values that were stored without one. So a cluster can change its codec node
+by node.
 
 Decision: bytes in, bytes out, and a tag. There are no streams, and a codec is not told the key. A codec that compresses
 or encrypts wraps `MsgpackCodec`:
 
     class Compressed:
         tag = 200
+        all_values = True
         inner = MsgpackCodec()
 
         def encode(self, value):
@@ -33,12 +37,16 @@ __all__ = ["Codec", "Decoder", "Encoder", "MsgpackCodec", "decoder", "encoder"]
 Encoder: TypeAlias = Callable[[object, int | None], Value]
 Decoder: TypeAlias = Callable[[Packed], object]
 
-_SCALARS: Final = frozenset({type(None), bool, float, str, bytes})
+_SCALARS: Final = frozenset({type(None), bool, float})
 _LOWEST: Final = 128  # tags below are this package's own
 
 
 class Codec(Protocol):
     """The interface of `Node(codec=)`. `tag`: 128 to 255, one for each format, the same in every process.
+
+    With the optional attribute `all_values = True`, the codec also gets values that are text or bytes. Numbers never
+    reach it, because every node must be able to add to a counter. Values that Redis clients and web clients write
+    do not reach it either.
 
     Both methods may raise any exception: `set` then raises `EncodeError`, and a lookup is a miss. For Redis clients and
     web clients, `decode` runs under the lock of the node. So it must not wait for a thread that uses the cache.
@@ -47,7 +55,7 @@ class Codec(Protocol):
     tag: int
 
     def encode(self, value: object, /) -> bytes:
-        """The bytes of a value that is no scalar."""
+        """The bytes of a value."""
         ...
 
     def decode(self, data: bytes, /) -> object:
@@ -88,10 +96,11 @@ def encoder(codec: Codec | None) -> Encoder:
     if codec is None:
         return encode
     head = bytes((_checked(codec),))
+    as_they_are = _SCALARS if getattr(codec, "all_values", False) else _SCALARS | {str, bytes}
 
     def encode_by(value: object, limit: int | None = None) -> Value:
         kind = value.__class__
-        if kind in _SCALARS or (kind is int and -(1 << 63) <= value < 1 << 64):  # type: ignore[operator]
+        if kind in as_they_are or (kind is int and -(1 << 63) <= value < 1 << 64):  # type: ignore[operator]
             return encode(value, limit)
         try:
             written = codec.encode(value)

@@ -5,7 +5,7 @@ format byte, then MessagePack. Each reader gets a fresh copy, so no caller can c
 pass values on without decoding them.
 
 Decision: MessagePack at rest instead of Python objects that are copied on `get`. Decoding a small dict is several times
-faster than `copy.deepcopy`, and the wire needs bytes anyway. Never pickle: it runs code that a peer has sent.
+faster than `copy.deepcopy`, and the wire needs bytes anyway. Not pickle: it runs code that a peer has sent.
 
 The formats, by their first byte:
 
@@ -32,13 +32,18 @@ import msgpack
 
 from crdtcache.core.entry import Packed, Value
 from crdtcache.errors import EncodeError, ValueTooLarge
+from crdtcache.native import compiled, extension
 from crdtcache.values.registry import BUILT_IN, WRITERS, home, read_like, read_named, writer_of
+from crdtcache.values.sizes import CONTAINERS, least_size, room_after
 from crdtcache.values.subclasses import plain_writer
 from crdtcache.values.value_types import ATOM_READERS
 
-__all__ = ["HALVES", "PLAIN", "decode", "encode", "size"]
+__all__ = ["HALVES", "PLAIN", "decode", "encode", "native", "pack_container", "size"]
 
 PLAIN, RICH = 1, 2
+
+native: Final = compiled.Plain(Packed, PLAIN) if extension is not None else None
+"""The plain format in C. It returns NotImplemented for all that is unusual, which includes each error."""
 
 
 def encode(value: object, limit: int | None = None) -> Value:
@@ -50,9 +55,10 @@ def encode(value: object, limit: int | None = None) -> Value:
     kind = type(value)
     stored: Any = value
     if kind is dict or kind is list:
-        stored = _packed(value)
-        length = len(stored)
+        return pack_container(value, limit)[0]
     elif kind is str:
+        if limit is not None and len(stored) > limit:
+            raise ValueTooLarge.of_value(len(stored), limit, at_least=not stored.isascii())
         try:
             length = len(stored) if stored.isascii() else len(stored.encode())
         except UnicodeEncodeError:  # half an emoji: the wire has it in packed values only
@@ -65,8 +71,9 @@ def encode(value: object, limit: int | None = None) -> Value:
     elif kind is bytes:
         length = len(stored)
     elif writer_of(kind) is not None:
-        stored = _packed(value)
-        length = len(stored)
+        return _packed(value, limit)
+    elif (kind is bytearray or kind is memoryview) and limit is not None and len(stored) > limit:
+        raise ValueTooLarge.of_value(memoryview(stored).nbytes, limit)
     else:
         try:
             plain = _plain(value)
@@ -84,6 +91,8 @@ def decode(value: Packed) -> object:
     Raises `EncodeError` for bytes that this process cannot read: they are damaged, a later release wrote them, or they
     hold an object of a class that is not registered here. Memory stays below some 80 times the length of `value`.
     """
+    if native is not None and (plain := native.decode(value)) is not NotImplemented:
+        return plain
     if not value:
         raise EncodeError("a packed value of 0 bytes: at least the format byte was expected")
     body = value[1:]
@@ -123,26 +132,40 @@ _INT_HIGH: Final = (1 << 64) - 1
 _UNLIMITED: Final = frozenset({type(None), bool, float})
 
 
-class _Packer:
-    """Packs one value at a time. `rich`: whether this one needed something that MessagePack lacks."""
+class _NoRoom(Exception):
+    """The estimated size of the value that is being packed has passed its limit."""
 
-    __slots__ = ("pack", "rich")
+
+class _Packer:
+    """Packs one value at a time.
+
+    `rich`: whether this one needed something that MessagePack lacks. `plain`: no part was converted at all. `room`: the
+    estimated bytes that are left of its limit; None if nothing is estimated.
+    """
+
+    __slots__ = ("pack", "plain", "rich", "room")
 
     def __init__(self, errors: str | None = None) -> None:
-        self.rich = False
-        packer = msgpack.Packer(strict_types=True, default=self._instead, unicode_errors=errors)
+        self.rich, self.plain = False, True
+        self.room: int | None = None
+        packer = msgpack.Packer(strict_types=True, default=self.instead, unicode_errors=errors)
         self.pack: Callable[[object], bytes] = packer.pack
 
-    def _instead(self, part: Any) -> object:
+    def instead(self, part: Any) -> object:
         """The object to pack in place of `part`, of which MessagePack does not know the type."""
-        write = writer_of(type(part))
+        kind, self.plain = type(part), False
+        write = writer_of(kind)
         if write is None:
             part = _plain(part)
-            write = WRITERS.get(type(part))
-            if write is None or (type(part) is int and _INT_LOW <= part <= _INT_HIGH):
-                return part
-        self.rich = True
-        return write(part)
+            write = None if type(part) is int and _INT_LOW <= part <= _INT_HIGH else WRITERS.get(type(part))
+        if write is not None:
+            self.rich = True
+            part = write(part)
+        if type(part) is not msgpack.ExtType and kind not in CONTAINERS and self.room is not None:
+            self.room = room_after(part if type(part) is list else (part,), self.room)  # the first estimate missed it
+            if self.room < 0:
+                raise _NoRoom
+        return part
 
 
 # A packer costs several times what it saves by being reused. One per call in progress, not one for all: a
@@ -154,27 +177,62 @@ HALVES: Final = "surrogatepass"
 """Text may hold half an emoji, as from JSON that was cut, or the name of a file. Packing it takes twice as long."""
 
 
-def _packed(value: object, errors: str | None = None) -> Packed:
+def _packed(value: object, limit: int | None = None) -> Packed:
+    return pack_container(value, limit)[0]
+
+
+def pack_container(value: object, limit: int | None) -> tuple[Packed, bool]:
+    """As `encode` for a dict or list, and whether it certainly has only parts of MessagePack's own types.
+
+    This is the usual way, which is fast. It leaves each value that needs a second look to `_packed_with_care`.
+    """
+    if native is not None and (plain := native.encode(value, limit)) is not NotImplemented:
+        return plain, True
     try:
-        packer = _Packer(errors) if errors else _packers.pop()
+        packer = _packers.pop()
     except IndexError:
         packer = _Packer()
     try:
-        body = packer.pack(value)
+        room = packer.room = room_after(value, limit) if limit is not None and type(value) in CONTAINERS else limit
+        if room is not None and room < 0:
+            raise _NoRoom  # noqa: TRY301 - as the packer does when it meets an object
+        # The packer takes one level more than the unpacker. This list takes that level, and brings the format byte.
+        body = packer.pack([PLAIN, value])
+    except Exception as error:  # noqa: BLE001 - the next attempt raises it again
+        failure = error
+    else:
+        length = len(body) - 1
+        if limit is not None and length > limit:
+            raise ValueTooLarge.of_value(length, limit)
+        packed = Packed(b"\x02" + body[2:] if packer.rich else body[1:]), packer.plain
+        if length <= _KEEP_BYTES:
+            packer.rich, packer.plain = False, True
+            _packers.append(packer)
+        return packed
+    del packer  # with its buffer
+    stored = _packed_with_care(value, limit)
+    if not isinstance(failure, (_NoRoom, UnicodeEncodeError)) and "recursion" not in str(failure):
+        raise failure  # the value is not its cause: a signal handler has raised it
+    return stored, False
+
+
+def _packed_with_care(value: object, limit: int | None) -> Packed:
+    """For a value that may be too large or too deep, may hold half an emoji, or may have no encoding."""
+    packer = _Packer(HALVES)
+    try:
+        least = 0 if limit is None else least_size(value, limit, packer.instead)
+        body = b"" if limit is not None and least > limit else packer.pack(value)
     except Exception as error:
-        if isinstance(error, UnicodeEncodeError) and not errors:
-            return _packed(value, HALVES)
         if _failure(value, _Packer(HALVES)) is None:  # a signal handler has raised it
             raise
         raise _explained(value, error) from error
-    if packer.rich:
-        packer.rich = False
-        stored = Packed(b"\x02" + body)
-    else:
-        stored = Packed(b"\x01" + body)
-    if len(body) <= _KEEP_BYTES and not errors:
-        _packers.append(packer)
-    return stored
+    if limit is not None and max(least, len(body)) >= limit:
+        raise ValueTooLarge.of_value(max(least, len(body)) + 1, limit, at_least=not body)
+    try:
+        _check_claims(body)
+    except msgpack.StackError:
+        raise EncodeError("value nests too deep for MessagePack, or contains itself") from None
+    return Packed(bytes((RICH if packer.rich else PLAIN,)) + body)
 
 
 _plain_writer: Final[Callable[[type], Callable[[Any], object] | None]] = functools.lru_cache(512)(plain_writer)
@@ -191,7 +249,7 @@ def _plain(obj: object) -> object:
 def _write_set(items: set[Any] | frozenset[Any]) -> list[Any]:
     """In an order that does not depend on the hash seed: the same value has the same bytes in every process."""
     kinds = {type(item) for item in items}
-    return sorted(items, key=None if kinds in ({str}, {int}, {bytes}) else _packed)
+    return sorted(items, key=None if len(items) < 2 or kinds in ({str}, {int}, {bytes}) else _packed)
 
 
 # -- errors of writing -----------------------------------------------------------------------------------------------

@@ -16,15 +16,14 @@ import dataclasses
 import enum
 import functools
 import inspect
-import typing
 from collections import namedtuple
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from crdtcache.errors import ConfigError
 from crdtcache.values.subclasses import scalar_of
 
-__all__ = ["Codec", "classes_in", "codec_of", "field_classes", "is_record", "named_fields", "similar_tuple"]
+__all__ = ["Codec", "codec_of", "is_record", "named_fields", "similar_tuple"]
 
 Codec: TypeAlias = "tuple[Callable[[Any], object], Callable[[Any], Any]]"
 Default: TypeAlias = "Callable[[], object] | None"
@@ -205,29 +204,3 @@ def _state_codec(
         return obj
 
     return take_apart, rebuild
-
-
-# -- annotations -----------------------------------------------------------------------------------------------------
-
-
-def classes_in(hint: object) -> Iterator[type]:
-    """The classes that an annotation names: `Order` and `Status` in `dict[Status, list[Order]] | None`."""
-    kind = typing.get_origin(hint) or hint  # `Box` of `Box[Order]`
-    if isinstance(kind, type):
-        yield kind
-    for part in typing.get_args(hint):
-        yield from classes_in(part)
-
-
-def field_classes(kind: type) -> list[type]:
-    """The classes that the annotations of the fields of `kind` name; none if an annotation cannot be resolved."""
-    if issubclass(kind, enum.Enum):
-        return []
-    if hasattr(kind, "__pydantic_fields__"):
-        hints = [field.annotation for field in kind.__pydantic_fields__.values()]
-    else:
-        try:
-            hints = list(typing.get_type_hints(kind).values())
-        except Exception:  # noqa: BLE001 - it evaluates an annotation of the user's code
-            return []
-    return [inner for hint in hints for inner in classes_in(hint)]

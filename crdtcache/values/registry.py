@@ -9,10 +9,9 @@ as the plain value. Any other object of a class that is not registered here cann
 
 from __future__ import annotations
 
+import enum
 import functools
-import inspect
 import sys
-import typing
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -23,8 +22,10 @@ import msgpack
 
 from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
-from crdtcache.values.records import classes_in, codec_of, field_classes, is_record, named_fields, similar_tuple
-from crdtcache.values.subclasses import adds, scalar_of
+from crdtcache.values.hints import Hints
+from crdtcache.values.libraries import is_mapped, reader_named, writer_for
+from crdtcache.values.records import codec_of, is_record, named_fields, similar_tuple
+from crdtcache.values.subclasses import adds, plain_writer, scalar_of
 from crdtcache.values.value_types import ATOM_WRITERS, write_path
 
 __all__ = [
@@ -97,6 +98,9 @@ def register(
     if encode is None or decode is None:
         if encode is not decode:
             raise ConfigError(f"register({kind.__name__}): give both encode= and decode=, or none")
+        if is_mapped(kind):  # it has an encoding, but the classes of its JSON columns may need one
+            _register_found(each for each in _hints.of_fields(kind) if not is_mapped(each))
+            return kind
         encode, decode = codec_of(kind)
         if scalar_of(kind) is not None or named_fields(kind) is not None:
             end = _LIKE_END
@@ -106,24 +110,37 @@ def register(
         raise ConfigError(f"register({home(kind)}): the name {name!r} is taken by {home(holder[0])}; give name=")
     _named[name] = (kind, decode)
     WRITERS[kind] = _named_writer(name, encode, end)
-    if end is _LIKE_END or is_record(kind):
-        _register_found(field_classes(kind))
+    if is_record(kind) and not issubclass(kind, enum.Enum):
+        _register_found(_hints.of_fields(kind))
     return kind
 
 
 def register_result(function: Callable[..., object]) -> None:
     """Register the classes that the annotations of `function` name, for its results and for its arguments in keys.
 
-    Their names in stored bytes are "module.Class". Nothing happens if the annotation cannot be resolved.
+    Their names in stored bytes are "module.Class". A class that is not defined yet is registered at its first use.
     """
     with suppress(Exception):  # it evaluates annotations, which may hold anything
-        for hint in typing.get_type_hints(inspect.unwrap(function)).values():
-            _register_found(classes_in(hint))
+        _register_found(_hints.of_function(function))
+
+
+def _register_late(kind: object) -> None:
+    """Register the classes that annotations named before they were defined, and `kind` if it has such a name."""
+    with suppress(Exception):  # as above
+        _register_found(_hints.defined_since())
+        if isinstance(kind, type) and _hints.awaits(kind.__name__):
+            _register_found([kind])
+
+
+def _loaded(name: str) -> object:
+    """The object "shop.models.Order" if its module is imported, else None. No code runs for that."""
+    module, _, own = name.rpartition(".")
+    return getattr(sys.modules.get(module), "__dict__", {}).get(own)
 
 
 def _register_found(kinds: Iterable[type]) -> None:
     for kind in kinds:
-        if kind not in WRITERS and is_record(kind):
+        if kind not in WRITERS and (is_record(kind) or is_mapped(kind)):
             with suppress(ConfigError):  # an abstract class, for example: `set` says so if an object of it comes
                 register(kind, name=home(kind))
 
@@ -156,6 +173,12 @@ def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
     if home(kind) in _MARKUP:
         _know_markup(home(kind))
         return WRITERS[kind]
+    if (encoding := writer_for(kind)) is not None:
+        return _plain_first(kind, _named_writer(*encoding, _NAMED_END))
+    if is_record(kind):
+        _register_late(kind)
+        if kind in WRITERS:
+            return WRITERS[kind]
     fields = named_fields(kind)
     if fields is not None:
         if adds(kind, tuple, fields):
@@ -164,6 +187,24 @@ def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
     known = [base for base in kind.__mro__ if str(base.__module__).partition(".")[0] == "pathlib"]
     is_path = any(base.__name__ == "PurePath" for base in known)
     return write_path if is_path and not adds(kind, known[0]) else None  # `trio.Path` would lose its methods
+
+
+_hints: Final = Hints(_writer_of_family.cache_clear)
+
+
+def _plain_first(kind: type, write: Callable[[Any], object]) -> Callable[[Any], object]:
+    """`write`, except for a scalar of numpy that equals a date, a datetime or a timedelta: it is stored as that."""
+    to_plain = plain_writer(kind) if kind.__module__ == "numpy" else None
+    if to_plain is None:
+        return write
+
+    def write_either(scalar: object) -> object:
+        with suppress(EncodeError, KeyError):
+            plain = to_plain(scalar)
+            return ATOM_WRITERS[type(plain)](plain)
+        return write(scalar)
+
+    return write_either
 
 
 def read_data(read: Callable[[object], object], stored: object) -> object:
@@ -200,6 +241,10 @@ def read_like(items: list[Any]) -> object:
     return similar_tuple(name, plain) if plain.__class__ is dict else plain
 
 
+class _OfLibrary:
+    """Stands for the class of an encoding in `values.libraries`."""
+
+
 def _know_markup(name: str) -> None:
     module, _, kind_name = name.rpartition(".")
     kind = getattr(sys.modules.get(module), kind_name, None)
@@ -213,6 +258,10 @@ def _known(name: object) -> tuple[type, Callable[[Any], Any]] | None:
         raise EncodeError(f"the name of a registered class is a {name.__class__.__name__}")
     if name in _MARKUP and name not in _named:
         _know_markup(name)
+    if name not in _named and not _data_only.get():
+        if (read := reader_named(name)) is not None:
+            return _OfLibrary, read
+        _register_late(_loaded(name))
     return _named.get(name)
 
 
@@ -221,6 +270,8 @@ def _rebuilt(name: str, known: tuple[type, Callable[[Any], Any]], plain: object)
     try:
         return rebuild(plain)
     except Exception as error:
+        if kind is _OfLibrary:
+            raise EncodeError(f"a {name.removeprefix('lib:')} cannot be built: {error}") from error
         raise EncodeError(f"the decode= registered for {name!r} ({kind.__name__}) failed: {error!r}") from error
 
 

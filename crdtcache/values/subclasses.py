@@ -18,7 +18,8 @@ from datetime import time, timedelta
 from decimal import Decimal
 from typing import Any, Final
 
-from crdtcache.errors import EncodeError
+from crdtcache.core.entry import MAX_KEY_DEPTH
+from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.value_types import Real
 
 __all__ = ["adds", "plain_key", "plain_writer", "scalar_of"]
@@ -78,14 +79,18 @@ def plain_writer(kind: type) -> Callable[[Any], object] | None:
     return write
 
 
-def plain_key(key: Any) -> Any:
+def plain_key(key: Any, depth: int = 0) -> Any:
     """The key of the map that `key` means: text for a UUID and for a `StrEnum` member; `key` itself for other types.
+
+    Raises `KeyTypeError` if tuples nest deeper than in a key.
 
     >>> plain_key(("order", uuid.UUID(int=5)))
     ('order', '00000000-0000-0000-0000-000000000005')
     """
     if isinstance(key, tuple):
-        return tuple(map(plain_key, key))
+        if depth == MAX_KEY_DEPTH:
+            raise KeyTypeError(f"a key nests more than {MAX_KEY_DEPTH} tuples; use a flat tuple")
+        return tuple(plain_key(part, depth + 1) for part in key)
     if isinstance(key, uuid.UUID):
         return str(key)
     write = plain_writer(type(key)) if type(key) is not bool else None

@@ -157,7 +157,7 @@ def test_a_named_tuple_keeps_its_fields_in_a_process_that_lacks_its_class(cache)
         assert back == row
         assert (back.number, back.text, back._asdict()) == (1, "none", {"number": 1, "text": "none"})
         cache["again"] = back
-        assert cache._replica.store.shown("again")  # it can be written again
+        assert cache._parts.roles.replica.table.shown("again")  # it can be written again
 
 
 def test_a_named_tuple_with_renamed_fields_can_be_read(cache):
@@ -220,9 +220,9 @@ def test_numpy_scalars_are_stored_as_python_has_them(cache):
         assert type(cache["k"]["n"]).__module__ == "builtins"
     cache["day"] = numpy.datetime64("2026-01-02")
     assert cache["day"] == dt.date(2026, 1, 2)
-    for refused in (numpy.datetime64("2026-01-02T00:00:00.000000001"), numpy.datetime64("NaT"), numpy.array([1])):
-        with pytest.raises(EncodeError, match=r"numpy|no value of a built-in type"):
-            cache["k"] = refused
+    for exact in (numpy.datetime64("2026-01-02T00:00:00.000000001"), numpy.datetime64("NaT", "s")):
+        cache["k"] = exact
+        assert repr(cache["k"]) == repr(exact)
 
 
 def test_datetimes_are_stored_while_freezegun_has_stopped_the_clock(cache):

@@ -5,12 +5,19 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from crdtcache import Node
+from crdtcache import Node, assembly
 from crdtcache.values import format as values
 
 
 class Limit(TimeoutError):
     pass
+
+
+@pytest.fixture(autouse=True)
+def _in_python(monkeypatch):
+    """The C code cannot be interrupted."""
+    monkeypatch.setattr(values, "native", None)
+    monkeypatch.setattr(assembly, "extension", None)
 
 
 def _interrupt(monkeypatch, where, name):

@@ -15,3 +15,4 @@ def registered():
     for table, former in zip(tables, before, strict=True):
         table.clear()
         table.update(former)
+    registry._writer_of_family.cache_clear()

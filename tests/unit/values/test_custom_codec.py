@@ -107,3 +107,20 @@ def test_nodes_with_and_without_it_share_a_map():
         assert one["plain"] == (2,)
         assert two.get("by json", "a miss") == "a miss"
         assert one.digest() == two.digest()
+
+
+@pytest.mark.parametrize("value", ["token-1234", b"token-1234", "token-1234\ud83d", ["token-1234"]])
+def test_a_codec_for_all_values_gets_text_and_bytes(value):
+    class Reversed:
+        tag, all_values = 201, True
+
+        def encode(self, value):
+            return MsgpackCodec().encode(value)[::-1]
+
+        def decode(self, data):
+            return MsgpackCodec().decode(data[::-1])
+
+    cache = Node(codec=Reversed())
+    cache.update(secret=value, number=5)
+    assert (cache["secret"], cache.incr("number")) == (value, 6)
+    assert b"4321-nekot" in cache._parts.forms.encoded(value)

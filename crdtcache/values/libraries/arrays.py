@@ -1,0 +1,104 @@
+"""Arrays of numpy: dtype, shape and the bytes of the items. The items of an array of objects are stored as values.
+
+Most scalars of numpy are stored as the Python values that they equal (`values.subclasses`). Those that equal none, such
+as a time with nanoseconds, are stored like an array without dimensions.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from crdtcache.errors import EncodeError
+from crdtcache.values.libraries.encoding import Encoding, exactly, loaded
+
+__all__ = ["ENCODINGS"]
+
+
+def _write(array: Any) -> list[object]:
+    dtype, shape = array.dtype, list(array.shape)
+    if dtype.kind == "O":
+        return ["objects", shape, list(array.flat)]
+    if dtype.kind == "T":
+        missing = [dtype.na_object] if hasattr(dtype, "na_object") else []
+        return ["texts", shape, list(array.flat), dtype.coerce, missing]
+    if dtype.hasobject:
+        return ["fields", shape, [[name, array[name]] for name in dtype.names], _described(dtype)]
+    order = "F" if array.flags.f_contiguous and not array.flags.c_contiguous else "C"
+    return ["bytes", shape, array.tobytes(order), _described(dtype), order]
+
+
+def _described(dtype: Any) -> object:
+    """The description that a `.npy` file has."""
+    if dtype.isbuiltin == 2:
+        raise EncodeError(f"the dtype {dtype} is not one of numpy's own")
+    return dtype.descr if dtype.names is not None else dtype.str
+
+
+def _read(written: list[Any]) -> Any:
+    numpy = loaded("numpy")
+    form, shape, content, *more = written
+    if form == "objects":
+        return numpy.fromiter(content, object, len(content)).reshape(shape)
+    if form == "texts":
+        options = {"na_object": more[1][0]} if more[1] else {}
+        return numpy.array(content, numpy.dtypes.StringDType(coerce=more[0], **options)).reshape(shape)
+    dtype = numpy.lib.format.descr_to_dtype(more[0])
+    if form == "fields":
+        fields = dict(content)
+        if any(fields[name].shape != (*shape, *dtype[name].shape) for name in dtype.names):
+            raise EncodeError("the fields of an array do not have its shape")
+        array = numpy.zeros(shape, dtype)
+        for name in dtype.names:
+            array[name] = fields[name]
+        return array
+    if dtype.hasobject:  # its bytes would be taken for addresses in memory
+        raise EncodeError("an array of objects cannot be stored as bytes")
+    if not dtype.itemsize:
+        return numpy.ndarray(shape, dtype)
+    return numpy.frombuffer(bytearray(content), dtype).reshape(shape, order=more[1])
+
+
+def _write_masked(array: Any) -> object:
+    mask = None if array.mask is loaded("numpy.ma").nomask else loaded("numpy").asarray(array.mask)
+    return [array.data, mask, loaded("numpy").asarray(array.fill_value)]
+
+
+def _read_masked(written: list[Any]) -> object:
+    data, mask, fill = written
+    masked = loaded("numpy").ma
+    return masked.MaskedArray(data, masked.nomask if mask is None else mask, fill_value=fill[()])
+
+
+def _write_viewed(array: Any) -> object:
+    return _write(loaded("numpy").asarray(array))
+
+
+def _write_dtype(dtype: Any) -> object:
+    """An empty array of it. An array takes the shape of a subarray for its own, and gives text a length."""
+    if dtype.subdtype is not None:
+        return ["subarray", *dtype.subdtype]
+    if dtype.kind in "SU":
+        return ["named", dtype.str]
+    return ["of", loaded("numpy").empty(0, dtype)]
+
+
+def _read_dtype(written: list[Any]) -> object:
+    form, *parts = written
+    if form == "of":
+        return parts[0].dtype
+    return loaded("numpy").dtype(tuple(parts) if form == "subarray" else parts[0])
+
+
+ENCODINGS: Final = {
+    "numpy.ndarray": Encoding(exactly("numpy", "ndarray"), _write, _read),
+    "numpy.recarray": Encoding(
+        exactly("numpy", "recarray"), _write_viewed, lambda written: _read(written).view(loaded("numpy").recarray)
+    ),
+    "numpy.MaskedArray": Encoding(exactly("numpy.ma", "MaskedArray"), _write_masked, _read_masked),
+    "numpy.dtype": Encoding(lambda kind: issubclass(kind, loaded("numpy").dtype), _write_dtype, _read_dtype),
+    "numpy.scalar": Encoding(
+        exactly("numpy", "datetime64", "timedelta64", "void", "longdouble", "clongdouble"),
+        _write_viewed,
+        lambda written: _read(written)[()],
+    ),
+}

@@ -1,0 +1,176 @@
+"""Signed pickles, for values that the safe format cannot hold. No other module imports `pickle`.
+
+    4 | HMAC-SHA256 of the cache key and the pickle (32 bytes) | pickle
+
+To load a pickle is to run its author's code. So the signature is checked first, with a key that the application has and
+the cluster has not. A member, a client of a port or a changed disk can then remove a value, or bring back an earlier
+value of the same key, but cannot run code and cannot move a value to another key.
+
+Decision: a value is also pickled if the safe format would return an equal value of another class, such as plain text
+for a member of `TextChoices`. Code that was written for a cache that pickles calls the methods of that class.
+"""
+
+from __future__ import annotations
+
+import hmac
+import pickle
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from functools import lru_cache
+from typing import Final
+
+import msgpack
+
+from crdtcache.core.entry import Key, Packed, Value, key_bytes
+from crdtcache.errors import EncodeError, ValueTooLarge
+from crdtcache.values.format import HALVES
+from crdtcache.values.registry import WRITERS, home, writer_of
+
+__all__ = ["NO_KEY", "PICKLED", "BadSignature", "Pickles", "Sealed", "in_use", "sealed"]
+
+PICKLED: Final = 4
+
+_BODY: Final = 33  # where the pickle begins
+_PROTOCOL: Final = 5  # not the highest, so that nodes on different versions of Python read each other
+_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+
+
+class BadSignature(EncodeError):
+    """A pickle that no key of this process has signed for the cache key under which it lies. It was not loaded."""
+
+
+class NotPicklable(EncodeError, pickle.PicklingError):
+    """A value that pickle refuses too. Code that was written for Django's own backends expects a `PickleError`."""
+
+
+class Sealed:
+    """Stands for a pickle where none may be loaded."""
+
+    __slots__ = ("_size",)
+
+    def __init__(self, packed: Packed) -> None:
+        self._size = len(packed)
+
+    def __repr__(self) -> str:
+        return f"<a pickle of {self._size} bytes>"
+
+
+class Pickles:
+    """Signs and checks pickles with `keys()`: the first key signs, and all verify. Without keys nothing is pickled.
+
+    `way_out`: the advice in the error if a value needs pickle and there is no key.
+    """
+
+    __slots__ = ("_keys", "_way_out")
+
+    def __init__(self, keys: Callable[[], Iterable[str | bytes]], way_out: str = "") -> None:
+        self._keys = keys
+        self._way_out = way_out or "Node(pickle_key=...) allows signed pickles"
+
+    def encode(
+        self, safe: Callable[[object, int | None], Value], value: object, limit: int | None, key: Key, *, exact: bool
+    ) -> Value:
+        """The stored form of `value` under `key`: that of `safe` if it can, else a signed pickle.
+
+        `exact`: also pickle a value of which a part would lose its class.
+        """
+        try:
+            stored = safe(value, limit)
+        except EncodeError as error:
+            signer = self._signer()
+            if signer is None:
+                raise EncodeError(f"{error}; {self._way_out}") from error.__cause__
+            return _dump(value, limit, key, signer)
+        return self.exactly(stored, value, limit, key) if exact and value.__class__ not in _SCALARS else stored
+
+    def exactly(self, stored: Value, value: object, limit: int | None, key: Key) -> Value:
+        """`stored`, the safe form of `value`; or a signed pickle, if a part of it would lose its class."""
+        if self is not NO_KEY and (signer := self._signer()) and not _keeps_classes(value):
+            with suppress(NotPicklable, ValueTooLarge):  # a local class, for example
+                return _dump(value, limit, key, signer)
+        return stored
+
+    def load(self, packed: Packed, key: Key) -> object:
+        """The value in a pickle that lies under `key`. Raises `EncodeError`."""
+        signature, body = packed[1:_BODY], memoryview(packed)[_BODY:]
+        secrets = [secret for secret in self._keys() if secret]
+        if not secrets:
+            raise EncodeError(f"{key!r:.100} holds a pickle; {self._way_out}")
+        if not any(hmac.compare_digest(signature, _signature(secret, key, body)) for secret in secrets):
+            raise BadSignature(f"{key!r:.100} holds a pickle that no key of this process has signed for it")
+        try:
+            return pickle.loads(body)  # noqa: S301 - this application has signed it
+        except MemoryError:
+            raise
+        except Exception as error:  # its class was renamed, for example
+            raise EncodeError(f"the pickle of {key!r:.100} cannot be loaded: {error!r}") from error
+
+    def _signer(self) -> str | bytes | None:
+        return next(iter(self._keys()), None) or None
+
+
+class _Seal(Pickles):
+    __slots__ = ()
+
+    def load(self, packed: Packed, key: Key) -> object:  # noqa: ARG002
+        return Sealed(packed)
+
+
+NO_KEY: Final = Pickles(tuple)
+
+in_use: Final[ContextVar[Pickles | None]] = ContextVar("pickles", default=None)
+"""Takes the place of a node's own `pickle_key=` during a call. Apps with different keys may share a node."""
+
+
+@contextmanager
+def sealed() -> Iterator[None]:
+    """Load no pickle inside the `with`: lookups find a `Sealed`. For requests from outside the application."""
+    before = in_use.set(_Seal(tuple))
+    try:
+        yield
+    finally:
+        in_use.reset(before)
+
+
+def _dump(value: object, limit: int | None, key: Key, secret: str | bytes) -> Packed:
+    try:
+        body = pickle.dumps(value, _PROTOCOL)
+    except MemoryError:
+        raise
+    except Exception as error:
+        raise NotPicklable(f"a {home(type(value))} has no encoding and cannot be pickled: {error!r}") from error
+    if limit is not None and _BODY + len(body) > limit:
+        raise ValueTooLarge.of_value(_BODY + len(body), limit)
+    return Packed(b"%c%b%b" % (PICKLED, _signature(secret, key, body), body))
+
+
+def _signature(secret: str | bytes, key: Key, body: bytes | memoryview) -> bytes:
+    mac = _keyed(secret).copy()
+    mac.update(key_bytes(key))  # MessagePack says where the key ends
+    mac.update(body)
+    return mac.digest()
+
+
+@lru_cache(16)
+def _keyed(secret: str | bytes) -> hmac.HMAC:
+    """A key of its own, so that nothing else that the application signs with `secret` is valid here."""
+    given = secret.encode("utf-8", HALVES) if isinstance(secret, str) else secret
+    return hmac.new(hmac.digest(given, b"crdtcache signed pickle", "sha256"), digestmod="sha256")
+
+
+def _keeps_classes(value: object) -> bool:
+    """Whether each part of `value` comes back from the safe format as an object of its own class."""
+    try:
+        msgpack.Packer(strict_types=True, default=_as_written, unicode_errors=HALVES, buf_size=1_024).pack(value)
+    except TypeError:
+        return False
+    return value.__class__ not in (bytearray, memoryview)
+
+
+def _as_written(part: object) -> object:
+    kind = type(part)
+    write = WRITERS.get(kind) if isinstance(part, tuple) else writer_of(kind)  # named tuples are only imitated
+    if write is None:
+        raise TypeError(kind)
+    return write(part)

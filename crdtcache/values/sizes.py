@@ -1,0 +1,122 @@
+"""The size of a value before it is packed, so that one far above the limit is refused without filling the memory.
+
+MessagePack's packer cannot be stopped halfway. A list that names one text of 1 MB 600 times takes 1 MB, and 600 MB
+when it is packed.
+
+Decision: two steps, because a walk over all parts costs more than twice as much as packing them. `room_after` estimates
+from a sample, on every write. Only if the estimate is above the limit, `least_size` counts. A large part that hides
+between the samples is refused after packing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
+from typing import Any, Final
+
+import msgpack
+
+__all__ = ["CONTAINERS", "least_size", "room_after"]
+
+CONTAINERS: Final = frozenset({dict, list, tuple, set, frozenset})
+"""The types that both functions look into."""
+_BUFFERS: Final = frozenset({bytes, bytearray, memoryview})
+_NOT_FIXED: Final = CONTAINERS | _BUFFERS
+_ITEM: Final = 16  # bytes that the estimate takes for an item, besides its text
+_FEW: Final = 8  # a longer list is sampled
+_STRIDE: Final = 32  # a sample has one of so many items; a dict of fields is sampled only above this length
+_DEEPEST: Final = 1_100  # levels; the packer gives up before
+_REMEMBERED: Final = 256  # bytes; a smaller part is counted again each time it appears
+
+
+def room_after(container: Any, room: int) -> int:
+    """`room` less the estimated bytes of `container`; negative if they do not fit. May raise RecursionError.
+
+    >>> room_after({"a": "text"}, 100), room_after(["x" * 1_000] * 600, 100_000) < 0
+    (80, True)
+    """
+    count = len(container)
+    if type(container) is dict:
+        if count > _STRIDE:
+            return _room_after_sample(container, room)
+        container = container.values()
+    elif count > _FEW:
+        return _room_after_sample(container, room)
+    elif count > 1 and type(container) is list and type(container[0]) is dict is type(container[-1]):
+        share = room // count  # rows: the last one stands for all
+        return room - (share - room_after(container[-1], share) + _ITEM) * count
+    room -= _ITEM * count
+    for part in container:
+        kind = type(part)
+        if kind is str:
+            room -= len(part)
+        elif kind in _NOT_FIXED and room >= 0:
+            room = room - len(part) if kind in _BUFFERS else room_after(part, room)
+    return room
+
+
+def _room_after_sample(container: Any, room: int) -> int:
+    count = len(container)
+    if type(container) is dict:
+        sample = list(islice(container.items(), (count - 1) % _STRIDE, None, _STRIDE))
+    elif type(container) is list or type(container) is tuple:
+        sample = [container[0], *container[::-_STRIDE]]
+    else:
+        sample = list(islice(container, 0, None, _STRIDE))
+    share = left = room * len(sample) // count
+    for start in range(0, len(sample), _FEW):
+        left = room_after(sample[start : start + _FEW], left)
+        if left < 0:
+            return -1
+    return room - (share - left) * count // len(sample)
+
+
+def least_size(value: object, limit: int, instead: Callable[[Any], object]) -> int:
+    """A number of bytes that the packed `value` has at least. Counting stops once it is above `limit`.
+
+    `instead` gives the object that is packed in place of one that MessagePack does not know. A part that appears many
+    times is walked once.
+
+    >>> twice = ["text"]
+    >>> for _ in range(100):
+    ...     twice = [twice, twice]
+    >>> least_size(twice, 64_000_000, repr) > 64_000_000
+    True
+    """
+    total = 0
+    known: dict[int, tuple[int, object]] = {}  # by id; it holds the part, or another could get its id
+    path: list[tuple[object, int, Iterator[Any]]] = [(None, 0, iter((value,)))]
+    while path and len(path) < _DEEPEST:
+        owner, before, parts = path[-1]
+        for part in parts:
+            size = _size_of_atom(part) or known.get(id(part), (0,))[0]
+            if not size:
+                path.append((part, total, _parts_of(part, instead)))
+                total += type(part) in CONTAINERS
+                break
+            total += size
+            if total > limit:
+                return total
+        else:
+            path.pop()
+            if total - before > _REMEMBERED:
+                known[id(owner)] = total - before, owner
+    return total
+
+
+def _size_of_atom(part: Any) -> int:
+    """0 for a part that is no atom of MessagePack."""
+    kind = type(part)
+    if kind is str or kind in _BUFFERS:
+        return 1 + len(part)
+    if kind is int:
+        return 1 + int(part.bit_length()) // 8
+    if kind is msgpack.ExtType:
+        return 2 + len(part.data)
+    return 9 if kind is float else int(part is None or kind is bool or kind is msgpack.Timestamp)
+
+
+def _parts_of(part: Any, instead: Callable[[Any], object]) -> Iterator[Any]:
+    if type(part) not in CONTAINERS:
+        return iter((instead(part),))
+    return chain.from_iterable(part.items()) if type(part) is dict else iter(part)

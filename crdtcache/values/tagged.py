@@ -1,0 +1,59 @@
+"""The envelope of a value that has tags: the stored value, and the version that each tag had when it was made.
+
+    3 | MessagePack of [value, whether it is packed, [[key of a tag, stamp, origin], ...]]
+
+The envelope is outside of the codec, so each node can check the tags. A release without tags cannot read the format. It
+has a miss, and never shows a value that was invalidated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, TypeAlias, TypeGuard
+
+import msgpack
+
+from crdtcache.core.entry import Packed, Value
+from crdtcache.errors import EncodeError
+
+__all__ = ["TAGGED", "Marks", "is_tagged", "overhead", "unwrap", "wrap"]
+
+TAGGED: Final = 3
+
+Marks: TypeAlias = tuple[tuple[str, int, int], ...]
+"""For each tag, the key and the version of its entry."""
+
+
+def is_tagged(value: object) -> TypeGuard[Packed]:
+    """Whether a stored value is an envelope."""
+    return value.__class__ is Packed and value[:1] == b"\x03"
+
+
+def overhead(keys: Iterable[str]) -> int:
+    """The most bytes that an envelope with these tags adds to a value."""
+    return 16 + sum(len(key.encode()) + 24 for key in keys)
+
+
+def wrap(stored: Value, marks: Marks) -> Value:
+    """`stored` in an envelope; `stored` itself if there are no marks."""
+    if not marks:
+        return stored
+    is_packed = stored.__class__ is Packed
+    return Packed(b"\x03" + msgpack.packb([stored, is_packed, marks]))
+
+
+def unwrap(envelope: Packed) -> tuple[Value, Marks]:
+    """The stored value in an envelope, and its marks. Raises `EncodeError` if the bytes are no envelope."""
+    try:
+        stored, is_packed, marks = msgpack.unpackb(envelope[1:], use_list=False)
+        is_valid = stored.__class__ is bytes if is_packed else stored.__class__ in _SCALARS
+        for key, stamp, origin in marks:
+            is_valid = is_valid and key.__class__ is str and stamp.__class__ is origin.__class__ is int
+    except (ValueError, TypeError) as error:
+        raise EncodeError(f"a value with tags of {len(envelope)} bytes cannot be decoded: {error!r}") from error
+    if not is_valid or (is_packed and stored[:1] == b"\x03"):
+        raise EncodeError(f"a value with tags of {len(envelope)} bytes has parts of the wrong types")
+    return (Packed(stored) if is_packed else stored), marks
+
+
+_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})

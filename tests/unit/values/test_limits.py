@@ -1,0 +1,167 @@
+"""Values and keys that are far too large or too deep are refused quickly, and what is stored can be read."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tracemalloc
+from collections import OrderedDict, deque
+from dataclasses import dataclass
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdtcache import EncodeError, KeyTypeError, Node, ValueTooLarge, register
+from crdtcache.values.format import decode, encode
+
+LIMIT = 1_000_000
+TEXT = "x" * 100_000
+
+
+@dataclass
+class Report:
+    pages: object
+
+
+register(Report, name="tests.limits.Report")
+
+
+def nested(wrap, inner, depth):
+    for _ in range(depth):
+        inner = wrap(inner)
+    return inner
+
+
+def ring():
+    value = [TEXT]
+    value.append(value)
+    return value
+
+
+LARGE = {
+    "list": lambda: [TEXT] * 600,
+    "tuple": lambda: (TEXT.encode(),) * 600,
+    "dict": lambda: dict.fromkeys(range(600), TEXT),
+    "keys": lambda: {(number, TEXT): 0 for number in range(600)},
+    "set": lambda: {(number, TEXT) for number in range(600)},
+    "rows": lambda: {"total": 600, "rows": [{"id": number, "body": TEXT} for number in range(600)]},
+    "tail": lambda: [0] * 5_000 + [TEXT] * 600,
+    "doubled": lambda: nested(lambda inner: [inner, inner], [], 60),
+    "numbers": lambda: [[1.5] * 3_000] * 3_000,
+    "object": lambda: Report([TEXT] * 600),
+    "objects": lambda: [Report(TEXT)] * 600,
+    "deque": lambda: deque([TEXT] * 600),
+    "ordered": lambda: OrderedDict.fromkeys(range(600), TEXT),
+    "half an emoji": lambda: ["\ud83d", *[TEXT] * 600],
+    "ring": ring,
+    "text": lambda: "ä" * 20_000_000,
+    "buffer": lambda: bytearray(20_000_000),
+}
+
+
+@pytest.mark.parametrize("name", LARGE)
+def test_a_value_far_above_the_limit_is_refused_before_it_is_packed(name):
+    value = LARGE[name]()
+    tracemalloc.start()
+    try:
+        with pytest.raises(ValueTooLarge, match=f"limit of {LIMIT} bytes"):
+            encode(value, LIMIT)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 5 * LIMIT
+
+
+atoms = st.none() | st.booleans() | st.integers() | st.floats() | st.text() | st.binary() | st.decimals(0, 9)
+values = st.recursive(
+    atoms,
+    lambda inner: (
+        st.lists(inner, max_size=40)
+        | st.lists(inner).map(tuple)
+        | st.dictionaries(st.text(), inner)
+        | inner.map(Report)
+    ),
+)
+
+
+@given(values)
+def test_the_limit_is_exact_whatever_the_estimate(part):
+    stored = encode([part, part])
+    assert encode([part, part], len(stored)) == stored
+    with pytest.raises(ValueTooLarge):
+        encode([part, part], len(stored) - 1)
+
+
+@pytest.mark.parametrize("inner", [0, [], {}, ()], ids=repr)
+@pytest.mark.parametrize("limit", [None, LIMIT])
+@pytest.mark.parametrize("depth", [1_022, 1_023, 1_024, 1_025])
+def test_a_deep_value_is_refused_or_can_be_read(inner, depth, limit):
+    try:
+        stored = encode(nested(lambda part: [part], inner, depth), limit)
+    except EncodeError as error:
+        refusal = str(error)
+    else:
+        refusal = None
+        assert encode(decode(stored)) == stored
+    assert refusal is None or "too deep" in refusal
+
+
+def test_nested_sets_are_packed_in_linear_time():
+    value = nested(lambda inner: frozenset([inner]), 0, 100)
+    assert decode(encode(value)) == value
+
+
+@pytest.mark.parametrize("wrap", [lambda inner: (inner,), lambda inner: ("a", inner)])
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda cache, key: cache.set(key, 1),
+        lambda cache, key: cache.get(key),
+        lambda cache, key: key in cache,
+        lambda cache, key: cache.delete(key),
+        lambda cache, key: cache.incr(key),
+        lambda cache, key: cache.touch(key, 1),
+        lambda cache, key: cache.inspect(key),
+        lambda cache, key: cache.get_many([key]),
+        lambda cache, key: cache.namespace("n").set(key, 1),
+    ],
+)
+def test_a_key_that_nests_too_deep(wrap, use):
+    with pytest.raises(KeyTypeError, match="nests more than 4 tuples"):
+        use(Node(), nested(wrap, (), 5_000))
+
+
+def test_a_deep_list_is_no_key():
+    with pytest.raises(KeyTypeError, match="holds a list"):
+        Node().set(nested(lambda inner: [inner], [], 5_000), 1)
+
+
+THREADS = """
+import sys, threading, msgpack
+from crdtcache.core.wire.frames import frame
+from crdtcache.core.entry import key_bytes
+
+sys.setswitchinterval(1e-6)
+wrong = []
+
+def work(number):
+    for turn in range(2_000):
+        key = ("user", number, turn)
+        if key_bytes(key) != msgpack.packb(key) or frame(turn, []) != msgpack.packb([turn]):
+            wrong.append(key)
+
+threads = [threading.Thread(target=work, args=(number,)) for number in range(4)]
+for thread in threads:
+    thread.start()
+for thread in threads:
+    thread.join()
+print(msgpack.Packer.__module__, len(wrong))
+"""
+
+
+def test_threads_do_not_mix_their_bytes_with_msgpack_in_pure_python():
+    environment = {**os.environ, "MSGPACK_PUREPYTHON": "1"}
+    done = subprocess.run([sys.executable, "-c", THREADS], env=environment, capture_output=True, text=True, check=True)
+    assert done.stdout.split() == ["msgpack.fallback", "0"]

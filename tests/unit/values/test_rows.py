@@ -1,0 +1,146 @@
+"""Rows and mapped objects of SQLAlchemy and SQLModel come back detached. Needs the extra `test-data`."""
+
+import dataclasses
+import enum
+
+import pytest
+
+from crdtcache import register
+from crdtcache.errors import EncodeError
+from crdtcache.node import Node
+from crdtcache.values.format import decode, encode
+from tests.extras import needed
+
+sa, orm, mutable = needed("sqlalchemy"), needed("sqlalchemy.orm"), needed("sqlalchemy.ext.mutable")
+sqlmodel = needed("sqlmodel")
+
+
+class Base(orm.DeclarativeBase):
+    pass
+
+
+class Role(enum.Enum):
+    ADMIN = 1
+
+
+class Team(Base):
+    __tablename__ = "team"
+    id = orm.mapped_column(sa.Integer, primary_key=True)
+    title = orm.mapped_column("name", sa.String)
+    history = orm.mapped_column(sa.String, deferred=True)
+    options = orm.mapped_column(mutable.MutableDict.as_mutable(sa.JSON))
+    members = orm.relationship("Member", back_populates="team", order_by="Member.id")
+
+
+class Member(Base):
+    __tablename__ = "member"
+    id = orm.mapped_column(sa.Integer, primary_key=True)
+    role = orm.mapped_column(sa.Enum(Role))
+    team_id = orm.mapped_column(sa.ForeignKey("team.id"))
+    team = orm.relationship(Team, back_populates="members")
+
+
+class Note(orm.MappedAsDataclass, Base):
+    __tablename__ = "note"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+    text: orm.Mapped[str]
+
+
+class Product(sqlmodel.SQLModel, table=True):
+    id: int | None = sqlmodel.Field(default=None, primary_key=True)
+    name: str
+
+
+@pytest.fixture
+def session():
+    engine = sa.create_engine("sqlite://")
+    Base.metadata.create_all(engine)
+    sqlmodel.SQLModel.metadata.create_all(engine)
+    with orm.Session(engine) as session:
+        members = [Member(id=1, role=Role.ADMIN), Member(id=2)]
+        session.add(Team(id=1, title="red", history="long", options={"size": 2}, members=members))
+        session.add_all([Note(1, "hello"), Product(id=1, name="tea")])
+        session.commit()
+        session.expunge_all()
+        yield session
+    engine.dispose()
+
+
+def again(value):
+    return decode(encode(value))
+
+
+def test_rows_and_mappings(session):
+    query = sa.select(Team.id, Team.title, Member.id, sa.func.count()).join(Member).where(Member.id == 1)
+    row, mapping = session.execute(query).one(), session.execute(query).mappings().one()
+    found_row, found_mapping = again([row, mapping])
+    assert (type(found_row), found_row, found_row._fields, found_row.title) == (sa.Row, row, row._fields, "red")
+    assert (type(found_mapping), dict(found_mapping)) == (sa.RowMapping, dict(mapping))
+    assert again(session.execute(sa.text("select 1 as a, 2 as a")).one()) == (1, 2)
+    assert again(session.execute(sa.select(Team, Note).join(Note, Note.id == Team.id)).one()).Team.title == "red"
+
+
+def test_an_object_comes_back_detached_with_its_loaded_relationships(session):
+    team = session.scalars(sa.select(Team).options(orm.selectinload(Team.members).joinedload(Member.team))).one()
+    found = again(again(team))
+    assert sa.inspect(found).detached
+    assert (found.title, [member.role for member in found.members]) == ("red", [Role.ADMIN, None])
+    assert found.members[1].team is found
+    with pytest.raises(orm.exc.DetachedInstanceError):
+        _ = found.history
+    assert [member.id for member in again(team.members)] == [1, 2]
+
+
+def test_a_copy_joins_a_session_and_saves_its_changes(session):
+    found = again(session.get(Team, 1))
+    session.expunge_all()
+    team = session.merge(found, load=False)
+    assert not session.dirty
+    assert (team.history, len(team.members)) == ("long", 2)
+    session.expunge_all()
+    session.add(found)
+    found.options["size"] = 3
+    session.commit()
+    assert session.scalar(sa.select(Team.options)) == {"size": 3}
+
+
+@pytest.mark.parametrize("kind", [Note, Product])
+def test_mapped_dataclasses_and_sqlmodel_tables_in_annotations(session, kind):
+    @Node().cached(key="one")
+    def load() -> kind | None:
+        return session.get(kind, 1)
+
+    assert register(kind) is kind
+    first, second = load(), load()
+    assert (load.cache_info().hits, type(second), sa.inspect(second).detached) == (1, kind, True)
+    plain = dataclasses.asdict if kind is Note else kind.model_dump
+    assert plain(first) == plain(second)
+
+
+def test_an_object_without_a_row_stays_transient():
+    found = again(Product(name="new"))
+    assert (sa.inspect(found).transient, found.model_dump(exclude_unset=True)) == (True, {"name": "new"})
+
+
+def test_expired_and_changed_objects_are_refused(session):
+    team = session.get(Team, 1)
+    team.title = "blue"
+    with pytest.raises(EncodeError, match=r"session\.flush"):
+        encode(team)
+    session.commit()
+    with pytest.raises(EncodeError, match="expire_on_commit=False"):
+        encode(team)
+    session.refresh(team)
+    assert again(team).title == "blue"
+
+
+def test_an_object_of_a_release_with_fewer_columns_cannot_be_read(session):
+    stored = encode(session.get(Team, 1))
+    with pytest.raises(EncodeError, match="has no column 'title'"):
+        decode(type(stored)(stored.replace(b"title", b"other")))
+
+
+def test_a_class_that_is_not_mapped_is_not_built(session):
+    stored = encode(session.get(Team, 1))
+    with pytest.raises(EncodeError, match="mapped class"):
+        decode(type(stored)(stored.replace(b":Team", b":Base")))
