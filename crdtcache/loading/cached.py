@@ -25,14 +25,18 @@ from collections.abc import Callable, Collection, Coroutine, Hashable
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, cast, overload
 
-from crdtcache.cache.writing import LocalMap
+from crdtcache.cache.loads import Loads
 from crdtcache.config.units import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ConfigError
-from crdtcache.loading.keys import KeyOf, key_maker
+from crdtcache.loading.keys import KeyOf, Tags, TagsOf, key_maker, tag_maker
 from crdtcache.loading.names import Names, function_name
-from crdtcache.loading.results import Fill, Rule, Ttl
+from crdtcache.loading.outages import Errors, checked_errors
+from crdtcache.loading.results import Fill, Rule, Ttl, invalidate
+from crdtcache.loading.saving import Saving
 from crdtcache.loading.single_flight import Flights
+from crdtcache.loading.transactions import at_end, current, entered, is_changing
+from crdtcache.native import compiled, extension
 from crdtcache.values.registry import register_result
 
 __all__ = ["AsyncCached", "CacheInfo", "Cached", "check_function", "check_times", "make_cached"]
@@ -66,13 +70,22 @@ class Cached(functools.partial[Any], Generic[P, R]):
 
     __wrapped__: Callable[P, R]
     key_of: KeyOf
-    _cache: LocalMap[Any, Any]
+    tags_of: TagsOf | None
+    rule: Rule
+    _cache: Loads
+    _call: Callable[..., Any]
     _fill: Fill
+    _native: compiled.CachedCall | None
 
     if TYPE_CHECKING:
 
         def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
             """The cached result, else that of the function, run once for all callers that miss it meanwhile."""
+
+    @property
+    def func(self) -> Callable[..., Any]:
+        """The Python function that is called, also if its hits are done in C. Names in keys must not depend on that."""
+        return self._call
 
     def key(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """The key of the call with these arguments."""
@@ -86,21 +99,44 @@ class Cached(functools.partial[Any], Generic[P, R]):
 
     def peek(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """The cached result of the call with these arguments, or MISSING; nothing is run or counted."""
-        return self._cache.peek(self.key(*args, **kwargs), MISSING)
+        return self._cache.mapping.peek(self.key(*args, **kwargs), MISSING)
 
     def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> bool:
-        """Delete the result of the call with these arguments on every node; whether it was visible here."""
-        return self._cache.delete(self.key(*args, **kwargs))
+        """Delete the result of the call with these arguments on every node; whether it was visible here.
+
+        Inside a transaction it is deleted again when that ends.
+        """
+        return invalidate(self._cache, self.key(*args, **kwargs), (*args, *kwargs.values()))
 
     def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the function whatever is cached, and store what it returns."""
-        return cast(
-            "R", self._fill.run(self.key(*args, **kwargs), functools.partial(self.__wrapped__, *args, **kwargs))
-        )
+        function = functools.partial(self.__wrapped__, *args, **kwargs)
+        return cast("R", self._fill.run(self._refreshed(args, kwargs), function, tags=self._tags(args, kwargs)))
 
     def put(self, value: Any, /, *args: P.args, **kwargs: P.kwargs) -> Version:
-        """Store `value` as the result of the call with these arguments."""
-        return cast("Version", self._cache.set(self.key(*args, **kwargs), value, self._fill.rule.ttl_of(value)))
+        """Store `value` as the result of the call with these arguments.
+
+        Inside a transaction the old result is deleted now, `value` is stored after the commit, and None is returned.
+        """
+        key, ttl, tags = self.key(*args, **kwargs), self.rule.ttl_of(value), self._tags(args, kwargs)
+        transactions = current((value, *args, *kwargs.values()))
+        if not transactions:
+            return cast("Version", self._cache.mapping.set(key, value, ttl, tags=tags))
+        check_times(ttl=ttl)
+        marks = self._cache.writer.marks(tags)
+        stored = self._cache.forms.encoded(value, key=key, marks=marks)
+        Saving(self._cache, self.rule.name, key, marks).finish(stored, ttl, 0, transactions)
+        return cast("Version", None)
+
+    def _tags(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
+        return self.tags_of(self.args + args, kwargs) if self.tags_of else []
+
+    def _refreshed(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """The key of a `refresh`. Inside a transaction the result may not be stored, so the old one is invalidated."""
+        key, arguments = self.key(*args, **kwargs), (*args, *kwargs.values())
+        if any(each.is_dirty() for each in current(arguments)):
+            invalidate(self._cache, key, arguments)
+        return key
 
     def cache_info(self) -> CacheInfo:
         """Hits and misses of this function in this process; `currsize` counts its results that are here.
@@ -108,10 +144,11 @@ class Cached(functools.partial[Any], Generic[P, R]):
         For `key=function` it is not known which keys are its own: `currsize` is then that of the whole node.
         """
         try:
-            size = sum(map(self.key_of.owns, self._cache))
+            size = sum(map(self.key_of.owns, self._cache.reader.keys_below(self.key_of.below)))
         except TypeError:
-            size = len(self._cache)
-        return CacheInfo(self._fill.hits, self._fill.misses, self._cache.maxsize, size)
+            size = len(self._cache.mapping)
+        hits = self._fill.hits + (self._native.hits if self._native is not None else 0)
+        return CacheInfo(hits, self._fill.misses, self._cache.mapping.maxsize, size)
 
     def cache_clear(self) -> None:
         """Delete every result of this function on every node: all keys that its `key=` can produce.
@@ -119,9 +156,15 @@ class Cached(functools.partial[Any], Generic[P, R]):
         A template is taken by its word: "user:{id}" also owns "user:1:cart". Raises TypeError for `key=function`.
         A result that another node is computing just now may be stored afterwards. `Namespace.clear` removes it, too.
         """
-        known = self._fill.known_keys(self.key_of.first)
-        self._cache.delete_many([key for key in known if self.key_of.owns(key)])
+        self._delete_all()
+        at_end(current(), self._cache, self._fill, self._delete_all)
         self._fill.hits = self._fill.misses = 0
+        if self._native is not None:
+            self._native.hits = 0
+
+    def _delete_all(self) -> None:
+        known = self._fill.known_keys(self.key_of.below)
+        self._cache.mapping.delete_many([key for key in known if self.key_of.owns(key)])
 
     def __set_name__(self, owner: type, name: str) -> None:
         """A method. Its `__call__` would ask `mock.create_autospec` for `self`, too."""
@@ -159,13 +202,15 @@ class AsyncCached(Cached[P, Coroutine[Any, Any, T]]):
     async def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Run the function whatever is cached, and store what it returns."""
         function = functools.partial(self.__wrapped__, *args, **kwargs)
-        return cast("T", await self._fill.arun(self.key(*args, **kwargs), function))
+        return cast("T", await self._fill.arun(self._refreshed(args, kwargs), function, tags=self._tags(args, kwargs)))
 
 
-def _caller(cache: LocalMap[Any, Any], fill: Fill, key_of: KeyOf, function: Callable[..., Any]) -> Callable[..., Any]:
+def _caller(
+    cache: Loads, fill: Fill, key_of: KeyOf, tags_of: TagsOf | None, function: Callable[..., Any]
+) -> Callable[..., Any]:
     """The cached `function` as it is called: gives the result in the cache, else that of the function."""
     key_for = _remembered(key_of)
-    may_be_stale = fill.rule.stale_ms > 0
+    may_be_stale, in_transaction = fill.rule.stale_ms > 0, entered.get
 
     def call(*args: Any, **kwargs: Any) -> Any:
         try:
@@ -174,9 +219,11 @@ def _caller(cache: LocalMap[Any, Any], fill: Fill, key_of: KeyOf, function: Call
             key = None
         if key is None:
             key = key_of(args, kwargs)
-        value = cache.get(key, MISSING)
-        if value is MISSING or (may_be_stale and fill.is_stale(key)):
-            return fill.load(key, functools.partial(function, *args, **kwargs), value)
+        value = cache.mapping.get(key, MISSING)
+        if value is MISSING or (may_be_stale and fill.is_stale(key)) or (in_transaction() and is_changing()):
+            tags = tags_of(args, kwargs) if tags_of else ()
+            if value is MISSING or fill.is_stale(key) or fill.is_changed(key, tags):
+                return fill.load(key, functools.partial(function, *args, **kwargs), value, tags)
         fill.hits += 1
         return value
 
@@ -184,11 +231,11 @@ def _caller(cache: LocalMap[Any, Any], fill: Fill, key_of: KeyOf, function: Call
 
 
 def _async_caller(
-    cache: LocalMap[Any, Any], fill: Fill, key_of: KeyOf, function: Callable[..., Any]
+    cache: Loads, fill: Fill, key_of: KeyOf, tags_of: TagsOf | None, function: Callable[..., Any]
 ) -> Callable[..., Any]:
     """As `_caller`, in trio or asyncio."""
     key_for = _remembered(key_of)
-    may_be_stale = fill.rule.stale_ms > 0
+    may_be_stale, in_transaction = fill.rule.stale_ms > 0, entered.get
 
     async def call(*args: Any, **kwargs: Any) -> Any:
         try:
@@ -197,13 +244,36 @@ def _async_caller(
             key = None
         if key is None:
             key = key_of(args, kwargs)
-        value = cache.get(key, MISSING)
-        if value is MISSING or (may_be_stale and fill.is_stale(key)):
-            return await fill.aload(key, functools.partial(function, *args, **kwargs), value)
+        value = cache.mapping.get(key, MISSING)
+        if value is MISSING or (may_be_stale and fill.is_stale(key)) or (in_transaction() and is_changing()):
+            tags = tags_of(args, kwargs) if tags_of else ()
+            if value is MISSING or fill.is_stale(key) or fill.is_changed(key, tags):
+                return await fill.aload(key, functools.partial(function, *args, **kwargs), value, tags)
         fill.hits += 1
         return value
 
     return call
+
+
+def _native_caller(
+    call: Callable[..., Any],
+    cache: Loads,
+    fill: Fill,
+    key_of: KeyOf,
+    tags_of: TagsOf | None,
+    function: Callable[..., Any],
+) -> compiled.CachedCall | None:
+    """`call`, with its usual hit in C. None without the extension, and if a hit needs more than a lookup."""
+    if extension is None or not key_of.by_arguments or fill.rule.stale_ms:
+        return None
+
+    def missed(key: tuple[Any, ...]) -> Any:
+        args = key[1:]
+        return fill.load(key, functools.partial(function, *args), MISSING, tags_of(args, {}) if tags_of else ())
+
+    native = compiled.CachedCall(call, missed, cache.mapping, MISSING, entered)
+    key_of.tell_usual = native.use_keys
+    return native
 
 
 def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
@@ -214,6 +284,8 @@ def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
     """
 
     def key_for(*args: Any, **kwargs: Any) -> Hashable:
+        if not kwargs and (key := key_of.quick(args)) is not None:
+            return key
         if key_of.later:
             raise TypeError(key_of)
         for argument in (*args, *kwargs.values()):
@@ -227,7 +299,7 @@ def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
 
 
 def make_cached(
-    cache: LocalMap[Any, Any],
+    cache: Loads,
     flights: Flights,
     names: Names,
     function: Callable[P, Any],
@@ -238,6 +310,8 @@ def make_cached(
     cache_if: Callable[[Any], object] | None,
     negative_ttl: Seconds | None,
     stale_ttl: Seconds,
+    stale_on: Errors,
+    tags: Tags,
     single_flight: bool,
     version: int,
 ) -> Cached[P, Any]:
@@ -247,16 +321,21 @@ def make_cached(
     key_of = key_maker(function, key, ignore, version, names)
     register_result(function)
     stale_ms = span_ms(stale_ttl, "stale_ttl")
-    rule = Rule(key_of.name, ttl, stale_ms, negative_ttl, cache_if, single_flight)
+    rule = Rule(key_of.name, ttl, stale_ms, negative_ttl, cache_if, single_flight, checked_errors(stale_on, stale_ms))
+    tags_of = tag_maker(function, tags)
     fill = Fill(cache, flights, rule)
     cached: Cached[P, Any]
     if inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__):
-        cached = AsyncCached(functools.wraps(function)(_async_caller(cache, fill, key_of, function)))
+        call, native = functools.wraps(function)(_async_caller(cache, fill, key_of, tags_of, function)), None
+        cached = AsyncCached(call)
     else:
-        cached = Cached(functools.wraps(function)(_caller(cache, fill, key_of, function)))
+        call = functools.wraps(function)(_caller(cache, fill, key_of, tags_of, function))
+        native = _native_caller(call, cache, fill, key_of, tags_of, function)
+        cached = Cached(native or call)
     functools.update_wrapper(cached, function)
-    cached.__dict__["__call__"] = cached.func  # Celery reads the parameters of a task here, which a partial lacks
-    cached.key_of, cached._cache, cached._fill = key_of, cache, fill  # noqa: SLF001 - it is being made here
+    cached.__dict__["__call__"] = call  # Celery reads the parameters of a task here, which a partial lacks
+    cached.key_of, cached.tags_of, cached.rule = key_of, tags_of, rule
+    cached._cache, cached._fill, cached._call, cached._native = cache, fill, call, native  # noqa: SLF001 - it is being made here
     return cached
 
 

@@ -20,12 +20,12 @@ import hashlib
 import inspect
 import re
 import string
-from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from types import CellType
-from typing import Any, Final, NoReturn, cast
+from typing import Any, Final, NoReturn, TypeAlias, cast
 from uuid import UUID
 
 import msgpack
@@ -35,35 +35,45 @@ from crdtcache.core.entry import Key, Packed, key_bytes
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.names import Names, class_name, has_identity, identity, outer_names, plain_name
 from crdtcache.values.format import HALVES, encode
+from crdtcache.values.hints import signature
 
-__all__ = ["KeyOf", "explicit_key", "key_maker"]
+__all__ = ["Call", "KeyOf", "Tags", "TagsOf", "by_name", "explicit_key", "key_maker", "listed", "tag_maker"]
 
 _PLAIN: Final = (str, int, float, bool, type(None), date, time, timedelta, Decimal, UUID, Enum)
 _LONGEST: Final = 200  # bytes of a tuple key; beyond it the arguments become one digest
+_MOST_OVERHEAD: Final = 9  # bytes of an item of such a key beside its characters
 _BIG: Final = 1 << 63
 _AS_THEY_ARE: Final = (str, bytes, int)
 _MARK: Final = "\x1f"  # ASCII's unit separator: begins what a template's key adds to the text of its fields
 _formatter: Final = string.Formatter()
+
+Call: TypeAlias = "tuple[tuple[Any, ...], Mapping[str, Any]]"
+"""The arguments of a call, by position and by name."""
+Tags: TypeAlias = "Iterable[str] | Callable[..., Iterable[str]]"
+"""`tags=` of a decorator: templates such as "team:{team_id}", or a function of the same arguments that returns tags."""
+TagsOf: TypeAlias = "Callable[[tuple[Any, ...], Mapping[str, Any]], list[str]]"
 
 
 class KeyOf:
     """The key of a call of one function, made in one of the three ways of `key=`.
 
     `repeats`: equal arguments always give the same key, so that it can be remembered. `by_arguments`: the key names the
-    function and its arguments. `later`: once one of these variables is assigned, all keys are others.
+    function and its arguments. `later`: once one of these variables is assigned, all keys are others. `tell_usual`
+    is called once `quick` makes tuples: with their head, the number of parameters, and the most characters in these.
     """
 
     repeats = True
     by_arguments = False
     later: Sequence[CellType] = ()
+    tell_usual: Callable[[str, int, int], None] | None = None
 
     def __init__(self, function: Callable[..., object], ignore: Collection[str] = (), version: int = 0) -> None:
         self.name = plain_name(function) + (f"@{version}" if version else "")
         self.version = version
         try:
-            self.signature = inspect.signature(function)
+            self.signature = signature(function)
         except ValueError:  # of some functions written in C
-            self.signature = inspect.signature(lambda *args, **kwargs: None)  # noqa: ARG005
+            self.signature = signature(lambda *args, **kwargs: None)  # noqa: ARG005
         self.names = tuple(self.signature.parameters)
         outer = outer_names(function)
         unknown = [name for name in ignore if name not in self.names and name not in outer]
@@ -79,14 +89,31 @@ class KeyOf:
         """The key of the call `f(*args, **kwargs)`. Raises TypeError if the call or an argument does not fit."""
         raise NotImplementedError
 
+    def quick(self, args: tuple[Any, ...]) -> Hashable:  # noqa: ARG002
+        """The key of `f(*args)` in the usual case: one short text or whole number for each parameter. Else None."""
+        return None
+
     @property
     def first(self) -> str:
         """With what all keys begin: the text of each, or the first item of a tuple."""
         return ""
 
+    @property
+    def below(self) -> str:
+        """With what all keys begin, as `Reader.keys_below` takes it."""
+        return self.first
+
     def owns(self, key: object) -> bool:
         """Whether `key` is one that this function's calls can have. Raises TypeError if that cannot be known."""
         raise NotImplementedError
+
+    def may_make(self, key: object) -> bool:
+        """False if no call has `key`."""
+        return self.owns(key)
+
+    def fits(self, key: object, writer: KeyOf) -> bool:  # noqa: ARG002
+        """Whether `key`, which `may_make` allows and `writer` has made, is meant as one of this function's."""
+        return True
 
     def bound(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Every parameter with its argument or default."""
@@ -106,6 +133,8 @@ class _ByArguments(KeyOf):
         super().__init__(function, ignore, version)
         self._add = functools.partial(names.add, function, ignore)
         self._first, self.later = self._add(needed=False)
+        self._head: tuple[str, ...] = ()  # of the keys that `quick` makes; empty until the name is final
+        self._room = 0  # for the characters of their arguments
 
     @property
     def first(self) -> str:
@@ -116,6 +145,11 @@ class _ByArguments(KeyOf):
 
     def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
         parts: list[Key] = [self.first]
+        if not (self._head or self.later or self.ignored) and self.plain and self.first.isascii():
+            self._room = _LONGEST - len(self.first) - _MOST_OVERHEAD * (len(self.names) + 1)
+            self._head = (self.first,)
+            if self.tell_usual is not None:
+                self.tell_usual(self.first, len(self.names), self._room)
         for name, argument in self.bound(args, kwargs).items():
             if name in self.ignored:
                 continue
@@ -134,6 +168,17 @@ class _ByArguments(KeyOf):
                 return key
         # Two parts in a tuple, the first of them empty: no argument looks like that.
         return (self.first, (b"", hashlib.blake2b(written, digest_size=24).digest()))
+
+    def quick(self, args: tuple[Any, ...]) -> Hashable:
+        if not self._head or len(args) != len(self.names):
+            return None
+        room = self._room
+        for argument in args:
+            if argument.__class__ is str and argument.isascii():
+                room -= len(argument)
+            elif argument.__class__ is not int or not -_BIG < argument < _BIG:
+                return None
+        return self._head + args if room >= 0 else None
 
     def _encoded(self, name: str, argument: Any) -> Key:
         """A tuple, so that no text, bytes or number looks like it, unless it is stored as one of these."""
@@ -161,6 +206,10 @@ class _ByArguments(KeyOf):
             f"ignore=[{name!r}]{shared}, give its class a __cache_key__, or give key= a template such as "
             f"'name:{{{name}.id}}'"
         ) from None
+
+    @property
+    def below(self) -> str:
+        return f"{self.first}:"
 
     def owns(self, key: object) -> bool:
         return isinstance(key, tuple) and bool(key) and key[0] == self.first
@@ -200,14 +249,24 @@ class _ByTemplate(KeyOf):
     of its fields. A field that is None is told from the text "None" in the same way.
     """
 
-    def __init__(self, function: Callable[..., object], ignore: Collection[str], version: int, template: str) -> None:
+    def __init__(
+        self,
+        function: Callable[..., object],
+        ignore: Collection[str],
+        version: int,
+        template: str,
+        *,
+        of_tag: bool = False,
+    ) -> None:
         super().__init__(function, ignore, version)
         self.template = template
+        self.of_tag = of_tag  # the text of a tag stays as it is: if two calls share one, that only costs a miss
+        self.given = f"tags=[{template!r}]" if of_tag else f"key={template!r}"
         self.suffix = f"{_MARK}@{version}" if version else ""
         try:
             pieces = list(_formatter.parse(template))
         except ValueError as error:
-            raise ConfigError(f"key={template!r} is no template: {error}") from None
+            raise ConfigError(f"{self.given} is no template: {error}") from None
         self.begin, self.end = "", ""
         self.fields: list[tuple[str, str, str | None]] = []  # name, format, conversion
         self.after: list[str] = []  # the literal text behind each field
@@ -220,14 +279,38 @@ class _ByTemplate(KeyOf):
                 continue
             if re.split(r"[.\[]", field, maxsplit=1)[0] not in self.names:
                 raise ConfigError(
-                    f"key={template!r}: {{{field}}} is no parameter of {self.name} ({', '.join(self.names) or 'none'})"
+                    f"{self.given}: {{{field}}} is no parameter of {self.name} ({', '.join(self.names) or 'none'})"
                 )
             self.fields.append((field, spec or "", conversion))
             self.after.append("")
         pattern = re.escape(self.begin) + "".join(".*" + re.escape(literal) for literal in self.after)
         self.pattern = re.compile(f"{pattern}({_MARK}[0-9,-]*)?{re.escape(self.suffix)}", re.DOTALL)
+        self._format = self._positional()
+        #: Finds a character that may make a key ambiguous: the mark, or the beginning of a separator.
+        self._unclear = re.compile(f"[{re.escape(_MARK + ''.join(each[:1] for each in self.after[:-1]))}]").search
+
+    def _positional(self) -> Callable[..., str] | None:
+        """The template as a function of all arguments, if its fields are bare names and no number is ambiguous."""
+        bare = all(field in self.names and not spec and not conversion for field, spec, conversion in self.fields)
+        if not (self.plain and bare) or any(each[:1] in "-0123456789" for each in self.after[:-1]):
+            return None
+        begin, *after = (each.replace("{", "{{").replace("}", "}}") for each in (self.begin, *self.after))
+        places = (f"{{{self.names.index(field)}}}" for field, _, _ in self.fields)
+        return (begin + "".join(map(str.__add__, places, after)) + self.suffix).format
+
+    def quick(self, args: tuple[Any, ...]) -> Hashable:
+        if self._format is None or len(args) != len(self.names):
+            return None
+        for argument in args:
+            if argument.__class__ is not int and (
+                argument.__class__ is not str or len(argument) > _LONGEST or self._unclear(argument)
+            ):
+                return None
+        return self._format(*args)
 
     def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
+        if not kwargs and (usual := self.quick(args)) is not None:
+            return usual
         bound = self.bound(args, kwargs)
         key, lengths, clear = self.begin, [], True
         last = len(self.fields) - 1
@@ -235,8 +318,8 @@ class _ByTemplate(KeyOf):
             value, _ = _formatter.get_field(field, (), bound)
             if not isinstance(value, _PLAIN):
                 raise TypeError(
-                    f"key={self.template!r} of {self.name}: {{{field}}} is a {value.__class__.__name__}, whose text "
-                    f"may differ from run to run; use an attribute such as {{{field}.id}}, or give key= a function"
+                    f"{self.given} of {self.name}: {{{field}}} is a {value.__class__.__name__}, whose text "
+                    f"may differ from run to run; use an attribute such as {{{field}.id}}, or give a function instead"
                 )
             text = format(_formatter.convert_field(value, cast("Any", conversion)) if conversion else value, spec)
             after = self.after[number]
@@ -245,7 +328,7 @@ class _ByTemplate(KeyOf):
             # A reader of the key would take the first `after` for the end of the field.
             ends = number == last or (text + after).index(after) == len(text)
             clear = clear and ends and value is not None and _MARK not in text
-        return (key if clear else f"{key}{_MARK}{','.join(lengths)}") + self.suffix
+        return (key if clear or self.of_tag else f"{key}{_MARK}{','.join(lengths)}") + self.suffix
 
     @property
     def first(self) -> str:
@@ -257,6 +340,14 @@ class _ByTemplate(KeyOf):
         if self.begin and self.fields and SHORT_TEXT.search(key):
             return key.startswith(self.begin)  # the end of the long key is unknown
         return self.pattern.fullmatch(key) is not None
+
+    def fits(self, key: object, writer: KeyOf) -> bool:
+        """The template "user:{id}" fits "user:{user.id}" and "user:admin", but not "user:{id}:cart"."""
+        literals = [self.begin, *self.after]
+        if isinstance(writer, _ByTemplate) and literals == [writer.begin, *writer.after]:
+            return True
+        text = "".join(literals)
+        return bool(text) and all(str(key).count(each) == text.count(each) for each in re.findall(r"\W", text))
 
 
 class _ByFunction(KeyOf):
@@ -277,6 +368,12 @@ class _ByFunction(KeyOf):
     def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
         key = self.make(*args, **kwargs)
         return (key, f"@{self.version}") if self.version else key
+
+    def may_make(self, key: object) -> bool:  # noqa: ARG002
+        return True
+
+    def fits(self, key: object, writer: KeyOf) -> bool:  # noqa: ARG002
+        return isinstance(writer, _ByFunction) and writer.make is self.make and not self.version
 
     def owns(self, key: object) -> bool:  # noqa: ARG002 - it cannot be known from the key
         raise TypeError(
@@ -312,3 +409,44 @@ def explicit_key(
     if callable(key):
         return _ByFunction(function, ignore, version, key)
     raise ConfigError(f"key={key!r}: a template such as 'user:{{user_id}}', a function, or None")
+
+
+def tag_maker(function: Callable[..., object], tags: Tags) -> TagsOf | None:
+    """How the tags of a call of `function` are made; None without tags. Raises `ConfigError`, the caller's fault."""
+    if callable(tags):
+        return lambda args, kwargs: listed(tags(*args, **kwargs))
+    templates = listed(tags)
+    if not all(issubclass(type(template), str) and template for template in templates):
+        raise ConfigError(f"tags={tags!r}: a list of templates such as ['team:{{team_id}}'], or a function")
+    makers = [_ByTemplate(function, (), 0, template, of_tag=True) for template in templates]
+    return (lambda args, kwargs: [str(make(args, kwargs)) for make in makers]) if makers else None
+
+
+def listed(tags: Iterable[str]) -> list[str]:
+    """`tags` as a list. Raises `ConfigError` for one text, of which each letter would be a tag."""
+    if tags == ():
+        return []
+    if isinstance(tags, str | bytes) or not isinstance(tags, Iterable):
+        raise ConfigError(f"tags={tags!r}: a list is needed, such as ['team:7']")
+    return list(tags)
+
+
+def by_name(key_of: KeyOf, bound: Mapping[str, Any]) -> Call:
+    """The call of the function of `key_of` with those of the arguments `bound` that it has parameters for.
+
+    Its other parameters get their defaults, and None if they are ignored. Raises TypeError if one is still missing.
+    """
+    given = {}
+    for name, parameter in key_of.signature.parameters.items():
+        if name in bound:
+            given[name] = bound[name]
+        elif parameter.default is parameter.empty and parameter.kind not in _VARIADIC:
+            if name not in key_of.ignored:
+                raise TypeError(f"{key_of.name} needs {name}")
+            given[name] = None
+    call = inspect.BoundArguments(key_of.signature, given)
+    call.apply_defaults()
+    return call.args, call.kwargs
+
+
+_VARIADIC: Final = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)

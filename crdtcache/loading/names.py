@@ -34,6 +34,7 @@ from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
+from crdtcache.loading.places import place
 from crdtcache.values.format import encode
 
 __all__ = ["Names", "class_name", "function_name", "has_identity", "identity", "outer_names", "plain_name"]
@@ -56,7 +57,8 @@ def _module(name: str) -> str:
 
 def class_name(kind: type) -> str:
     """Module and name of a class, the same in every process."""
-    return f"{_module(kind.__module__)}.{kind.__qualname__}"
+    module = "pathlib" if kind.__module__ == "pathlib._local" else _module(kind.__module__)  # of Python 3.13 only
+    return f"{module}.{kind.__qualname__}"
 
 
 def has_identity(value: object) -> bool:
@@ -113,7 +115,8 @@ def _add_function(parts: _Parts, function: Any, ignore: Collection[str]) -> None
     code = getattr(function, "__code__", None)
     if isinstance(code, CodeType):
         parts.codes.append(code)
-        parts.fixed.extend([plain_name(function), _source(function, code), _place(code)])
+        text = _source(function, code)
+        parts.fixed.extend([plain_name(function), _digest(text, code), place(code, text)])
     else:
         parts.fixed.append(plain_name(function))
     for name, value in _outside(function):
@@ -176,17 +179,16 @@ def outer_names(function: Any) -> list[str]:
     return [name for name, _ in _outside(function.__wrapped__ if _is_cached(function) else function)]
 
 
-def _source(function: Any, code: CodeType) -> bytes:
-    """A digest of the file, or notebook cell, that defines the function; of its code where there is no text."""
+def _source(function: Any, code: CodeType) -> str:
+    """The text of the file, or notebook cell, that defines the function; empty if there is none."""
     linecache.checkcache(code.co_filename)
-    text = "".join(linecache.getlines(code.co_filename, getattr(function, "__globals__", None)))
+    return "".join(linecache.getlines(code.co_filename, getattr(function, "__globals__", None)))
+
+
+def _digest(text: str, code: CodeType) -> bytes:
+    """A digest of the source of a function; of its code where there is no text."""
     # Version 0 of this format writes the same bytes in every process.
     return hashlib.blake2b(text.encode("utf-8", "replace") or marshal.dumps(code, 0), digest_size=16).digest()
-
-
-def _place(code: CodeType) -> tuple[object, ...]:
-    """Where the code stands in its file: two lambdas may share a line."""
-    return code.co_firstlineno, max((place for place in code.co_positions() if None not in place), default=None)
 
 
 def function_name(function: Any, ignore: Collection[str]) -> str:

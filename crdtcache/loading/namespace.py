@@ -10,8 +10,8 @@
 A key that is not text stands in a tuple: `users[42]` is `cache["user", 42]`. So events, `inspect` and other languages
 see ordinary keys, and all namespaces share the limits of the node.
 
-Decision: a view, not a map with an index. Any node can write below a name, also before this one has heard of it. The
-price: `len`, iteration and `clear` look at every key of the node.
+Decision: a view, not a map of its own. Any node can write below a name, also before this one has heard of it. `len`,
+iteration and `clear` find their keys in an index of the node (`core.table.prefixes`), which their first use builds.
 """
 
 from __future__ import annotations
@@ -27,11 +27,12 @@ from collections.abc import (
     MutableMapping,
     ValuesView,
 )
+from itertools import islice
 from typing import Any, Self, TypeVar, cast
 
-from crdtcache.cache.reading import several
+from crdtcache.cache.forms import several
+from crdtcache.cache.loads import Loads
 from crdtcache.cache.views import Items, Values
-from crdtcache.cache.writing import LocalMap
 from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds
 from crdtcache.core.entry import Version, key_bytes
 from crdtcache.errors import ConfigError
@@ -47,6 +48,7 @@ V = TypeVar("V")
 
 _LONGEST = 200  # bytes of a name: long keys keep as much of their beginning, and peers refuse a clear of a longer name
 _STEP = 200  # keys that `aclear` deletes at a time, which takes some 5 ms
+_POPPED = 4_096  # keys that `popitem` keeps of one listing, for its next calls
 
 
 class Namespace(MutableMapping[K, V]):
@@ -58,11 +60,11 @@ class Namespace(MutableMapping[K, V]):
     (['42'], ['user:42'])
     """
 
-    __slots__ = ("_cache", "_fill", "_loader", "_prefix", "_ttl", "name")
+    __slots__ = ("_cache", "_fill", "_loader", "_next_popped", "_prefix", "_ttl", "name")
 
     def __init__(
         self,
-        cache: LocalMap[Any, Any],
+        cache: Loads,
         flights: Flights,
         name: str,
         ttl: Seconds | Default | None,
@@ -79,6 +81,7 @@ class Namespace(MutableMapping[K, V]):
         self._ttl = ttl
         self._loader = loader
         self._fill = Fill(cache, flights, rule)
+        self._next_popped: Iterator[K] = iter(())
 
     def key(self, key: K) -> Any:
         """The key of the node that `key` stands for."""
@@ -98,7 +101,7 @@ class Namespace(MutableMapping[K, V]):
                 yield key, cast("K", key[1])
 
     def __getitem__(self, key: K) -> V:
-        value = self._cache.get(self.key(key), MISSING)
+        value = self._cache.mapping.get(self.key(key), MISSING)
         if value is MISSING:
             if self._loader is None:
                 raise KeyError(key)
@@ -108,11 +111,11 @@ class Namespace(MutableMapping[K, V]):
 
     def get(self, key: K, default: Any = None) -> Any:
         """As `Node.get`."""
-        return self._cache.get(self.key(key), default)
+        return self._cache.mapping.get(self.key(key), default)
 
     def peek(self, key: K, default: Any = None) -> Any:
         """As `Node.peek`."""
-        return self._cache.peek(self.key(key), default)
+        return self._cache.mapping.peek(self.key(key), default)
 
     def __setitem__(self, key: K, value: V) -> None:
         self.set(key, value)
@@ -121,7 +124,7 @@ class Namespace(MutableMapping[K, V]):
         """As `Node.set`; `ttl` left out is the namespace's."""
         if ttl is DEFAULT and conditions.get("expires_at") is None:
             ttl = self._ttl
-        return self._cache.set(self.key(key), value, ttl, **conditions)
+        return self._cache.mapping.set(self.key(key), value, ttl, **conditions)
 
     def add(self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT) -> bool:
         """As `Node.add`."""
@@ -132,7 +135,7 @@ class Namespace(MutableMapping[K, V]):
     ) -> Version | None:
         """As `Node.set_many`."""
         pairs = items.items() if isinstance(items, Mapping) else items
-        return self._cache.set_many([(self.key(k), v) for k, v in pairs], self._ttl if ttl is DEFAULT else ttl)
+        return self._cache.mapping.set_many([(self.key(k), v) for k, v in pairs], self._ttl if ttl is DEFAULT else ttl)
 
     def __ior__(self, items: Any) -> Self:
         self.update(items)
@@ -140,12 +143,15 @@ class Namespace(MutableMapping[K, V]):
 
     def get_many(self, keys: Iterable[K]) -> dict[K, V]:
         """As `Node.get_many`."""
-        found = {key: self.get(key, MISSING) for key in several(keys)}
+        found = {key: self.get(key, MISSING) for key in self._prefetched(several(keys))}
         return {key: value for key, value in found.items() if value is not MISSING}
+
+    def _prefetched(self, keys: Iterable[K]) -> Iterable[K]:
+        return self._cache.reader.prefetched(keys, self.key)
 
     def incr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
         """As `Node.incr`; `ttl` left out is the namespace's."""
-        return self._cache.incr(self.key(key), delta, self._ttl if ttl is DEFAULT else ttl)
+        return self._cache.mapping.incr(self.key(key), delta, self._ttl if ttl is DEFAULT else ttl)
 
     def decr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
         """As `Node.decr`; `ttl` left out is the namespace's."""
@@ -153,11 +159,11 @@ class Namespace(MutableMapping[K, V]):
 
     def delete(self, key: K) -> bool:
         """As `Node.delete`."""
-        return self._cache.delete(self.key(key))
+        return self._cache.mapping.delete(self.key(key))
 
     def delete_many(self, keys: Iterable[K]) -> int:
         """As `Node.delete_many`."""
-        return self._cache.delete_many([self.key(key) for key in several(keys)])
+        return self._cache.mapping.delete_many([self.key(key) for key in several(keys)])
 
     def __delitem__(self, key: K) -> None:
         if not self.delete(key):
@@ -165,45 +171,58 @@ class Namespace(MutableMapping[K, V]):
 
     def pop(self, key: K, default: Any = MISSING) -> Any:
         """As `Node.pop`: the loader is not called."""
-        value = self._cache.pop(self.key(key), default)
+        value = self._cache.mapping.pop(self.key(key), default)
         if value is MISSING:
             raise KeyError(key)
         return value
 
     def popitem(self) -> tuple[K, V]:
         """Delete any item on every node, and return it. Raises KeyError if there is none."""
-        for key in self:
-            value = self._cache.pop(self.key(key), MISSING)
+        item = self._pop_first(filter(self.__contains__, self._next_popped))
+        if item is None:
+            keys = iter(self)
+            item = self._pop_first(keys)
+            self._next_popped = iter(list(islice(keys, _POPPED)))
+        if item is None:
+            raise KeyError("popitem(): the namespace is empty")
+        return item
+
+    def _pop_first(self, keys: Iterator[K]) -> tuple[K, V] | None:
+        for key in keys:
+            value = self._cache.mapping.pop(self.key(key), MISSING)
             if value is not MISSING:  # else another thread or node was faster
                 return key, cast("V", value)
-        raise KeyError("popitem(): the namespace is empty")
+        return None
 
     def setdefault(self, key: K, default: Any = None) -> Any:
         """As `Node.setdefault`, with the namespace's `ttl`: the loader is not called."""
-        return self._cache.setdefault(self.key(key), default, self._ttl)
+        return self._cache.mapping.setdefault(self.key(key), default, self._ttl)
 
     def clear(self) -> None:
         """Remove every key of the namespace that was written until now, on every node.
 
         That includes keys that are still on their way to this node, and values whose load began before.
         """
-        self._cache.clear_space(self.name)
+        self._cache.reader.known_keys(
+            below=self._prefix
+        )  # the first call builds the index, and other threads go on meanwhile
+        self._cache.writer.clear_space(self.name)
 
     async def aclear(self) -> None:
         """As `clear`, in trio or asyncio: other tasks run in between."""
-        keys = [key for key, _ in self._own(self._fill.known_keys())]
+        keys = [key for key, _ in self._own(self._fill.known_keys(below=self._prefix))]
         for start in range(0, len(keys), _STEP):
-            self._cache.delete_many(keys[start : start + _STEP])
+            self._cache.mapping.delete_many(keys[start : start + _STEP])
             wake, asleep = sleeper()
             wake()
             await asleep()  # until the loop has come round once
         self.clear()  # and the keys that are not known here yet
 
     def __contains__(self, key: object) -> bool:
-        return self.key(cast("K", key)) in self._cache
+        return self.key(cast("K", key)) in self._cache.mapping
 
     def __iter__(self) -> Iterator[K]:
-        return (key for _, key in self._own(list(self._cache)))
+        return (key for _, key in self._own(self._cache.reader.keys_below(self._prefix)))
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
@@ -214,19 +233,19 @@ class Namespace(MutableMapping[K, V]):
 
     def items(self) -> ItemsView[K, V]:
         """As `Node.items`: without keys that are removed meanwhile, and without a call of the loader."""
-        return Items(self)
+        return Items(self, self._prefetched)
 
     def ttl(self, key: K) -> float | None:
         """As `Node.ttl`."""
-        return self._cache.ttl(self.key(key))
+        return self._cache.mapping.ttl(self.key(key))
 
     def touch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
         """As `Node.touch`; `ttl` left out is the namespace's."""
-        return self._cache.touch(self.key(key), self._ttl if ttl is DEFAULT else ttl)
+        return self._cache.mapping.touch(self.key(key), self._ttl if ttl is DEFAULT else ttl)
 
     def expire(self, key: K, ttl: Seconds | None) -> bool:
         """As `Node.expire`."""
-        return self._cache.expire(self.key(key), ttl)
+        return self._cache.mapping.expire(self.key(key), ttl)
 
     def get_or_set(self, key: K, default_or_factory: V | Callable[[], V] | Missing = MISSING) -> V:
         """As `Node.get_or_set`, with the namespace's `ttl`; left out, it is the namespace's `loader`."""
@@ -243,4 +262,4 @@ class Namespace(MutableMapping[K, V]):
         return source(default_or_factory, self._loader, key)
 
     def __repr__(self) -> str:
-        return f"<Namespace {self.name} {len(self)} keys of {self._cache!r}>"
+        return f"<Namespace {self.name} {len(self)} keys of {self._cache.mapping!r}>"

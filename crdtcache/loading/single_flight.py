@@ -271,13 +271,19 @@ class Flights:
         return len(_inside.get()) > 1
 
     @contextlib.contextmanager
-    def lead(self, key: Hashable, flight: Flight) -> Iterator[None]:
-        """The body is the flight. Waiters are given the exception that it raises, unless it was cancelled."""
+    def lead(self, key: Hashable, flight: Flight, last: Callable[[Hashable], object]) -> Iterator[None]:
+        """The body is the flight. Waiters are given the exception that it raises, unless it was cancelled.
+
+        `last` is called with the key after the body, however that ends.
+        """
         around = [each for each in _inside.get() if not each.ended]  # a task may outlive the flight that began it
         token = _inside.set((*around, flight))
         error: Exception | None = None
         try:
-            yield
+            try:
+                yield
+            finally:
+                last(key)
         except Exception as failure:
             error = failure
             raise

@@ -7,6 +7,8 @@
 - The key was changed while the function ran: of two saves that overlap, nothing says which one the database has kept.
 - The function raised: part of its changes may have been made. So `invalidates` deletes then, too.
 
+A value is stored as the function that reads its key would store it, with its time to live and its tags (`readers`).
+
 Decision: both return a function of the same type, without methods of its own. Such functions are called for their
 effect, and may be decorated twice. Keys are made from arguments exactly as `cached` makes them.
 """
@@ -17,60 +19,73 @@ import functools
 import inspect
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
-from crdtcache.cache.writing import LocalMap
-from crdtcache.config.units import Default, Seconds
+from crdtcache.cache.loads import Loads
+from crdtcache.config.units import DEFAULT, Default, Seconds, milliseconds
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.cached import Cached, check_function
-from crdtcache.loading.keys import KeyOf, explicit_key
-from crdtcache.loading.results import forgiven
+from crdtcache.loading.django_transactions import follow_django
+from crdtcache.loading.keys import Call, KeyOf, Tags, TagsOf, explicit_key, tag_maker
+from crdtcache.loading.readers import Readers, Terms
+from crdtcache.loading.results import Rule, forgiven, invalidate
+from crdtcache.loading.saving import Saving
+from crdtcache.loading.transactions import at_end, current
+from crdtcache.values.hints import signature
+from crdtcache.values.registry import register_result
 
-__all__ = ["Target", "invalidating", "writing"]
+__all__ = ["Target", "invalidate_tags", "invalidating", "writing"]
 
 Target: TypeAlias = "Cached[Any, Any] | str | Callable[..., Hashable]"
 """A target of `invalidates`: the result of a cached function, or a key made like that of `cached(key=)`."""
 
-_Call: TypeAlias = "tuple[tuple[Any, ...], Mapping[str, Any]]"
+
+class _Begun(NamedTuple):
+    """A call of a function that writes: the save of its key, and the rules of the key's readers."""
+
+    saving: Saving
+    rules: list[Rule]
 
 
 def writing(
-    cache: LocalMap[Any, Any], function: Any, key: str | Callable[..., Hashable], ttl: Seconds | Default | None
+    cache: Loads,
+    readers: Readers,
+    function: Any,
+    key: str | Callable[..., Hashable],
+    ttl: Seconds | Default | None,
+    tags: Tags,
 ) -> Any:
     """The decorated `function`, for `Node.writes`."""
     check_function(function, "writes")
-    key_of = _written(function, key)
+    key_of, tags_of = _written(function, key), tag_maker(function, tags)
+    register_result(function)
+    follow_django()
 
-    def begin(call: _Call) -> tuple[Hashable, int] | None:
-        """The key and the time when the function begins; None if the function itself makes the key, as a new id."""
+    begin_at = functools.partial(_begin_at, cache, readers, key_of, tags_of, ttl)
+
+    def begin(call: Call) -> _Begun | None:
+        """None if the function itself makes the key, as a new id."""
         try:
-            at = key_of(*call)
-            return at, cache.began(at, writes=True)
+            return begin_at(key_of(*call), call)
         except Exception:  # noqa: BLE001 - what is really wrong is raised when the function has run
             return None
 
-    def store(call: _Call, result: Any, begun: tuple[Hashable, int] | None) -> None:
-        at = _key_after(key_of, call, begun)
+    def store(call: Call, result: Any, begun: _Begun | None) -> None:
+        at, arguments = _key_after(key_of, call, begun), (*_arguments(call), result)
         with forgiven(cache, key_of.name):
-            if begun is not None and begun[0] != at:
-                cache.delete(begun[0])  # the function has changed its arguments
-                begun = None
-            if result is None:
-                cache.delete(at)
-                return
-            try:
-                stored = cache.encoded(result)
-            except (EncodeError, ValueTooLarge) as error:
-                cache.not_stored(key_of.name, at, error)
-                cache.delete(at)
-                return
-            if begun is None:
-                cache.set(at, result, ttl)
-            elif cache.put_loaded(at, stored, ttl, begun[1], writes=True) is None:
-                cache.delete(at)
+            if begun is None or begun.saving.key != at:
+                if begun is not None:
+                    invalidate(cache, begun.saving.key, arguments)  # the function has changed its arguments
+                try:
+                    begun = begin_at(at, call)
+                except Exception:
+                    invalidate(cache, at, arguments)
+                    raise
+            if result is None or not _save(cache, begun, result, arguments):
+                invalidate(cache, at, arguments)
 
-    async def finish(running: Awaitable[Any], call: _Call, begun: tuple[Hashable, int] | None) -> Any:
-        with _in_doubt(cache, key_of.name, begun):
+    async def finish(running: Awaitable[Any], call: Call, begun: _Begun | None) -> Any:
+        with _in_doubt(cache, begun, call):
             result = await running
         store(call, result, begun)
         return result
@@ -87,7 +102,7 @@ def writing(
     @functools.wraps(function)
     def writer(*args: Any, **kwargs: Any) -> Any:
         begun = begin((args, kwargs))
-        with _in_doubt(cache, key_of.name, begun):
+        with _in_doubt(cache, begun, (args, kwargs)):
             result = function(*args, **kwargs)
         if inspect.iscoroutine(result):  # a plain decorator is around a coroutine function
             return finish(result, (args, kwargs), begun)
@@ -97,50 +112,129 @@ def writing(
     return writer
 
 
+def _begin_at(
+    cache: Loads,
+    readers: Readers,
+    key_of: KeyOf,
+    tags_of: TagsOf | None,
+    ttl: Seconds | Default | None,
+    at: Hashable,
+    call: Call,
+) -> _Begun:
+    """Begin the save of the key `at`. `tags_of` and `ttl` are those of the writer, which go before its readers'."""
+    found = readers.of(at, key_of, call) or [_as_replaced(cache, at)]
+    if tags_of is not None:
+        marks = cache.writer.marks(tags_of(*call))
+    elif any(each.tags is None for each in found):
+        marks = None  # without the tags of its reader, the value would outlive their invalidation
+    else:
+        marks = cache.writer.marks([tag for each in found for tag in each.tags or ()])
+    rules = [each.rule for each in found] if ttl is DEFAULT else [Rule(key_of.name, ttl)]
+    return _Begun(Saving(cache, key_of.name, at, marks), rules)
+
+
+def _as_replaced(cache: Loads, key: Hashable) -> Terms:
+    """If the reader of `key` is in another program, the entry that it has loaded tells its terms."""
+    ttl, tags = cache.loaded_with(key)
+    return Terms(Rule("writes", ttl), tags)
+
+
+def _save(cache: Loads, begun: _Begun, result: object, arguments: tuple[object, ...]) -> bool:
+    """Store `result` for the shortest time that a reader gives it. Returns False if it is not to be stored."""
+    saving = begun.saving
+    try:
+        verdicts = [(*rule.verdict(result), rule.stale_ms) for rule in begun.rules]
+    except Exception as error:  # noqa: BLE001 - the function has succeeded, and its caller gets the result
+        cache.not_stored(saving.name, saving.key, ConfigError(f"ttl= or cache_if= of its reader failed: {error!r}"))
+        return False
+    if not all(wanted for wanted, _, _ in verdicts):
+        return False
+    try:
+        stored = cache.forms.encoded(result, key=saving.key, marks=saving.marks)
+    except (EncodeError, ValueTooLarge) as error:
+        cache.not_stored(saving.name, saving.key, error)
+        return False
+    _, ttl, stale_ms = min(verdicts, key=lambda verdict: _length_ms(verdict[1]))
+    saving.finish(stored, ttl, stale_ms, current(arguments))
+    return True
+
+
+def _length_ms(ttl: Seconds | Default | None) -> float:
+    return float("inf") if ttl is None or isinstance(ttl, Default) else milliseconds(ttl, "ttl")
+
+
+def _arguments(call: Call) -> tuple[object, ...]:
+    return (*call[0], *call[1].values())
+
+
 def _written(function: Any, key: str | Callable[..., Hashable]) -> KeyOf:
     if isinstance(key, Cached):  # it would be called for a key, and load what is about to change
         raise ConfigError(f"writes({key!r}): give a key, such as `lambda user_id, name: load.key(user_id)`")
     return explicit_key(function, key)
 
 
-def _key_after(key_of: KeyOf, call: _Call, begun: tuple[Hashable, int] | None) -> Hashable:
+def _key_after(key_of: KeyOf, call: Call, begun: _Begun | None) -> Hashable:
     """The key of a call that has ended. Its function may have taken the id out of its argument."""
     try:
         return key_of(*call)
     except Exception:
         if begun is None:
             raise
-        return begun[0]
+        return begun.saving.key
 
 
 @contextmanager
-def _in_doubt(cache: LocalMap[Any, Any], name: str, begun: tuple[Hashable, int] | None) -> Iterator[None]:
+def _in_doubt(cache: Loads, begun: _Begun | None, call: Call) -> Iterator[None]:
     """Around a function that saves something. If it raises, nothing says what the database has kept."""
     try:
         yield
     except BaseException:
         if begun is not None:
-            with forgiven(cache, name):
-                cache.delete(begun[0])
+            with forgiven(cache, begun.saving.name):
+                invalidate(cache, begun.saving.key, _arguments(call))
         raise
 
 
-def invalidating(cache: LocalMap[Any, Any], function: Any, targets: tuple[Target, ...]) -> Any:
+def invalidate_tags(cache: Loads, tags: list[str], arguments: tuple[object, ...] = ()) -> None:
+    """Invalidate `tags` now, and again when the caller's transactions end."""
+    transactions = current(arguments)
+    for tag in tags if transactions else ():
+        at_end(transactions, cache, cache.forms.tag_keys([tag])[0], functools.partial(cache.writer.renew_tags, [tag]))
+    cache.writer.renew_tags(tags)
+
+
+class _Gone(NamedTuple):
+    """The keys and tags of a call of a function that invalidates, and its arguments."""
+
+    keys: list[Hashable]
+    tags: list[str]
+    arguments: tuple[object, ...]
+
+
+def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags: Tags) -> Any:
     """The decorated `function`, for `Node.invalidates`."""
     check_function(function, "invalidates")
-    if not targets:
+    keys_of, tags_of = [_aimed(function, target) for target in targets], tag_maker(function, tags)
+    if not targets and tags_of is None:
         raise ConfigError("invalidates() deletes nothing: name cached functions or keys such as 'user:{user_id}'")
-    keys_of = [_aimed(function, target) for target in targets]
+    follow_django()
 
-    def keys(call: _Call) -> Iterator[Hashable]:
-        for key_of in keys_of:
-            yield key_of(*call)
+    def aim(call: Call) -> _Gone:
+        """Before the function runs, because it may change its arguments."""
+        named = tags_of(*call) if tags_of else []
+        cache.forms.tag_keys(named)  # raises for a tag that is none
+        return _Gone([key_of(*call) for key_of in keys_of], named, _arguments(call))
 
-    def delete(gone: list[Hashable]) -> None:
-        with forgiven(cache, getattr(function, "__qualname__", repr(function))):
-            cache.delete_many(gone)
+    def delete(gone: _Gone) -> None:
+        name, transactions = getattr(function, "__qualname__", repr(function)), current(gone.arguments)
+        for key in gone.keys:
+            at_end(transactions, cache, key, functools.partial(cache.mapping.delete, key))
+        with forgiven(cache, name):
+            invalidate_tags(cache, gone.tags)
+        with forgiven(cache, name):
+            cache.mapping.delete_many(gone.keys)
 
-    async def finish(running: Awaitable[Any], gone: list[Hashable]) -> Any:
+    async def finish(running: Awaitable[Any], gone: _Gone) -> Any:
         try:
             return await running
         finally:
@@ -150,14 +244,14 @@ def invalidating(cache: LocalMap[Any, Any], function: Any, targets: tuple[Target
 
         @functools.wraps(function)
         async def adeleter(*args: Any, **kwargs: Any) -> Any:
-            gone = list(keys((args, kwargs)))  # before the function may change its arguments
+            gone = aim((args, kwargs))
             return await finish(function(*args, **kwargs), gone)
 
         return adeleter
 
     @functools.wraps(function)
     def deleter(*args: Any, **kwargs: Any) -> Any:
-        gone = list(keys((args, kwargs)))
+        gone = aim((args, kwargs))
         result = None
         try:
             result = function(*args, **kwargs)
@@ -174,7 +268,7 @@ def _aimed(function: Any, target: Target) -> Callable[[tuple[Any, ...], Mapping[
     """From a call of `function` to the key of `target`; parameters of a cached function are found by name."""
     if not isinstance(target, Cached):
         return explicit_key(function, target)
-    theirs, ours = inspect.signature(target.__wrapped__), KeyOf(function)
+    theirs, ours = signature(target.__wrapped__), KeyOf(function)
     lacking = [
         name
         for name, each in theirs.parameters.items()

@@ -1,7 +1,7 @@
 """What went wrong with other caches, tried on this one. Sorted by kind; each test is one public report.
 
 1 old data after an invalidation, 2 two calls with one key, 3 one result for all waiters, 5 a visitor's text as a key,
-7 what hosts and test suites do with a cached function, 8 what was missing. Kind 4, values, is in `tests/values`.
+7 what hosts and test suites do with a cached function, 8 what was missing. Kind 4, values, is in `tests/unit/values`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ import pytest
 from crdtcache import ConfigError, EncodeError, Node
 from crdtcache.config.units import MISSING
 from crdtcache.loading import single_flight
-from tests.loading.test_cached import in_threads, until, waiters
+from tests.unit.loading.test_cached import in_threads, until, waiters
 
 
 @pytest.fixture
@@ -334,7 +334,7 @@ def test_a_second_function_that_cannot_be_told_from_the_first_is_refused(node):
 def test_a_module_that_is_loaded_again_and_a_notebook_cell_that_is_run_again(node, tmp_path, monkeypatch):
     (tmp_path / "reloaded.py").write_text(
         "import threading\n"
-        "from tests.loading.test_bugs_of_others import shared\n"
+        "from tests.unit.loading.test_bugs_of_others import shared\n"
         "lock = threading.Lock()\n"
         "def locked(function):\n"
         "    own = threading.Lock()\n"
@@ -664,12 +664,13 @@ def test_a_slow_function_releases_its_waiters_one_by_one(node, monkeypatch):
 
     @node.cached
     def report():
-        runs.append(1)
+        runs.append(time.monotonic())
         time.sleep(0.3)
         return "ready"
 
+    began = time.monotonic()
     assert in_threads(*[report] * 20) == ["ready"] * 20
-    assert len(runs) < 8
+    assert len(runs) <= 2 + (max(runs) - began) / 0.05
 
 
 def test_a_function_that_never_returns_delays_the_waiting_threads_only_until_another_run_has_ended(node, monkeypatch):
@@ -742,12 +743,12 @@ def test_a_task_that_a_load_has_begun_is_not_inside_that_load_for_ever(node):
 
 
 def test_an_impatient_caller_ends_its_own_wait_only(node):
-    runs = []
+    runs, may_end = [], asyncio.Event()
 
     @node.cached
     async def slow():
         runs.append(1)
-        await asyncio.sleep(0.05)
+        await may_end.wait()
         return "value"
 
     async def main():
@@ -756,6 +757,7 @@ def test_an_impatient_caller_ends_its_own_wait_only(node):
         impatient, patient = asyncio.create_task(slow()), asyncio.create_task(slow())
         await asyncio.sleep(0.01)
         impatient.cancel()
+        may_end.set()
         return await asyncio.gather(first, impatient, patient, return_exceptions=True)
 
     first, impatient, patient = asyncio.run(main())
@@ -807,6 +809,7 @@ def test_half_an_emoji_inside_an_argument(node):
 # ---- 7: hosts and test suites ----
 
 
+@pytest.mark.filterwarnings("ignore:.asyncio.iscoroutinefunction:DeprecationWarning")  # frameworks still call it
 def test_hosts_see_that_a_function_is_async(node):
     class Repository:
         @node.cached(ignore=["self"])
@@ -911,6 +914,7 @@ def test_members_of_enums_are_arguments(node):
         SMALL = 1
         LARGE = 2
 
+        @(enum.nonmember if sys.version_info[:2] == (3, 13) else lambda method: method)  # as docs/platforms.md says
         @node.cached
         def price(self):
             return f"price of {self.name}"

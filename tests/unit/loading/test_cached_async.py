@@ -11,7 +11,7 @@ import trio
 
 from crdtcache.config.units import MISSING
 from crdtcache.node import Node
-from tests.loading.test_cached import in_threads, until, waiters
+from tests.unit.loading.test_cached import in_threads, until, waiters
 
 
 @pytest.fixture
@@ -188,7 +188,7 @@ def test_a_cancelled_leader_hands_over(node, loop, runs):
         return "second"
 
     async def main():
-        return await loop.cancel_first(load, load, lambda: waiters(node) == 1)
+        return await loop.cancel_first(load, load, lambda: runs and waiters(node) == 1)
 
     assert loop.run(main) == "second"
     assert len(runs) == 2
@@ -340,7 +340,8 @@ def test_a_loop_that_ends_during_a_flight_leaves_no_flight(node, runs):
 
     async def drop():
         task = asyncio.create_task(load())
-        await asyncio.sleep(0.01)
+        while not runs:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
         return task
 
     asyncio.run(drop())

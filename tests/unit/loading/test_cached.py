@@ -348,7 +348,7 @@ def test_methods_of_a_registered_class(node):
         def twice(self) -> int:
             return 2 * self.x
 
-    register(Point, name="tests.loading.test_cached.Point")
+    register(Point, name="tests.unit.loading.test_cached.Point")
     assert [Point(x).twice() for x in (1, 2, 1)] == [2, 4, 2]
     assert Point(1).twice.key() != Point(2).twice.key()
 
@@ -765,6 +765,8 @@ def test_what_is_stale_is_served_where_the_function_fails(node, clock, runs, cap
     load()
     clock.tick(12)
     assert load() == load() == "old"
+    clock.tick(1)
+    assert load() == "old"
     assert len(runs) == 3
     assert caplog.text.count("a stale value is served") == 1
     clock.tick(3)
@@ -812,6 +814,7 @@ def test_get_or_set_serves_what_is_stale(node, clock):
     node.get_or_set("a", lambda: 1, ttl=10, stale_ttl="5s")
     clock.tick(11)
     assert node.get_or_set("a", lambda: 1 / 0, ttl=10, stale_ttl="5s") == 1
+    clock.tick(1)  # the pause after a failure
     assert node.get_or_set("a", lambda: 2, ttl=10, stale_ttl="5s") == 2
 
 

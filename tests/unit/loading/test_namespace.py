@@ -104,7 +104,7 @@ def test_a_default_buries_no_write_that_came_meanwhile():
     assert users.setdefault(1, []) == users[1] == "meanwhile"
     assert users.setdefault(2, "default") == users[2] == "default"
     assert 4 < users.ttl(2) <= 5
-    with users._cache.disabled():
+    with users._cache.mapping.disabled():
         assert users.setdefault(3, "default") == "default"
     assert 3 not in users
 

@@ -32,6 +32,7 @@ def spans(exporter):
     return lambda: [span.name for span in exporter.get_finished_spans()]
 
 
+@pytest.mark.replica_only("a node that is not alone has a span for the announcement, too")
 def test_a_load_is_a_span_and_a_hit_is_none(spans, exporter):
     cache = Node(listen=None)
 
@@ -48,6 +49,7 @@ def test_a_load_is_a_span_and_a_hit_is_none(spans, exporter):
     assert "hush" not in str(load.to_json())
 
 
+@pytest.mark.replica_only("a node that is not alone has a span for the announcement, too")
 def test_an_async_load_that_fails_is_a_span_with_its_exception(spans, exporter):
     cache = Node(listen=None)
 

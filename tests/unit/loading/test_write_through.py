@@ -38,7 +38,7 @@ def test_a_disk_that_fails_prevents_no_invalidation(node, caplog):
         raise NotSaved("the disk is full")
 
     node.update(a=1, b=2, c=3)
-    node._saved = fail
+    node._parts.state.saved = fail
     node.invalidates("a", "b", "c")(lambda: None)()
     assert list(node) == []
     with pytest.raises(NotSaved):
@@ -327,9 +327,9 @@ def test_of_two_saves_that_overlap_none_is_kept_if_the_first_one_also_ends_first
 def test_a_load_that_began_before_a_save_leaves_no_old_value_if_the_key_was_deleted_in_the_same_moment():
     node = Node(clock=FakeClock())
     node.delete("user:1")
-    began = node.began("user:1")
+    began = node._loads.began("user:1")
     node.writes("user:1")(lambda: "new")()
-    assert node.put_loaded("user:1", "old", None, began) is None
+    assert node._loads.put_loaded("user:1", "old", None, began) is None
     assert node["user:1"] == "new"
 
 
@@ -341,11 +341,11 @@ def test_a_load_that_began_during_a_slow_save_leaves_no_old_value():
     @node.writes("user:1")
     def save(name):
         clock.tick(2)
-        loads.append(node.began("user:1"))  # it reads what `save` has not changed yet
+        loads.append(node._loads.began("user:1"))  # it reads what `save` has not changed yet
         return name
 
     save("new")
-    assert node.put_loaded("user:1", "old", None, loads[0]) is None
+    assert node._loads.put_loaded("user:1", "old", None, loads[0]) is None
     assert node.get("user:1") is None
 
 

@@ -1,0 +1,124 @@
+"""Follows the transactions of Django, in a program that has imported `django.db`. It needs no set-up.
+
+Each connection gets an execute wrapper, which sees its statements, and wrappers around `commit` and `rollback`.
+
+Decision: not `transaction.on_commit`. It tells neither where a transaction begins nor that it was rolled back, and it
+raises without autocommit. Its callbacks also run in order, so a task that was queued earlier could read the old value.
+
+The atomic blocks of Django's `TestCase` do not count. A test sees the cache behave as it does in production.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable
+from typing import Any, Final
+
+from crdtcache.loading.transactions import Transaction, finders
+
+__all__ = ["follow_django"]
+
+_NAME: Final = "_crdtcache_follower"
+
+
+def _in_transaction(connection: Any) -> bool:
+    blocks = connection.atomic_blocks
+    if blocks:
+        return not getattr(blocks[-1], "_from_testcase", False)
+    return connection.connection is not None and not connection.autocommit
+
+
+class _OfConnection(Transaction):
+    def __init__(self, connection: Any) -> None:
+        super().__init__()
+        self._connection = connection
+
+    def is_open(self) -> bool:
+        return not self.ended and _in_transaction(self._connection)
+
+
+class _Follower:
+    """The execute wrapper of one connection."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+        self._transaction: Transaction | None = None
+        connection.execute_wrappers.insert(0, self)  # `with connection.execute_wrapper()` removes the last one
+        connection.commit = self._ending(connection.commit, commits=True)
+        connection.rollback = self._ending(connection.rollback, commits=False)
+        if connection.in_atomic_block and (unseen := self.transaction()) is not None:
+            unseen.wrote = True
+
+    def transaction(self) -> Transaction | None:
+        """The open transaction of the connection."""
+        if not _in_transaction(self._connection):
+            self.end(committed=False)
+        elif self._transaction is None:
+            self._transaction = _OfConnection(self._connection)
+        return self._transaction
+
+    def end(self, *, committed: bool) -> None:
+        """End the open transaction, if there is one."""
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            transaction.end(committed=committed)
+
+    def __call__(self, execute: Callable[..., object], sql: object, *more: object) -> object:
+        if self._transaction is not None and not _in_transaction(self._connection):
+            self.end(committed=str(sql).startswith("RELEASE"))  # in a `TestCase`, the outermost block is a savepoint
+        transaction = self.transaction()
+        if transaction is None:
+            return execute(sql, *more)
+        transaction.note(sql)
+        try:
+            return execute(sql, *more)
+        except BaseException:
+            transaction.intact = False  # PostgreSQL answers a later COMMIT by rolling back, without an error
+            raise
+
+    def _ending(self, method: Callable[[], None], *, commits: bool) -> Callable[[], None]:
+        @functools.wraps(method)
+        def ending() -> None:
+            committed = False
+            try:
+                method()
+                committed = commits
+            finally:
+                if not self._connection.in_atomic_block:  # inside one, Django has refused the call
+                    self.end(committed=committed)
+
+        return ending
+
+
+def _follower(connection: Any) -> _Follower:
+    if _NAME not in vars(connection):
+        setattr(connection, _NAME, _Follower(connection))
+    follower: _Follower = getattr(connection, _NAME)
+    return follower
+
+
+def _connected(connection: Any, **_: object) -> None:
+    _follower(connection).end(committed=False)  # the former connection was lost
+
+
+@functools.cache
+def _listen() -> None:
+    sys.modules["django.db.backends.signals"].connection_created.connect(_connected)
+
+
+def follow_django(_arguments: object = ()) -> None:
+    """Follow the connections of this thread and all later ones, and enter their transactions."""
+    connections = getattr(sys.modules.get("django.db"), "connections", None)
+    if connections is None:
+        return
+    if "django.db.backends.signals" not in sys.modules:
+        __import__("django.db.backends.signals")
+    _listen()
+    if "settings" in vars(connections):  # otherwise there is no connection, and Django may not be configured yet
+        for connection in connections.all(initialized_only=True):
+            if hasattr(connection, "atomic_blocks") and (transaction := _follower(connection).transaction()):
+                transaction.enter()
+
+
+finders.append(follow_django)

@@ -1,0 +1,105 @@
+"""A source that fails is asked again after a growing pause. Meanwhile callers are given the stale value at once.
+
+Each key has a pause of its own, so one record that cannot be loaded does not keep the others from being renewed. When
+several keys have failed in a row, the source itself is taken for down, and one caller at a time tries it for all keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Final, NamedTuple, TypeAlias
+
+from crdtcache.errors import ConfigError
+
+__all__ = ["Errors", "Outages", "checked_errors", "is_outage"]
+
+Errors: TypeAlias = "type[Exception] | tuple[type[Exception], ...]"
+
+_FIRST_MS: Final = 1_000
+_LONGEST_MS: Final = 30_000
+_KEYS_OF_OUTAGE: Final = 3  # so many different keys that fail in a row mean that the source is down
+_MOST_KEYS: Final = 10_000
+
+
+class _Pause(NamedTuple):
+    until_ms: int = 0
+    length_ms: int = 0
+
+    def lasts(self, now_ms: int) -> bool:
+        return 0 < self.until_ms - now_ms <= self.length_ms  # a clock that is set back ends it
+
+    def longer(self, now_ms: int) -> _Pause:
+        if self.lasts(now_ms):  # the failure of a run that began before this pause
+            return _Pause(now_ms + self.length_ms, self.length_ms)
+        length = min(2 * self.length_ms, _LONGEST_MS) or _FIRST_MS
+        return _Pause(now_ms + length, length)
+
+
+class Outages:
+    """The failures of one function in this process. `one_source`: whether all of its keys come from the same place.
+
+    There is no lock. If two threads race, the source is asked once more than needed.
+    """
+
+    __slots__ = ("_all", "_by_key", "_in_a_row", "_one_source", "_trial", "_trial_key")
+
+    def __init__(self, *, one_source: bool) -> None:
+        self._one_source = one_source
+        self._by_key: dict[Hashable, tuple[object, _Pause]] = {}  # with the version of the stale value
+        self._in_a_row: set[Hashable] = set()
+        self._all = self._trial = _Pause()
+        self._trial_key: Hashable = None
+
+    def may_try(self, key: Hashable, version: object, now_ms: int) -> bool:
+        """Whether this caller shall renew the stale value of `key`, which has `version`."""
+        if self._pause_of(key, version).lasts(now_ms):
+            return False
+        if len(self._in_a_row) < _KEYS_OF_OUTAGE:
+            return True
+        if self._all.lasts(now_ms) or self._trial.lasts(now_ms):
+            return False
+        self._trial, self._trial_key = _Pause(now_ms + _LONGEST_MS, _LONGEST_MS), key
+        return True
+
+    def tried(self, key: Hashable) -> None:
+        """A caller has its answer for `key`, from the source or from elsewhere."""
+        if key == self._trial_key:
+            self._trial, self._trial_key = _Pause(), None
+
+    def failed(self, key: Hashable, version: object, now_ms: int) -> None:
+        """Note that the renewal of `key` has failed."""
+        if len(self._by_key) >= _MOST_KEYS:
+            self._by_key.clear()
+        self._by_key[key] = version, self._pause_of(key, version).longer(now_ms)
+        if self._one_source and len(self._in_a_row) < _KEYS_OF_OUTAGE:
+            self._in_a_row.add(key)
+        if len(self._in_a_row) >= _KEYS_OF_OUTAGE:
+            self._all = self._all.longer(now_ms)
+
+    def succeeded(self, key: Hashable) -> None:
+        """Note that the source has answered."""
+        if self._by_key or self._in_a_row:
+            self._by_key.pop(key, None)
+            self._in_a_row.clear()
+            self._all = _Pause()
+
+    def _pause_of(self, key: Hashable, version: object) -> _Pause:
+        seen, pause = self._by_key.get(key, (version, _Pause()))
+        return pause if seen == version else _Pause()  # another node has renewed the value since
+
+
+def is_outage(error: BaseException, errors: Errors) -> bool:
+    """Whether `error` is one of `errors`, or a group of nothing else, as from a nursery or a task group."""
+    if isinstance(error, errors):
+        return True
+    return isinstance(error, ExceptionGroup) and all(is_outage(each, errors) for each in error.exceptions)
+
+
+def checked_errors(errors: object, stale_ms: int) -> tuple[type[Exception], ...]:
+    """The classes that `stale_on=` names. Raises `ConfigError`, the caller's fault, for others or if none can apply."""
+    found = tuple(errors) if isinstance(errors, tuple | list | set | frozenset) else (errors,)
+    if not all(isinstance(each, type) and issubclass(each, Exception) for each in found):
+        raise ConfigError(f"stale_on={errors!r}: classes of exceptions, such as (TimeoutError, ConnectionError)")
+    if not stale_ms and errors is not Exception:
+        raise ConfigError(f"stale_on={errors!r} has no effect without stale_ttl=, the time to serve an old result")
+    return found

@@ -1,0 +1,1 @@
+"""Cached functions beside real databases."""

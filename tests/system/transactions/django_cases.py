@@ -1,0 +1,138 @@
+"""Each rule of Django's transactions, once. A program of its own, because Django is configured once in a process."""
+
+from __future__ import annotations
+
+import sys
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import django
+from asgiref.sync import async_to_sync, sync_to_async
+from django.conf import settings
+from django.db import DatabaseError, connection, transaction
+from django.test import TestCase
+
+from crdtcache import MISSING, Node
+
+
+def run(sql):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchone()[0] if cursor.description else None
+
+
+def elsewhere(function, *arguments):
+    """As another request does."""
+    with ThreadPoolExecutor(1) as pool:
+        try:
+            return pool.submit(function, *arguments).result()
+        finally:
+            pool.submit(lambda: connection.close()).result()  # noqa: PLW0108 - the connection of that thread
+
+
+class Shop:
+    def setUp(self):
+        self.cache = Node()
+        self.price = self.cache.cached(key="price")(lambda: run("select price from one"))
+        self.save = self.cache.writes("price")(lambda to: run(f"update one set price = {to} returning price"))
+        run("update one set price = 7")
+
+
+class InProduction(Shop, unittest.TestCase):
+    def test_a_transaction_that_only_reads_fills_the_cache(self):
+        with transaction.atomic():
+            run("select 1")
+            assert (self.price(), self.price.peek()) == (7, 7)
+
+    def test_a_value_is_stored_after_the_commit_and_before_its_callbacks(self):
+        seen = []
+        with transaction.atomic():
+            transaction.on_commit(lambda: seen.append(self.price.peek()))
+            self.save(8)
+            self.save(9)
+            assert (self.price.peek(), elsewhere(self.price), self.price()) == (MISSING, 7, 9)
+        assert seen == [9]
+
+    def test_a_load_after_a_write_that_the_cache_was_not_told_of(self):
+        with transaction.atomic():
+            run("update one set price = 8")
+            assert (self.price(), self.price.peek()) == (8, MISSING)
+            transaction.set_rollback(True)
+        with transaction.atomic():
+            assert (self.price(), self.price.peek()) == (7, 7)
+
+    def test_a_savepoint_that_is_rolled_back(self):
+        with transaction.atomic():
+            self.save(8)
+            with suppress(KeyError), transaction.atomic():
+                self.save(9)
+                raise KeyError
+        assert self.price() == 8
+
+    def test_a_commit_that_postgresql_turns_into_a_rollback(self):
+        with transaction.atomic():
+            self.save(8)
+            with suppress(DatabaseError):
+                run("select 1 / 0")
+        assert self.price() == 7
+
+    def test_a_connection_that_is_lost(self):
+        with transaction.atomic():
+            self.save(8)
+            connection.close()
+        with transaction.atomic():
+            assert self.price() == 7
+        assert self.price.peek() == 7
+
+    def test_a_snapshot_from_before_an_invalidation(self):
+        with transaction.atomic():
+            run("set transaction isolation level repeatable read")
+            run("select price from one")
+            elsewhere(lambda: (run("update one set price = 8"), self.price.invalidate()))
+            assert self.price() == 7
+        assert self.price() == 8
+
+    def test_without_autocommit(self):
+        transaction.set_autocommit(False)
+        try:
+            self.save(8)
+            assert self.price.peek() is MISSING
+            transaction.commit()
+            assert self.price.peek() == 8
+        finally:
+            transaction.set_autocommit(True)
+
+    def test_a_coroutine_inside_a_transaction(self):
+        @self.cache.writes("price")
+        async def save():
+            return await sync_to_async(run)("update one set price = 8 returning price")
+
+        with transaction.atomic():
+            async_to_sync(save)()
+            assert self.price.peek() is MISSING
+        assert self.price.peek() == 8
+
+
+class InATestOfTheUser(Shop, TestCase):
+    def test_results_are_cached(self):
+        with self.assertNumQueries(1):
+            assert self.price() == self.price() == 7
+
+    def test_an_atomic_block_commits_and_adds_no_callback(self):
+        with self.captureOnCommitCallbacks() as callbacks, transaction.atomic():
+            self.save(8)
+            assert self.price.peek() is MISSING
+        assert (self.price.peek(), callbacks) == (8, [])
+        with suppress(KeyError), transaction.atomic():
+            self.save(9)
+            raise KeyError
+        assert self.price() == 8
+
+
+if __name__ == "__main__":
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "postgres"}
+    settings.configure(DATABASES={"default": {**database, "HOST": sys.argv.pop()}})
+    django.setup()
+    run("drop table if exists one; create table one as select 0 as price")
+    unittest.main()

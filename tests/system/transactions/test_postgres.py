@@ -1,0 +1,38 @@
+"""Transactions of a real PostgreSQL, through Django and through SQLAlchemy. CONTENTION_SECONDS=10 runs longer."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.extras import needed
+
+pytestmark = pytest.mark.slow
+
+
+def contend(kind, folder, seconds, *more):
+    needed(kind)
+    command = [sys.executable, "-m", "tests.system.transactions.contention", kind, folder, seconds, *more]
+    report = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=200).stdout)
+    print(report)
+    return report
+
+
+@pytest.mark.parametrize("kind", ["django", "sqlalchemy"])
+def test_the_cache_equals_the_database_and_shows_no_row_that_was_rolled_back(postgres, kind):
+    report = contend(kind, postgres, os.environ.get("CONTENTION_SECONDS", "3"))
+    assert (report["wrong"], report["dirty"], report["not_own"]) == (0, 0, 0)
+    assert all(report[name] for name in ("commits", "rollbacks", "hits", "cached"))
+
+
+def test_the_checks_fail_if_the_cache_does_not_see_the_transactions(postgres):
+    report = contend("django", postgres, "1.5", "blind")
+    assert report["wrong"] + report["dirty"] > 0
+
+
+def test_the_cases_of_django(postgres):
+    subprocess.run([sys.executable, "-m", "tests.system.transactions.django_cases", postgres], check=True, timeout=200)

@@ -1,0 +1,115 @@
+"""The ways in which programs hold a session of SQLAlchemy."""
+
+import asyncio
+import contextvars
+import gc
+
+import pytest
+
+from crdtcache import MISSING, Node
+from tests.extras import needed
+
+sa, orm = needed("sqlalchemy"), needed("sqlalchemy.orm")
+
+
+class Base(orm.DeclarativeBase):
+    pass
+
+
+class Item(Base):
+    __tablename__ = "item"
+    id = orm.mapped_column(sa.Integer, primary_key=True)
+    price = orm.mapped_column(sa.Integer)
+
+
+@pytest.fixture
+def sessions(tmp_path):
+    needed("crdtcache.contrib.sqlalchemy").follow_sessions()
+    engine = sa.create_engine(f"sqlite:///{tmp_path}/shop.db")
+    Base.metadata.create_all(engine)
+    sessions = orm.sessionmaker(engine)
+    with sessions.begin() as session:
+        session.add(Item(id=1, price=7))
+    yield sessions
+    engine.dispose()
+
+
+@pytest.fixture
+def cache():
+    return Node()
+
+
+@pytest.fixture
+def price(cache):
+    return cache.cached(key="price")(lambda session: session.get(Item, 1).price)
+
+
+def apart(function, *arguments):
+    """In a context of its own, as FastAPI runs each dependency and the endpoint."""
+    return contextvars.Context().run(function, *arguments)
+
+
+def test_a_session_that_only_reads_fills_the_cache(sessions, price):
+    with sessions() as session:
+        session.execute(sa.text("/* report */ with one as (select 1) select * from one"))
+        assert (price(session), price.peek(None)) == (7, 7)
+
+
+def test_a_change_that_is_not_flushed_stays_out_of_the_cache(sessions, price):
+    with sessions() as session:
+        item = session.get(Item, 1)
+        item.price = 8
+        assert (price(session), price.peek(None)) == (8, MISSING)
+
+
+def test_an_object_from_another_context_names_its_transaction(sessions, cache, price):
+    @cache.invalidates("price")
+    def raise_price(item):
+        item.price += 1
+
+    with sessions() as session:
+        item = apart(session.get, Item, 1)
+        apart(raise_price, item)
+        with sessions() as other:
+            assert (apart(price, other), price.peek(None)) in ((7, 7), (7, MISSING))
+        cache["price"] = 7
+        apart(session.commit)
+    assert price.peek(None) is MISSING
+
+
+def test_a_savepoint_is_no_commit(sessions, cache):
+    save = cache.writes("price")(lambda session: session.execute(sa.update(Item).values(price=8)) and 8)
+    with sessions() as session:
+        with session.begin_nested():
+            save(session)
+        assert "price" not in cache
+    assert "price" not in cache
+
+
+def test_a_session_that_was_dropped_switches_nothing_off(sessions, price):
+    sessions().add(Item(id=2))
+    gc.collect()
+    with sessions() as session:
+        assert (price(session), price.peek(None)) == (7, 7)
+
+
+def test_async_sessions(sessions, cache):
+    aio = needed("sqlalchemy.ext.asyncio")
+
+    @cache.writes("price")
+    async def save(holder, price):
+        await holder[0].execute(sa.update(Item).values(price=price))
+        return price
+
+    async def main():
+        engine = aio.create_async_engine(sessions.kw["bind"].url.set(drivername="sqlite+aiosqlite"))
+        async with aio.AsyncSession(engine) as session:
+            await save([session], 8)
+            assert "price" not in cache
+            await session.commit()
+            assert cache["price"] == 8
+            await save([session], 9)
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert "price" not in cache

@@ -1,0 +1,106 @@
+"""While a source is down, callers get the stale result at once, and one of them asks it now and then."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from crdtcache import MISSING, ConfigError, Node
+from crdtcache.testing import FakeClock
+
+
+class Source:
+    def __init__(self, **options):
+        self.clock, self.errors, self.asked = FakeClock(), {}, []
+        self.cache = Node(clock=self.clock)
+        self.load = self.cache.cached(key="{key}", ttl=1, stale_ttl="1h", **options)(self.ask)
+        for key in range(20):
+            self.load(key)
+        self.clock.tick(2)
+        self.asked.clear()
+
+    def ask(self, key):
+        self.asked.append(key)
+        if key in self.errors:
+            raise self.errors[key]
+        return "value"
+
+
+def test_the_pause_grows_and_ends_with_the_outage():
+    source, tries = Source(), []
+    source.errors[0] = TimeoutError()
+    for second in range(100):
+        assert source.load(0) == source.load(0) == "value"
+        tries += [second] * len(source.asked)
+        source.asked.clear()
+        source.clock.tick(1)
+    assert tries == [0, 1, 3, 7, 15, 31, 61, 91]
+    source.errors.clear()
+    source.clock.tick(30)
+    source.load(0)
+    source.errors[0] = TimeoutError()
+    for _ in range(2):
+        source.clock.tick(1.5)
+        source.load(0)
+    assert source.asked == [0, 0, 0]
+
+
+def test_an_outage_costs_a_few_waits_for_all_keys_together():
+    source = Source()
+    source.errors.update(dict.fromkeys(range(20), TimeoutError()))
+    assert [source.load(key) for key in range(20)] == ["value"] * 20
+    assert source.asked == [0, 1, 2]
+    with pytest.raises(TimeoutError):
+        source.load.refresh(5)
+    source.errors.clear()
+    source.clock.tick(1)
+    source.asked.clear()
+    assert [source.load(key) for key in range(20)] == ["value"] * 20
+    assert source.asked == list(range(20))
+
+
+def test_one_key_that_fails_stops_no_other():
+    source = Source()
+    source.errors[0] = TimeoutError()
+    for key in (0, 1, 0, 2, 0, 3):
+        source.load(key)
+    assert source.asked == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("error", [PermissionError(), ExceptionGroup("", [TimeoutError(), KeyError()])])
+def test_another_error_passes_and_removes_the_result(error):
+    source = Source(stale_on=(TimeoutError, ConnectionError))
+    source.errors.update({0: ExceptionGroup("", [ConnectionResetError()]), 1: error})
+    assert source.load(0) == "value"
+    with pytest.raises(type(error)):
+        source.load(1)
+    assert (source.load.peek(0), source.load.peek(1)) == ("value", MISSING)
+
+
+def test_get_or_set_in_an_event_loop():
+    source = Source()
+    source.errors[0] = TimeoutError()
+
+    async def main():
+        for _ in range(5):
+            found = await source.cache.aget_or_set("0", lambda: source.ask(0), 1, stale_ttl="1h", stale_on=OSError)
+            assert found == "value"
+
+    trio.run(main)
+    assert source.asked == [0]
+
+
+@pytest.mark.parametrize("errors", [TimeoutError(), "TimeoutError", (KeyboardInterrupt,), None])
+def test_stale_on_takes_classes_of_exceptions(errors):
+    with pytest.raises(ConfigError, match="stale_on="):
+        Source(stale_on=errors)
+
+
+def test_stale_on_without_a_stale_time_is_refused():
+    cache = Node()
+    with pytest.raises(ConfigError, match="no effect without stale_ttl="):
+        cache.cached(ttl=60, stale_on=TimeoutError)(abs)
+    with pytest.raises(ConfigError, match="no effect without stale_ttl="):
+        cache.get_or_set("a", 1, stale_on=TimeoutError)
+    assert "a" not in cache
+    assert Node(stale_ttl=60).get_or_set("a", 1, stale_on=TimeoutError) == 1

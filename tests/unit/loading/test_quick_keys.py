@@ -1,0 +1,44 @@
+"""The short way to a key gives the key of the long way, or none."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdtcache import Node
+
+EDGES = st.sampled_from([-(2**63), 2**63, 2**64, -1, True, None, "None", "\x1f", "é", "\ud800"])
+LONG = st.integers(60, 210).map("x".__mul__)
+ARGUMENTS = EDGES | LONG | st.integers() | st.text(":-1{}a]^\\", max_size=3)
+LITERALS = st.sampled_from(["", ":", "-", "1", "::", "{{", "}}", "a:", "]", "^", "\\"])
+
+
+def pair(first, second):
+    return first, second
+
+
+def check(function, first, second):
+    function.key(0, 0)  # the name of the function is final from now on
+    quick = function.key_of.quick((first, second))
+    assert quick is None or repr(quick) == repr(function.key(first=first, second=second))
+
+
+@given(ARGUMENTS, ARGUMENTS, st.integers(0, 1), st.sampled_from([(), ("first",)]))
+@pytest.mark.replica_only("no call reaches the backend")
+def test_keys_of_arguments(first, second, version, ignore):
+    check(Node().cached(version=version, ignore=ignore)(pair), first, second)
+
+
+@given(ARGUMENTS, ARGUMENTS, st.integers(0, 1), st.lists(LITERALS, min_size=3, max_size=3))
+@pytest.mark.replica_only("no call reaches the backend")
+def test_keys_of_templates(first, second, version, literals):
+    template = "{}{{second}}{}{{first}}{}".format(*literals)
+    check(Node().cached(key=template, version=version)(pair), first, second)
+
+
+def test_usual_calls_take_the_short_way():
+    plain, named = Node().cached(pair), Node().cached(key="doc:{first}:{second}")(pair)
+    key = plain.key("ada", 7)
+    assert (plain.key_of.quick(("ada", 7)), named.key_of.quick(("ada", 7))) == (key, "doc:ada:7")
+    assert named.key_of.quick(("a:b", "c")) is None
