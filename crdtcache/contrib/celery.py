@@ -5,8 +5,7 @@
 In a prefork pool, each child is a member of its own, and the parent has no running node. In the other pools there is
 one process. The first task waits until the node has the entries of the others, 10 seconds at most.
 
-`Node.from_env().start()` works as well, but then the first tasks of a child find an empty cache. Its last writes may be
-lost, because Celery ends its children without running `atexit`.
+`Node.from_env().start()` works as well, but then the first tasks of a child find an empty cache.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
 """Django's cache API on a node: `CACHES = {"default": {"BACKEND": "crdtcache.contrib.django.CrdtCache"}}`.
 
     LOCATION       "crdtcache://:secret@10.0.0.1,10.0.0.2/shop?region=eu"; default: the CRDTCACHE_ variables
-    OPTIONS        arguments of `Node`, which override LOCATION: {"maxsize": 50_000}
+    OPTIONS        arguments of `Node`, which override LOCATION: {"maxsize": 50_000}; and these two:
+        PICKLE     False to refuse values that need a pickle; default: they are signed with SECRET_KEY
+        WAIT       the longest wait for the region in seconds, or False for no waits; default: 1
     READY_TIMEOUT  seconds that the first use in a process waits for the entries of the peers; default: 10
 
 TIMEOUT, KEY_PREFIX and the other settings are Django's own. Django creates one backend object per alias and thread.
@@ -9,62 +11,92 @@ All objects with the same LOCATION and OPTIONS share one node, which starts at i
 no port, and each worker of a preforking server is a member of its own. `caches["default"].node` is that node, for
 `cached`, events and `status()`.
 
-Decision: the async methods (`aget`, ...) call the sync ones directly. Django's own send each call through a thread,
-because other backends may wait for a network. This one waits only at its first use.
+Decision: the async methods (`aget`, ...) stay in the event loop. Django's own send each call through a thread, because
+other backends block. Here only the waits for the region take time, and the loop goes on meanwhile.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from functools import cached_property
+import os
+from collections.abc import Callable, Iterable, Mapping
+from functools import cached_property, partial
 from typing import Any
+from weakref import WeakSet
 
 try:
-    from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+    from asgiref.sync import iscoroutinefunction, markcoroutinefunction
+    from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
     from django.http import HttpResponse
-    from django.utils.safestring import SafeString
+    from django.utils.functional import Promise
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.django needs Django ({error}): pip install django") from error
 
-from crdtcache import CounterError, Node, ValueTooLarge, register
-from crdtcache.config.units import seconds
-from crdtcache.contrib.first_use import FirstUse, shared
+from crdtcache import Node
+from crdtcache.config.units import MISSING, seconds
+from crdtcache.contrib.adapter import WAIT_S, pickles_of, time_to_live, wait_of
+from crdtcache.contrib.django_redis_methods import DjangoRedisMethods
+from crdtcache.contrib.django_responses import plain_response
+from crdtcache.contrib.django_settings import is_session, node_of, node_options, secret_keys
+from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib.middleware import Writes
+from crdtcache.values.pickled import in_use
 
-__all__ = ["CrdtCache"]
+__all__ = ["CrdtCache", "ReadYourWritesMiddleware"]
 
-_OWN_NAMES = {"MAX_ENTRIES": "maxsize"}  # Django's name of an option -> ours
+_with_node: WeakSet[CrdtCache] = WeakSet()
 
 
-class CrdtCache(BaseCache):
+class CrdtCache(DjangoRedisMethods, BaseCache):
     """One alias of `CACHES`. Writing a value that is too large deletes the key, and is logged once and counted."""
+
+    _title = "Django's cache"
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
+        options = params.get("OPTIONS", {})
         self._location = location
-        self._options = {_OWN_NAMES.get(name, name): value for name, value in params.get("OPTIONS", {}).items()}
-        self._options.pop("CULL_FREQUENCY", None)  # eviction is exact here
+        self._options = node_options(options)
+        self._pickles = pickles_of(options, secret_keys)
+        self._wait_s = wait_of(options.get("WAIT", True))
         self._ready_timeout = seconds(params.get("READY_TIMEOUT", 10), "READY_TIMEOUT")
 
     @cached_property
-    def _first_use(self) -> FirstUse:
-        return shared(self._location, self._options, self._ready_timeout)
+    def _first_use(self) -> FirstUse:  # type: ignore[override]
+        _with_node.add(self)
+        return node_of(self._location, self._options, self._ready_timeout)
 
     @property
     def node(self) -> Node[str, Any]:
-        """The node behind this alias, started and filled by its peers."""
-        return self._first_use.node()
+        """The node behind this alias. Its first lookup or write starts it, and waits until its peers have filled it."""
+        return self._first_use.lazy()
 
-    def _key(self, key: str, version: int | None) -> str:
-        made: str = self.make_and_validate_key(key, version)
-        return made
+    def validate_key(self, key: str) -> None:
+        """Warn as Django does. Its own check takes a third of the time of a hit."""
+        if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
+            super().validate_key(key)
+
+    def _ttl(self, timeout: Any) -> float | None:
+        return time_to_live(self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout)
+
+    def _prepared(self, key: str, value: Any) -> Any:
+        if isinstance(value, HttpResponse):
+            return self._first_storable(key, value, plain_response)
+        return self._first_storable(key, value, str) if isinstance(value, Promise) else value
+
+    # ---- reading --------------------------------------------------------------------------------------------------
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         """The value, or `default`. An evicted value is read from the disk, or another node is asked for it."""
-        return self._first_use.fetch(self._key(key, version), default)
+        own = self.make_and_validate_key(key, version)
+        before = in_use.set(self._pickles)  # as `_get`, without its call
+        try:
+            return self._first_use.fetch(own, default)
+        finally:
+            in_use.reset(before)
 
     async def aget(self, key: str, default: Any = None, version: int | None = None) -> Any:
         """As `get`, in an event loop."""
-        return await self._first_use.afetch(self._key(key, version), default)
+        return await self._aget(self.make_and_validate_key(key, version), default)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         """As `get` for each key. All evicted values are requested at once, not one after the other."""
@@ -81,100 +113,209 @@ class CrdtCache(BaseCache):
         found: dict[str, Any] = await super().aget_many(keys, version)
         return found
 
-    def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        """Store `value` for `timeout` seconds; None means forever, 0 or less not at all."""
-        self._store(key, value, timeout, version)
+    # ---- writing --------------------------------------------------------------------------------------------------
+
+    def set(
+        self,
+        key: str,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        nx: bool = False,
+        xx: bool = False,
+    ) -> bool | None:
+        """Store `value` for `timeout` seconds; None means forever, 0 or less not at all.
+
+        `nx`, `xx`: as in django-redis, only if the key is missing or exists. Then it returns whether it was stored.
+        """
+        if nx:
+            return self.add(key, value, timeout, version)
+        own, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
+        if _must_spread([key], ttl):
+            stored = self._confirmed(partial(self._set, own, value, ttl, if_present=xx))
+        else:
+            stored = self._set(own, value, ttl, if_present=xx)
+        return stored if xx else None
+
+    async def aset(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
+        """As `set`, in an event loop."""
+        await self.aset_many({key: value}, timeout, version)
+
+    def set_many(
+        self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[str]:
+        """As `set` for each item. Returns the keys of the values that were too large."""
+        failed = self._set_all(data, self._ttl(timeout), version)
+        if _must_spread(data, self._ttl(timeout)):
+            self._wait()
+        return failed
+
+    async def aset_many(
+        self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[str]:
+        """As `set_many`, in an event loop."""
+        await self._first_use.aready()
+        failed = self._set_all(data, self._ttl(timeout), version)
+        if _must_spread(data, self._ttl(timeout)):
+            await self._await()
+        return failed
+
+    def _set_all(self, data: Mapping[str, Any], ttl: float | None, version: int | None) -> list[str]:
+        return [key for key in data if not self._set(self.make_and_validate_key(key, version), data[key], ttl)]
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        """Store `value` unless the key is here; whether it was stored. A local check: another node may add too.
+        """Store `value` unless the key exists; whether it was stored. One of the processes of a region gets True.
 
-        `add(key, 0)` begins a counter. So no `incr` is lost, even if several nodes begin it at the same time.
+        `add(key, 0)` and `add(key, 1)` begin a counter. So no `incr` is lost, even if several regions begin it.
         """
-        ttl = self._ttl(timeout)
-        if value.__class__ is int and value == 0 and (ttl is None or ttl > 0):
-            own = self._key(key, version)
-            try:
-                return own not in self.node and self.node.incr(own, 0, ttl) == 0
-            except CounterError:  # the key has a value that is no number, and that was evicted here
-                return False
-        return self._store(key, value, timeout, version, if_absent=True)
+        return self._add(self.make_and_validate_key(key, version), value, self._ttl(timeout))
 
-    def _store(self, key: str, value: Any, timeout: Any, version: int | None, *, if_absent: bool = False) -> bool:
-        key = self._key(key, version)
-        ttl = self._ttl(timeout)
-        if isinstance(value, HttpResponse):
-            value = _response(_parts(value))  # any subclass: cache the response as it was sent
-        try:
-            if ttl is None or ttl > 0:
-                stored = self.node.set(key, value, ttl, if_absent=if_absent) is not None
-                # While the cache is disabled, `add` succeeds as that of Django's dummy cache. A log-in insists on it.
-                return stored or self.node.is_disabled
-            stored = True  # for no time at all
-        except ValueTooLarge as error:
-            self.node.not_stored("Django's cache", key, error)
-            stored = False
-        if if_absent:
-            return stored and key not in self.node
-        self.node.delete(key)
-        return stored
+    async def aadd(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """As `add`, in an event loop."""
+        return await self._aadd(self.make_and_validate_key(key, version), value, self._ttl(timeout))
 
-    def _ttl(self, timeout: Any) -> float | None:
-        seconds: float | None = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
-        return seconds
+    def get_or_set(self, key: str, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        """The value. If there is none, store `default` or its result; the processes of a region agree on one."""
+        own, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
+        value = self._get(own, MISSING)
+        if value is MISSING:
+            value = default() if callable(default) else default
+            if not self._add(own, value, ttl, counts=False):
+                return self._winner(own, self._get(own, MISSING), value, ttl)
+        return value
+
+    async def aget_or_set(
+        self, key: str, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        """As `get_or_set`, in an event loop."""
+        own, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
+        value = await self._aget(own, MISSING)
+        if value is MISSING:
+            value = default() if callable(default) else default
+            if not await self._aadd(own, value, ttl, counts=False):
+                return self._winner(own, await self._aget(own, MISSING), value, ttl)
+        return value
+
+    def _winner(self, key: str, found: Any, own: Any, ttl: float | None) -> Any:
+        """The value that has beaten `own`. An entry that is unreadable, or evicted everywhere, is replaced."""
+        if found is not MISSING:
+            return found
+        if self._first_use.node().version(key) is not None:
+            self._set(key, own, ttl)
+        return own
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        """Give the key a new timeout; whether it is here."""
-        return self.node.expire(self._key(key, version), self._ttl(timeout))
+        """Give the key a new timeout; whether it exists."""
+        ttl = self._ttl(timeout)
+        exists = self._first_use.node().expire(self.make_and_validate_key(key, version), ttl)
+        if _must_spread([key], ttl):
+            self._wait()
+        return exists
 
-    def delete(self, key: str, version: int | None = None) -> bool:
-        """Delete everywhere; whether the key was here."""
-        return self.node.delete(self._key(key, version))
+    async def atouch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """As `touch`, in an event loop."""
+        await self._first_use.aready()
+        ttl = self._ttl(timeout)
+        exists = self._first_use.node().expire(self.make_and_validate_key(key, version), ttl)
+        if _must_spread([key], ttl):
+            await self._await()
+        return exists
 
-    def incr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
-        """Add `delta` to the value and keep its timeout. Raises ValueError if the key is not here.
+    def incr(self, key: str, delta: Any = 1, version: int | None = None, *, ignore_key_check: bool = False) -> Any:
+        """Add `delta` to the value and keep its timeout. The increments of all processes add up.
 
-        The increments of all processes add up.
+        Raises ValueError if the key is missing. With `ignore_key_check` it begins at 0 and never expires.
         """
-        if not self.has_key(key, version):  # as `get`: an evicted number is here, too
-            raise ValueError(f"Key {self._key(key, version)!r} not found")
-        ttl = self.default_timeout if (self.default_timeout or 0) > 0 else None  # if it expires at this moment
-        return self.node.incr(self._key(key, version), delta, ttl)
+        own = self.make_and_validate_key(key, version)
+        value = self._get(own, MISSING)
+        if value is MISSING and not ignore_key_check:
+            raise ValueError(f"Key {own!r} not found")
+        if value is MISSING:
+            return self._incr(own, 0, delta, None)
+        ttl = self._ttl(DEFAULT_TIMEOUT)  # if it expires at this moment
+        return self._incr(own, value, delta, ttl if ttl and ttl > 0 else None)
 
-    async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
+    async def aincr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
         """As `incr`, in an event loop."""
         await self.aget(key, version=version)  # brings an evicted number back
         return self.incr(key, delta, version)
 
-    def clear(self) -> None:
-        """Remove everything, on every node, whichever alias wrote it."""
-        self.node.clear()
+    # ---- deleting: each returns when the processes of the region show it ------------------------------------------
 
+    def delete(self, key: str, version: int | None = None) -> bool:
+        """Delete everywhere; whether the key existed."""
+        return self._confirmed(partial(self._first_use.node().delete, self.make_and_validate_key(key, version)))
 
-def _twin(name: str) -> Any:
-    async def twin(self: CrdtCache, *args: Any, **named: Any) -> Any:
+    async def adelete(self, key: str, version: int | None = None) -> bool:
+        """As `delete`, in an event loop."""
         await self._first_use.aready()
-        return getattr(self, name)(*args, **named)
+        existed = self._delete_all([key], version)
+        await self._await()
+        return existed
 
-    twin.__name__, twin.__doc__ = f"a{name}", f"The same as `{name}`, in an event loop."
-    return twin
+    def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
+        """As `delete` for each key, with one wait for all."""
+        self._delete_all(keys, version)
+        self._wait()
+
+    async def adelete_many(self, keys: Iterable[str], version: int | None = None) -> None:
+        """As `delete_many`, in an event loop."""
+        await self._first_use.aready()
+        self._delete_all(keys, version)
+        await self._await()
+
+    def _delete_all(self, keys: Iterable[str], version: int | None) -> bool:
+        return self._first_use.node().delete_many([self.make_and_validate_key(key, version) for key in keys]) > 0
+
+    def clear(self) -> None:
+        """Remove everything in this cluster, on every node, whichever alias wrote it."""
+        self._first_use.node().clear()
+        self._wait()
+
+    async def aclear(self) -> None:
+        """As `clear`, in an event loop."""
+        await self._first_use.aready()
+        self._first_use.node().clear()
+        await self._await()
 
 
-for _name in ("set", "add", "touch", "delete", "clear"):
-    setattr(CrdtCache, f"a{_name}", _twin(_name))
+def _must_spread(keys: Iterable[str], ttl: float | None) -> bool:
+    """Whether a write waits for the region: it deletes, or changes a session."""
+    return (ttl is not None and ttl <= 0) or any(map(is_session, keys))
 
 
-def _parts(response: Any) -> tuple[Any, ...]:
-    cookies = [morsel.OutputString() for morsel in response.cookies.values()]
-    return response.status_code, response.reason_phrase, list(response.headers.items()), cookies, response.content
+def _choose_nodes_again() -> None:
+    """A forked child may be a worker of `manage.py test --parallel`."""
+    for backend in list(_with_node):
+        backend.__dict__.pop("_first_use", None)
 
 
-def _response(parts: tuple[Any, ...]) -> Any:
-    status, reason, headers, cookies, content = parts
-    response = HttpResponse(content, status=status, reason=reason, headers=dict(headers))
-    for cookie in cookies:
-        response.cookies.load(cookie)
-    return response
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_choose_nodes_again)
 
 
-register(HttpResponse, name="django.HttpResponse", encode=_parts, decode=_response)  # for `cache_page`
-register(SafeString, name="django.SafeString", encode=str.__str__, decode=SafeString)  # for `{% cache %}`
+class ReadYourWritesMiddleware:
+    """For the top of MIDDLEWARE: a response is sent when the region shows all that its request wrote to a cache."""
+
+    sync_capable = async_capable = True
+
+    def __init__(self, get_response: Callable[[Any], Any]) -> None:
+        self._get_response = get_response
+        self._is_async = iscoroutinefunction(get_response)
+        if self._is_async:
+            markcoroutinefunction(self)
+
+    def __call__(self, request: Any) -> Any:
+        """Serve one request."""
+        writes = Writes(None, WAIT_S)
+        if self._is_async:
+            return self._serve(request, writes)
+        response = self._get_response(request)
+        writes.wait()
+        return response
+
+    async def _serve(self, request: Any, writes: Writes) -> Any:
+        response = await self._get_response(request)
+        await writes.await_()
+        return response

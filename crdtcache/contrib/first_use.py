@@ -6,19 +6,28 @@ that request would find no session, and a user who is logged in would be logged 
 
 from __future__ import annotations
 
-import asyncio
 import os
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from math import inf
 from typing import Any
+from weakref import WeakValueDictionary
 
 from crdtcache import JoinRefused, Node
+from crdtcache.config.units import MISSING
+from crdtcache.contrib.locations import Location, moved
+from crdtcache.node import parts_of
 from crdtcache.process.loops import event_loop
+from crdtcache.process.wait import await_until
+from crdtcache.values.pickled import sealed
 
-__all__ = ["FirstUse", "shared"]
+__all__ = ["FirstUse", "adapted_nodes", "shared"]
 
-_FETCH_S = 3.0  # the longest that a request waits for an evicted value, or for the next full node of the host
+_FETCH_S = 3.0  # the longest that a request waits for an evicted value, or for the next replica of the host
+
+_adapted: WeakValueDictionary[int, Node[str, Any]] = WeakValueDictionary()
 
 
 class FirstUse:
@@ -33,9 +42,11 @@ class FirstUse:
 
     def __init__(self, node: Node[str, Any], timeout: float) -> None:
         self._node = node
+        self._is_behind = parts_of(node).waiting.is_behind
+        _adapted[id(node)] = node
         self._timeout = timeout
         self._end: float | None = None  # monotonic s
-        self._over = False
+        self._begun = self._over = False
         self._process = os.getpid()
 
     def node(self) -> Node[str, Any]:
@@ -49,11 +60,25 @@ class FirstUse:
                 self._over = True
         return self._node
 
+    def lazy(self) -> Node[str, Any]:
+        """The node. If no process has used it yet, it starts and waits at its first lookup or write, not now.
+
+        So a decorator at the top of a module opens no port in `manage.py check`.
+        """
+        if self._begun or self._node.running:
+            return self.node()
+        parts_of(self._node).start_later(self.node)
+        return self._node
+
     async def aready(self) -> None:
-        """Start the node and wait, in asyncio."""
+        """Start the node and wait, in an event loop."""
         if not self._over or self._process != os.getpid():
             self._begin()
-            await asyncio.to_thread(self._node.start)  # the first start in a process imports trio
+            if not self._node.running:  # the first start in a process imports trio, which is no work for a loop
+                with ThreadPoolExecutor(1, "crdtcache start") as aside:
+                    starting = aside.submit(self._node.start)
+                    await await_until(starting.done, inf)
+                starting.result()
             with suppress(JoinRefused):
                 await self._node.aready(self._left())
             self._over = True
@@ -68,17 +93,21 @@ class FirstUse:
 
         So a user stays logged in after this node has evicted the session.
         """
-        node = self.node()
-        if event_loop() is not None:  # a synchronous call must not block a loop
-            return node.get(key, default)
-        return node.fetch(key, default, _FETCH_S)
+        node = self._node if self._over and self._process == os.getpid() else self.node()
+        if self._is_behind() and event_loop() is None:
+            return node.fetch(key, default, _FETCH_S)
+        value = node.get(key, MISSING)
+        if value is not MISSING:
+            return value
+        return parts_of(node).waiting.fetch_missing(key, default, _FETCH_S) if event_loop() is None else default
 
     def request(self, keys: Iterable[str]) -> None:
         """Begin to fetch the evicted values of `keys`, so that a `fetch` of each waits for one answer in all."""
         node = self.node()
-        for key in keys:
-            if key not in node:
-                node.begin_fetch(key)
+        with sealed():  # or each pickle would be loaded twice
+            missing = [key for key in keys if key not in node]
+        for key in missing:
+            parts_of(node).loads.begin_fetch(key)
 
     async def afetch(self, key: str, default: object) -> Any:
         """As `fetch`, in an event loop."""
@@ -87,6 +116,7 @@ class FirstUse:
 
     def _begin(self) -> None:
         """A forked process waits anew: its parent may have used the cache, as with `gunicorn --preload`."""
+        self._begun = True
         if self._process != os.getpid():
             self._process, self._end, self._over = os.getpid(), None, False
 
@@ -97,16 +127,23 @@ class FirstUse:
         return max(0.0, self._end - now)
 
 
+def adapted_nodes() -> list[Node[str, Any]]:
+    """The nodes behind the adapters of this process. Other threads may add one meanwhile."""
+    return [node for reference in _adapted.valuerefs() if (node := reference()) is not None]
+
+
 _shared: dict[str, FirstUse] = {}  # by URL and options
 
 
-def shared(url: str | None, options: Mapping[str, Any], timeout: float) -> FirstUse:
+def shared(url: str | None, options: Mapping[str, Any], timeout: float, beside: Sequence[Location] = ()) -> FirstUse:
     """The node with these settings, one for the whole process. Without a URL, it has the CRDTCACHE_ variables.
 
-    Django makes a backend for each thread, and test suites make an app for each test.
+    Django makes a backend for each thread, and test suites make an app for each test. `beside`: the locations of
+    all caches of the application, in their order.
     """
     name = repr((url, sorted(options.items())))
     if name not in _shared:
-        made = Node.from_url(url, **options) if url else Node.from_env(**options)
+        arguments = {**options, **moved((url, options), beside)}
+        made = Node.from_url(url, **arguments) if url else Node.from_env(**arguments)
         _shared.setdefault(name, FirstUse(made, timeout))
     return _shared[name]

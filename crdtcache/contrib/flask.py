@@ -1,6 +1,8 @@
 """Flask-Caching on a node: `Cache(app, config={"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache"})`.
 
-    CACHE_OPTIONS                  arguments of `Node`, or {"node": node} for an existing one
+    CACHE_OPTIONS                  arguments of `Node`, or {"node": node} for an existing one; and these two:
+        PICKLE                     False to refuse values that need a pickle; default: they are signed with SECRET_KEY
+        WAIT                       the longest wait for the region in seconds, or False for no waits; default: 1
     CACHE_CRDTCACHE_URL            "crdtcache://:secret@10.0.0.1,10.0.0.2/shop"; default: the CRDTCACHE_ variables
     CACHE_CRDTCACHE_READY_TIMEOUT  seconds that the first use waits for the entries of the peers; default: 10
     CACHE_KEY_PREFIX               the namespace of this app, if others use the same node or cluster
@@ -11,32 +13,40 @@ adapter: `Node.from_env().start()` in the module of the app is enough, also for 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import timedelta
-from functools import partial
+from functools import cached_property, partial
+from math import inf
 from typing import Any
 
 try:
-    from flask import Response
+    from flask import has_app_context
     from flask_caching.backends.base import BaseCache
-    from werkzeug.exceptions import BadRequestKeyError, HTTPException, default_exceptions
-    from werkzeug.wrappers import Response as AnyResponse
+    from werkzeug.wrappers import Response
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.flask needs Flask-Caching ({error}): pip install flask-caching") from error
 
-from crdtcache import Node, ValueTooLarge, register
+from crdtcache import Node
 from crdtcache.config.units import MISSING
+from crdtcache.contrib.adapter import Adapter, pickles_of, time_to_live, wait_of
 from crdtcache.contrib.first_use import FirstUse, shared
+from crdtcache.contrib.flask_responses import buffered, plain_response
+from crdtcache.core.entry import key_bytes
+from crdtcache.values.subclasses import plain_key
 
 __all__ = ["CrdtCache"]
 
 _NO_PREFIX = "flask_cache_"  # Flask-Caching sets this if an app has no CACHE_KEY_PREFIX
+_VERSION = "_memver"  # ends the key of the version of a memoized function
 
 
-class CrdtCache(BaseCache):
+class CrdtCache(Adapter, BaseCache):
     """The backend. A timeout of 0 means forever, as in Flask-Caching, and one below 0 not at all.
 
     Values that are too large are logged once.
     """
+
+    _title = "Flask's cache"
 
     def __init__(
         self,
@@ -50,107 +60,132 @@ class CrdtCache(BaseCache):
         super().__init__(default_timeout, **settings)
         self._first_use = node if isinstance(node, FirstUse) else FirstUse(node, ready_timeout)
         self._namespace = namespace
+        self._config: Mapping[str, Any] = {}
 
     @classmethod
     def factory(cls, _app: Any, config: dict[str, Any], _args: list[Any], kwargs: dict[str, Any]) -> CrdtCache:
         """Called by Flask-Caching, with CACHE_OPTIONS and two settings of its own in `kwargs`."""
+        app = _app  # the parameter has its name from release 0.2.0
         own = ("default_timeout", "ignore_delete_many_errors")
         settings = {name: kwargs.pop(name) for name in own if name in kwargs}
         timeout = float(config.get("CACHE_CRDTCACHE_READY_TIMEOUT", 10))
-        node = kwargs.pop("node", None)
+        options = {name: value for name, value in kwargs.items() if name not in ("node", "PICKLE", "WAIT")}
+        node = kwargs.get("node")
         if node is None:
-            node = shared(config.get("CACHE_CRDTCACHE_URL"), kwargs, timeout)
+            url, locations = config.get("CACHE_CRDTCACHE_URL"), app.extensions.setdefault("crdtcache locations", [])
+            locations.append((url, options))
+            node = shared(url, options, timeout, locations)
             node.renew()
         prefix = config.get("CACHE_KEY_PREFIX") or _NO_PREFIX
-        return cls(node, ready_timeout=timeout, namespace="" if prefix == _NO_PREFIX else prefix, **settings)
+        made = cls(node, ready_timeout=timeout, namespace="" if prefix == _NO_PREFIX else prefix, **settings)
+        made._configure(app.config, kwargs)
+        return made
+
+    def _configure(self, config: Mapping[str, Any], options: Mapping[str, Any]) -> None:
+        self._config = config
+        self._pickles = pickles_of(options, partial(_keys, config))
+        self._wait_s = wait_of(options.get("WAIT", True))
 
     @property
     def node(self) -> Node[str, Any]:
-        """The node behind this cache, started and filled by its peers."""
-        return self._first_use.node()
+        """The node behind this cache, started and filled by its peers. At import, that happens at its first use."""
+        return self._first_use.node() if has_app_context() else self._first_use.lazy()
 
-    def _key(self, key: str) -> str:
-        return f"{self._namespace}:{key}" if self._namespace else key
+    @cached_property
+    def _largest(self) -> int:
+        largest: int = self._first_use.node().status()["settings"]["max_value_bytes"]
+        return largest
 
-    def get(self, key: str) -> Any:
+    def _key(self, key: Any) -> Any:
+        if self._namespace:
+            return f"{self._namespace}:{key}"
+        return key if key.__class__ is str else _any_key(key)
+
+    def _ttl(self, timeout: Any) -> float | None:
+        return None if timeout == inf else time_to_live(self._normalize_timeout(timeout) or None)
+
+    def _prepared(self, key: str, value: Any) -> Any:
+        if value.__class__ is tuple and value and isinstance(value[0], Response):  # with a status or headers
+            return (self._prepared(key, value[0]), *value[1:])
+        if not isinstance(value, Response):
+            return value
+        return self._first_storable(key, buffered(value, self._largest), plain_response)
+
+    def get(self, key: Any) -> Any:
         """The value, or None. An evicted value is read from the disk, or another node is asked for it."""
-        return self._first_use.fetch(self._key(key), None)
+        return self._get(self._key(key), None)
 
-    def get_many(self, *keys: str) -> list[Any]:
+    def get_many(self, *keys: Any) -> list[Any]:
         """As `get` for each key. All evicted values are requested at once, not one after the other."""
         self._first_use.request(map(self._key, keys))
         return [self.get(key) for key in keys]
 
-    def set(self, key: str, value: Any, timeout: int | timedelta | None = None) -> bool:
+    def has(self, key: Any) -> bool:
+        """Whether `get` finds a value."""
+        return self._get(self._key(key), MISSING) is not MISSING
+
+    def set(self, key: Any, value: Any, timeout: int | timedelta | None = None) -> bool:
         """Store `value` for `timeout` seconds; whether that was done."""
-        if key.endswith("_memver") and self.node.peek(self._key(key)) == value:
+        node, own, ttl = self._first_use.node(), self._key(key), self._ttl(timeout)
+        is_version = isinstance(key, str) and key.endswith(_VERSION)
+        if is_version and node.peek(own) == value:
             # After each run of a memoized function, Flask-Caching writes its version again, so that it lives on. As a
             # new value it would win over a `delete_memoized` of another node that is still on its way.
-            return self.node.expire(self._key(key), self._normalize_timeout(timeout) or None)
-        return self._store(key, value, timeout)
-
-    def add(self, key: str, value: Any, timeout: int | timedelta | None = None) -> bool:
-        """Store `value` unless the key is here; whether it was stored. A local check: another node may add too."""
-        return self._store(key, value, timeout, if_absent=True)
-
-    def _store(self, key: str, value: Any, timeout: int | timedelta | None, *, if_absent: bool = False) -> bool:
-        key = self._key(key)
-        ttl = self._normalize_timeout(timeout) or None
-        if isinstance(value, AnyResponse):
-            value = _response(_parts(value))  # any subclass, such as CachedResponse: cache what was sent
-        try:
-            if ttl is None or ttl > 0:
-                return self.node.set(key, value, ttl, if_absent=if_absent) is not None
-            stored = True  # for no time at all
-        except ValueTooLarge as error:
-            self.node.not_stored("Flask's cache", key, error)
-            stored = False
-        if if_absent:
-            return stored and key not in self.node
-        self.node.delete(key)
+            return node.expire(own, ttl)
+        stored = self._set(own, value, ttl)
+        is_session = isinstance(key, str) and key.startswith(self._config.get("SESSION_KEY_PREFIX") or "session:")
+        if is_version or is_session or (ttl is not None and ttl <= 0):  # a new version deletes the results
+            self._wait()
         return stored
 
-    def inc(self, key: str, delta: int = 1) -> int | None:
-        """Add `delta` to the value, or store it if the key is not here; return the new value.
+    def add(self, key: Any, value: Any, timeout: int | timedelta | None = None) -> bool:
+        """Store `value` unless the key exists; whether it was stored. One of the processes of a region gets True.
+
+        `add(key, 0)` and `add(key, 1)` begin a counter. So no `inc` is lost, even if several regions begin it.
+        """
+        return self._add(self._key(key), value, self._ttl(timeout))
+
+    def inc(self, key: Any, delta: Any = 1) -> Any:
+        """Add `delta` to the value, or store it if the key is missing; return the new value.
 
         The increments of all processes add up.
         """
-        return self.node.incr(self._key(key), delta, self._normalize_timeout(None) or None)
+        return self._incr(self._key(key), self.get(key) or 0, delta, self._ttl(None))
 
-    def dec(self, key: str, delta: int = 1) -> int | None:
+    def dec(self, key: Any, delta: Any = 1) -> Any:
         """As `inc`, with `-delta`."""
         return self.inc(key, -delta)
 
-    def delete(self, key: str) -> bool:
-        """Delete everywhere; whether the key was here."""
-        return self.node.delete(self._key(key))
+    def delete(self, key: Any) -> bool:
+        """Delete everywhere, and wait for the region; whether the key existed."""
+        existed = self._first_use.node().delete(self._key(key))
+        self._wait()
+        return existed
 
-    def has(self, key: str) -> bool:
-        """Whether `get` finds a value."""
-        return self._first_use.fetch(self._key(key), MISSING) is not MISSING
+    def delete_many(self, *keys: Any) -> list[Any]:
+        """As `delete` for each key, with one wait for all. Returns the keys."""
+        self._first_use.node().delete_many(map(self._key, keys))
+        self._wait()
+        return list(keys)
 
     def clear(self) -> bool:
         """Remove everything, on every node; with a CACHE_KEY_PREFIX, only what is below it."""
-        (self.node.namespace(self._namespace) if self._namespace else self.node).clear()
+        node = self._first_use.node()
+        (node.namespace(self._namespace) if self._namespace else node).clear()
+        self._wait()
         return True
 
 
-def _parts(response: Any) -> tuple[Any, ...]:
-    return response.status, response.headers.to_wsgi_list(), response.get_data()
+def _keys(config: Mapping[str, Any]) -> list[str | bytes]:
+    """The app's secret key as it is now, and its fallbacks. Apps often set it after they have made their cache."""
+    return [config["SECRET_KEY"], *(config.get("SECRET_KEY_FALLBACKS") or ())] if config.get("SECRET_KEY") else []
 
 
-def _response(parts: tuple[Any, ...]) -> Any:
-    status, headers, body = parts
-    return Response(body, status=status, headers=headers)
-
-
-def _raised(kind: Any, state: dict[str, Any]) -> Any:
-    error = kind.__new__(kind)
-    error.__dict__.update(state)
-    return error
-
-
-register(Response, name="flask.Response", encode=_parts, decode=_response)  # for cached views
-_kinds: list[Any] = [HTTPException, BadRequestKeyError, *default_exceptions.values()]
-for _kind in _kinds:  # Flask-Caching also stores what a view has raised by `abort`
-    register(_kind, name=f"werkzeug.{_kind.__name__}", encode=vars, decode=partial(_raised, _kind))
+def _any_key(key: Any) -> Any:
+    """`key` if a node takes it, else its text, as Redis would get it."""
+    try:
+        plain = plain_key(key)
+        key_bytes(plain)
+    except TypeError:
+        return str(key)
+    return plain

@@ -1,4 +1,4 @@
-"""The examples for frameworks on all README pages: each runs as it stands in its own process, and is then used."""
+"""The examples for frameworks on all pages: each runs as it stands in its own process, and is then used."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.pages import PAGES, TOP, examples, needs_a_host
 
 SECRET = "k3-Vq8_example_secret_of_the_tests"
 USED = {  # page, a part of the example -> code that uses it; a peer has "known"
-    ("README.md", "FastAPI("): """
+    ("docs/fastapi.md", "FastAPI("): """
         import asyncio
 
         async def ask(path, state):
@@ -34,27 +34,25 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
 
         assert asyncio.run(main()) == [b"true", b"false"]
     """,
-    ("README.md", "CACHES ="): """
+    ("docs/django.md", '{"default": {"BACKEND"'): """
         from django.conf import settings
-        settings.configure(CACHES=CACHES, SESSION_ENGINE=SESSION_ENGINE)
-        from importlib import import_module
-        assert import_module(SESSION_ENGINE).SessionStore
+        settings.configure(CACHES=CACHES)
         from django.core.cache import cache
         assert cache.node["known"] == 1
         cache.set("a", [1])
         assert cache.get("a") == [1]
     """,
-    ("README.md", "import Flask\n"): """
+    ("docs/flask.md", "cache.wait_ready()"): """
         assert cache["known"] == 1
     """,
-    ("README.md", "Celery("): """
+    ("docs/jobs.md", "Celery("): """
         assert price(2.0, "USD") == price.apply([2.0, "USD"]).get() == 2.2
         assert cache.stats()["writes"] == 1 and not cache.running
         rate.invalidate("USD")
         with cache:  # as a worker would; a process that never does is warned when it ends
             pass
     """,
-    ("crdtcache/README.md", "cache.web_app("): """
+    ("docs/http.md", "cache.web_app("): """
         import asyncio
 
         said = []
@@ -67,21 +65,22 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         assert said == [200, b"ok\\n"]
         cache.close()
     """,
-    ("crdtcache/README.md", "# Flask-Caching"): """
+    ("docs/flask.md", "# Flask-Caching"): """
         with app.app_context():
             assert cache.cache.node["known"] == 1
             assert cache.set("a", [1]) and cache.get("a") == [1]
     """,
-    ("crdtcache/README.md", "# Django, in settings.py"): """
+    ("docs/django.md", "# Django, in settings.py"): """
         from django.conf import settings
-        CACHES["default"]["OPTIONS"]["listen"] = "0.0.0.0:0"
+        CACHES["default"]["LOCATION"] = CACHES["default"]["LOCATION"].replace("10.0.0.", "127.0.0.")
+        CACHES["default"]["OPTIONS"]["listen"] = "127.0.0.1:0"
         CACHES["default"]["READY_TIMEOUT"] = 0
         settings.configure(CACHES=CACHES)
         from django.core.cache import cache
         cache.set("a", [1])
         assert cache.get("a") == [1] and cache.node.maxsize == 50_000 and cache.node.cluster == "shop"
     """,
-    ("crdtcache/README.md", "# Django and Celery"): """
+    ("docs/django.md", "# Django and Celery"): """
         from django.conf import settings
         default = {"BACKEND": "crdtcache.contrib.django.CrdtCache"}
         settings.configure(CACHES={"default": default, "pages": {**default, "KEY_PREFIX": "pages"}}, ALLOWED_HOSTS="*")

@@ -6,8 +6,9 @@ import nbformat
 from nbclient import NotebookClient
 
 from crdtcache import Node
-from tests.hosts.stage import free_port, until
 from tests.pages import examples
+from tests.ports import free_port
+from tests.system.frameworks.stage import until
 
 CELLS = """
 import os, signal, time, warnings

@@ -1,4 +1,4 @@
-"""Django's own tests sleep for most of their seconds, so they run beside the other tests of this room."""
+"""Django's own cache tests, from its source distribution."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-TOP = Path(__file__).parents[2]
+TOP = Path(__file__).parents[3]
 FETCH = """
 import subprocess, sys, tarfile
 from pathlib import Path
@@ -20,12 +20,12 @@ subprocess.run([*pip, "-d", folder, wanted], check=True)
 with tarfile.open(archive) as packed:
     packed.extractall(folder, [file for file in packed if "/tests/cache/" in file.name], filter="data")
 [tests] = folder.glob("*/tests")
-suite = [sys.executable, "-X", "dev", "-W", "error", "-m", "tests.hosts.django_suite", tests]
+suite = [sys.executable, "-X", "dev", "-W", "error", "-m", "tests.system.frameworks.django_suite", tests]
 sys.exit(subprocess.run(suite).returncode)
 """
 
 
-@pytest.fixture(scope="session", autouse=True)
+@pytest.fixture(scope="session")
 def django_suite(tmp_path_factory):
     """Fetch Django's source distribution and start its cache tests. The first test that needs them waits."""
     folder = tmp_path_factory.mktemp("django")

@@ -1,7 +1,6 @@
-"""Django's own cache tests against the backend: `python -m tests.hosts.django_suite DJANGO_SDIST/tests`.
+"""Django's own cache tests against the backend: `python -m tests.system.frameworks.django_suite DJANGO_SDIST/tests`.
 
 Its backend tests are a mixin for any backend in `CACHES`. Its middleware tests name locmem, and get this backend.
-`LEFT_OUT` lists the tests that are expected to fail, with their reasons. They run too, and must fail.
 """
 
 from __future__ import annotations
@@ -11,15 +10,6 @@ import unittest
 
 BACKEND = "crdtcache.contrib.django.CrdtCache"
 ALONE = "crdtcache:///django-tests?listen=none"  # neither called nor calling: the machine may have other nodes
-
-LEFT_OUT = {
-    "test_data_types": "pickle: stores a function and a class",
-    "test_cache_read_for_model_instance": "pickle: stores a model instance",
-    "test_cache_write_for_model_instance_with_deferred": "pickle: stores a query set",
-    "test_cache_read_for_model_instance_with_deferred": "pickle: stores a query set",
-    "test_add_fail_on_pickleerror": "pickle: wants a PickleError where EncodeError is raised",
-    "test_set_fail_on_pickleerror": "pickle: wants a PickleError where EncodeError is raised",
-}
 
 
 def configured() -> None:
@@ -88,10 +78,7 @@ def main(tests: str) -> int:
     databases = runner.setup_databases()
     result = unittest.TextTestRunner(verbosity=0).run(suite())
     runner.teardown_databases(databases)
-    failed = {case.id().rpartition(".")[2].split()[0] for case, _ in [*result.failures, *result.errors]}
-    print(f"{result.testsRun} run, unexpected: {sorted(failed - set(LEFT_OUT))}")
-    print(f"left out and passing: {sorted(set(LEFT_OUT) - failed)}")
-    return int(failed != set(LEFT_OUT))
+    return int(not result.wasSuccessful())
 
 
 if __name__ == "__main__":

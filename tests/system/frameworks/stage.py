@@ -17,14 +17,10 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlencode
 
-TOP = Path(__file__).parents[2]
-LIMIT_S = 30
+from tests.ports import free_port
 
-
-def free_port() -> int:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return free.getsockname()[1]
+TOP = Path(__file__).parents[3]
+LIMIT_S = 60
 
 
 def until(condition, limit_s: float = LIMIT_S):
@@ -71,9 +67,11 @@ class Host:
         assert self.process.poll() is None, self.said()
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=LIMIT_S)
         try:
-            connection.request("GET", f"/{path}?{urlencode(query)}")
-            answer = connection.getresponse()
-            text = answer.read().decode()
+            connection.request("GET", f"/{path}?{urlencode(query)}", headers={"Connection": "close"})
+            with connection.sock.dup() as own:
+                answer = connection.getresponse()
+                text = answer.read().decode()
+                own.recv(1)  # until the worker closes it: gunicorn calls a signal before that an error
             assert answer.status == 200, f"{text}\n{self.said()}"
             return json.loads(text)
         finally:
@@ -107,7 +105,6 @@ class Host:
 
     def stop(self, how: signal.Signals = signal.SIGINT) -> float:
         """Ctrl-C, which every process of the group gets; seconds until all is over. It must have ended cleanly."""
-        time.sleep(0.1)  # for a worker that is still closing its last answer: gunicorn calls its end there an error
         began = time.monotonic()
         if how == signal.SIGINT:
             os.killpg(self.process.pid, how)

@@ -1,4 +1,4 @@
-"""A Django project in one file, settings and all: `gunicorn -w 2 tests.hosts.app_django`, or this file as manage.py."""
+"""A Django project in one file: `gunicorn -w 2 tests.system.frameworks.app_django`, or this file as manage.py."""
 
 from __future__ import annotations
 

@@ -7,14 +7,15 @@ import os
 import subprocess
 import sys
 
-from tests.hosts.stage import TOP, Host, free_port
+from tests.ports import free_port
+from tests.system.frameworks.stage import TOP, Host
 
-WORKER = ("celery", "-A", "tests.hosts.app_celery", "worker", "-c", "2", "-l", "error", "--without-mingle")
+WORKER = ("celery", "-A", "tests.system.frameworks.app_celery", "worker", "-c", "2", "-l", "error", "--without-mingle")
 AS_ROOT = "error,ignore:You're running the worker with superuser"  # as some machines that run tests do
 
 ASK = """
 import json
-from tests.hosts.app_celery import get, put
+from tests.system.frameworks.app_celery import get, put
 wrote = put.delay("a", "1").get(timeout=30)
 while True:
     answers = [answer.get(timeout=30) for answer in [get.delay("a") for _ in range(8)]]

@@ -1,0 +1,210 @@
+"""The part that the cache backends of frameworks share: signed pickles, and waits for the region.
+
+Code that was written for a central cache takes two things for granted: any object can be stored, and the next request
+sees a change, whichever process serves it. An adapter has the first from `values.pickled`. For the second, it waits one
+round trip wherever an old value would do harm: after a delete, after a session was saved, and in `add`.
+
+Decision: other writes do not wait. A page that another process computes once more is cheaper than a wait in each `set`.
+`ReadYourWritesMiddleware` waits once per request, for applications that need more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final, TypeVar
+
+from crdtcache import ConfigError, CounterError, EncodeError, ValueTooLarge
+from crdtcache.config.units import MAX_MS, seconds
+from crdtcache.contrib.first_use import FirstUse
+from crdtcache.node import parts_of
+from crdtcache.values.pickled import Pickles, in_use
+
+__all__ = ["WAIT_S", "Adapter", "Uncacheable", "may_pickle", "pickles_of", "time_to_live", "wait_of"]
+
+T = TypeVar("T")
+
+WAIT_S: Final = 1.0
+"""The longest wait for the region. As a rule its processes answer within a millisecond."""
+
+_FOR_EVER_S: Final = MAX_MS / 2_000  # a longer timeout might end beyond the last moment that an entry can name
+
+
+class Uncacheable(EncodeError):
+    """A response that cannot be stored whole. The request goes on, and the page is not cached."""
+
+
+class Adapter:
+    """Operations on whole keys, for a backend that sets the attributes below. A `ttl` of None means for ever.
+
+    `_pickles`: None to leave pickling to the node. `_wait_s`: the longest wait for the region; None for no waits.
+    """
+
+    _title = "a cache"  # in the log
+    _first_use: FirstUse
+    _pickles: Pickles | None = None
+    _wait_s: float | None = WAIT_S
+
+    def _prepared(self, key: str, value: Any) -> Any:  # noqa: ARG002
+        """The object to store for `value`."""
+        return value
+
+    def _first_storable(self, key: str, value: Any, plain: Callable[[Any], Any]) -> Any:
+        """`value` if it has an encoding or can be pickled, else `plain(value)`. Raises `Uncacheable`."""
+        node = self._first_use.node()
+        try:
+            parts_of(node).forms.encoded(value, key=key)
+        except EncodeError:
+            value = plain(value)
+            try:
+                parts_of(node).forms.encoded(value, key=key)
+            except EncodeError as error:
+                raise Uncacheable(str(error)) from error
+        return value
+
+    def _get(self, key: str, default: Any) -> Any:
+        before = in_use.set(self._pickles)  # a `with` would add a third to the time of a hit
+        try:
+            return self._first_use.fetch(key, default)
+        finally:
+            in_use.reset(before)
+
+    async def _aget(self, key: str, default: Any) -> Any:
+        with self._signing():
+            return await self._first_use.afetch(key, default)
+
+    def _set(self, key: str, value: Any, ttl: float | None, *, if_present: bool = False) -> bool:
+        """Store `value`, and return whether that was done. If it cannot be kept, the former value is deleted."""
+        node = self._first_use.node()
+        if _is_over(ttl):
+            return node.delete(key) or not if_present
+        before = in_use.set(self._pickles)  # as `_storing`, which would add a third to the time of a write
+        try:
+            value = self._prepared(key, value)  # a `set` without a condition is many times as fast
+            return (node.set(key, value, ttl, if_present=True) if if_present else node.set(key, value, ttl)) is not None
+        except (ValueTooLarge, Uncacheable) as error:
+            parts_of(node).loads.not_stored(self._title, key, error)
+        finally:
+            in_use.reset(before)
+        node.delete(key)
+        return False
+
+    def _add(self, key: str, value: Any, ttl: float | None, *, counts: bool = True) -> bool:
+        """Store `value` unless the key exists. `counts`: 0 and 1 begin a counter, as rate limits mean them."""
+        node = self._first_use.node()
+        if _is_over(ttl):
+            return node.version(key) is None
+        with self._storing(key):
+            won = parts_of(node).waiting.elect(
+                key, self._prepared(key, value), ttl, self._wait_s, counter=counts and _begins(value)
+            )
+            return won or parts_of(node).loads.is_disabled  # as a dummy cache answers; a log-in insists on it
+        return False
+
+    async def _aadd(self, key: str, value: Any, ttl: float | None, *, counts: bool = True) -> bool:
+        await self._first_use.aready()
+        if self._wait_s is None or _is_over(ttl):
+            return self._add(key, value, ttl, counts=counts)
+        node, counter = self._first_use.node(), counts and _begins(value)
+        with self._storing(key):
+            value = self._prepared(key, value)
+            won = await node.aadd(key, value, ttl, confirm="region", timeout=self._wait_s, counter=counter)
+            return won or parts_of(node).loads.is_disabled
+        return False
+
+    def _incr(self, key: str, value: Any, delta: Any, ttl: float | None) -> Any:
+        """Add `delta` to `value`, which `key` holds. Only whole numbers of 64 bits add up over all processes."""
+        node = self._first_use.node()
+        if delta.__class__ is int and value.__class__ in (int, str):
+            try:
+                return node.incr(key, delta, ttl)
+            except CounterError:
+                if value.__class__ is str:
+                    raise
+        total = value + delta
+        with self._signing():
+            node.set(key, total, ttl, keep_ttl=True)
+        return total
+
+    def _wait(self) -> None:
+        """Wait until the processes of the region show all writes of this one."""
+        if self._wait_s is not None:
+            parts_of(self._first_use.node()).waiting.wait_region(self._wait_s)
+
+    def _confirmed(self, write: Callable[[], T]) -> T:
+        """The result of `write`, after a `_wait`. It is faster than the two calls."""
+        if self._wait_s is None:
+            return write()
+        return parts_of(self._first_use.node()).waiting.write_confirmed(write, self._wait_s)
+
+    async def _await(self) -> None:
+        if self._wait_s is not None:
+            await self._first_use.node().areplicated(to="region", timeout=self._wait_s, skip_stalled=True)
+
+    @contextmanager
+    def _signing(self) -> Iterator[None]:
+        before = in_use.set(self._pickles)
+        try:
+            yield
+        finally:
+            in_use.reset(before)
+
+    @contextmanager
+    def _storing(self, key: str) -> Iterator[None]:
+        """A value that cannot be kept ends the `with`. It is counted, and logged once."""
+        try:
+            with self._signing():
+                yield
+        except (ValueTooLarge, Uncacheable) as error:
+            parts_of(self._first_use.node()).loads.not_stored(self._title, key, error)
+
+
+def may_pickle(options: Mapping[str, Any]) -> bool:
+    """Whether the options of a backend allow pickles.
+
+    A codec may encrypt, and a pickle would pass it by. So with a codec, pickles are off unless PICKLE is given.
+    """
+    allowed = options.get("PICKLE", options.get("codec") is None or options.get("pickle_key") is not None)
+    if not isinstance(allowed, bool):
+        raise ConfigError(f"PICKLE={allowed!r}: True or False")
+    return allowed
+
+
+def pickles_of(options: Mapping[str, Any], keys: Callable[[], Iterable[str | bytes]]) -> Pickles | None:
+    """The value for `Adapter._pickles`. `keys` returns the SECRET_KEY of the application and its fallbacks."""
+    if options.get("node") is not None:
+        given = options["node"]._parts.settings  # noqa: SLF001 - `status()` would start the node of a forked child
+        options = {"codec": given.codec, "pickle_key": given.pickle_key, **options}
+    if not may_pickle(options):
+        return Pickles(tuple, "the option PICKLE=True allows signed pickles")
+    return Pickles(keys, "signed pickles need a SECRET_KEY") if options.get("pickle_key") is None else None
+
+
+def wait_of(given: Any, name: str = "WAIT") -> float | None:
+    """The seconds that the option `name` means: True for the default, False or 0 for no waits, or a time."""
+    if given is None or isinstance(given, bool):
+        return WAIT_S if given else None
+    try:
+        return seconds(given, name) or None
+    except (TypeError, ValueError) as error:
+        raise ConfigError(f"{error}; False switches the waits off") from None
+
+
+def time_to_live(timeout: Any) -> float | None:
+    """The seconds of a timeout, or None if it never ends.
+
+    >>> time_to_live("60"), time_to_live(float("inf"))
+    (60.0, None)
+    """
+    if timeout is None:
+        return None
+    span = timeout.total_seconds() if hasattr(timeout, "total_seconds") else float(timeout)
+    return span if span < _FOR_EVER_S else None
+
+
+def _is_over(ttl: float | None) -> bool:
+    return ttl is not None and ttl <= 0
+
+
+def _begins(value: object) -> bool:
+    return value.__class__ is int and value in (0, 1)

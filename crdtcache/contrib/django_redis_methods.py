@@ -1,0 +1,112 @@
+"""The methods that django-redis adds to Django's cache API, and that sites call directly.
+
+Arguments that only tune Redis (`client`, `itersize`) are accepted and have no effect.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any
+
+from crdtcache.contrib.adapter import Adapter
+from crdtcache.node import parts_of
+from crdtcache.server.redis.glob import matcher
+
+if TYPE_CHECKING:
+    from crdtcache.contrib.lock import Lock
+
+__all__ = ["DjangoRedisMethods"]
+
+
+class DjangoRedisMethods(Adapter):
+    """A part of `crdtcache.contrib.django.CrdtCache`, which has the attributes below."""
+
+    key_prefix: str
+    version: int
+    key_func: Callable[[str, str, int], str]
+    make_and_validate_key: Callable[[str, int | None], str]
+    touch: Callable[..., bool]
+
+    def keys(self, search: str, version: int | None = None, **_: object) -> list[str]:
+        """The keys that match a pattern of Redis, such as "user:*". It looks at every key in this process."""
+        return list(self._matching(search, version, None).values())
+
+    def iter_keys(
+        self, search: str, _itersize: object = None, _client: object = None, version: int | None = None, **_: object
+    ) -> Iterator[str]:
+        """As `keys`."""
+        return iter(self.keys(search, version))
+
+    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, **_: object) -> int:
+        """Delete the keys that `keys` finds, everywhere, and return their number. `prefix` replaces KEY_PREFIX."""
+        count = self._first_use.node().delete_many(self._matching(pattern, version, prefix))
+        self._wait()
+        return count
+
+    def _matching(self, pattern: str, version: int | None, prefix: str | None) -> dict[str, str]:
+        """The keys of the node that match, each with the key that the caller knows."""
+        prefix, version = self.key_prefix if prefix is None else prefix, self.version if version is None else version
+        before, found, after = self.key_func("\0", prefix, version).partition("\0")
+        if not found:
+            raise ValueError("keys cannot be searched, because the KEY_FUNCTION of this cache does not keep their text")
+        node, matches = self._first_use.node(), matcher(pattern.encode())
+        known: list[Any] = parts_of(node).reader.known_keys(before)
+        named = {
+            key: key[len(before) :].removesuffix(after)
+            for key in known
+            if isinstance(key, str) and key.startswith(before) and key.endswith(after)
+        }
+        return {key: name for key, name in named.items() if matches(name.encode()) and node.version(key) is not None}
+
+    def ttl(self, key: str, version: int | None = None, **_: object) -> int | None:
+        """The seconds until `key` expires: None if it never does, and 0 if it is missing."""
+        left = self.pttl(key, version)
+        return (left + 500) // 1_000 if left is not None else None
+
+    def pttl(self, key: str, version: int | None = None, **_: object) -> int | None:
+        """As `ttl`, in milliseconds."""
+        try:
+            left = self._first_use.node().ttl(self.make_and_validate_key(key, version))
+        except KeyError:
+            return 0
+        return round(left * 1_000) if left is not None else None
+
+    def expire(self, key: str, timeout: float | timedelta, version: int | None = None, **_: object) -> bool:
+        """As `touch`."""
+        return self.touch(key, timeout, version)
+
+    def pexpire(self, key: str, timeout: float | timedelta, version: int | None = None, **_: object) -> bool:
+        """As `touch`, in milliseconds."""
+        return self.touch(key, timeout if isinstance(timeout, timedelta) else timeout / 1_000, version)
+
+    def expire_at(self, key: str, when: float | datetime, version: int | None = None, **_: object) -> bool:
+        """Let `key` expire at a moment, or at Unix seconds. Returns whether it exists."""
+        return self.touch(key, (when.timestamp() if isinstance(when, datetime) else when) - time.time(), version)
+
+    def pexpire_at(self, key: str, when: float | datetime, version: int | None = None, **_: object) -> bool:
+        """As `expire_at`, in Unix milliseconds."""
+        return self.expire_at(key, when if isinstance(when, datetime) else when / 1_000, version)
+
+    def persist(self, key: str, version: int | None = None, **_: object) -> bool:
+        """Let `key` never expire. Returns whether it had a timeout."""
+        return bool(self.pttl(key, version)) and self.touch(key, None, version)
+
+    def lock(
+        self,
+        key: str,
+        version: int | None = None,
+        timeout: float | None = None,
+        sleep: float = 0.1,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        thread_local: bool = True,
+        **_: Any,
+    ) -> Lock:
+        """A lock among the connected processes of this region, for `with` or `acquire`: see `Lock`."""
+        from crdtcache.contrib.lock import Lock  # it imports redis-py, if that is there
+
+        name = self.make_and_validate_key(key, version)
+        waits = {"blocking": blocking, "thread_local": thread_local}
+        return Lock(self._first_use, self._wait_s, name, timeout, sleep, blocking_timeout=blocking_timeout, **waits)

@@ -1,0 +1,82 @@
+"""The settings of a Django site that concern its caches: the node of an alias, the keys for pickles, session keys."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from functools import cache
+from typing import Any, Final
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
+
+from crdtcache.config.settings import ARGUMENTS
+from crdtcache.contrib.adapter import Adapter, may_pickle
+from crdtcache.contrib.first_use import FirstUse, shared
+from crdtcache.contrib.locations import PRIVATE, Location
+
+__all__ = ["is_session", "node_of", "node_options", "secret_keys"]
+
+_OWN_NAMES: Final = {"MAX_ENTRIES": "maxsize"}  # Django's name of an option -> ours
+_NOT_FOR_THE_NODE: Final = ("PICKLE", "WAIT", "CULL_FREQUENCY")  # eviction is exact here
+_SESSIONS: Final = "django.contrib.sessions.cache"  # the keys of `cached_db` begin with it too
+
+#: Django keeps here the settings that were read, until they change. An attribute takes as long as a hit.
+_read_settings = vars(settings)
+
+
+def secret_keys() -> list[str | bytes]:
+    """SECRET_KEY and its fallbacks, as they are now; none if the site has no key."""
+    try:
+        return [settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS]
+    except ImproperlyConfigured:
+        return []
+
+
+def node_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """The arguments of `Node` in the OPTIONS of an alias."""
+    found = {_OWN_NAMES.get(name, name): value for name, value in options.items() if name not in _NOT_FOR_THE_NODE}
+    if unknown := [name for name in found if name not in ARGUMENTS]:
+        raise ImproperlyConfigured(
+            f"OPTIONS of a crdtcache in CACHES has {', '.join(unknown)}: remove what belonged to the former backend. "
+            f"Known are PICKLE, WAIT, MAX_ENTRIES and the arguments of Node: {', '.join(ARGUMENTS)}"
+        )
+    return {"pickle_key": secret_keys, **found} if may_pickle(options) else {**found, "pickle_key": None}
+
+
+def node_of(url: str, options: Mapping[str, Any], ready_timeout: float) -> FirstUse:
+    """The node for a LOCATION and these arguments. Each process of `manage.py test --parallel` has a private one."""
+    worker = getattr(sys.modules.get("django.test.runner"), "_worker_id", 0)
+    # The command line tells it before the workers exist, when modules with cached functions are imported.
+    if worker or (sys.argv[1:2] == ["test"] and any(argument.startswith("--parallel") for argument in sys.argv)):
+        return shared(url, {**options, **PRIVATE}, ready_timeout)
+    return shared(url, options, ready_timeout, _locations())
+
+
+def _locations() -> list[Location]:
+    """Those of all aliases with this backend, the default one first."""
+    aliases = sorted(settings.CACHES.items(), key=lambda alias: alias[0] != "default") if settings.configured else []
+    return [
+        (params.get("LOCATION", ""), node_options(params.get("OPTIONS", {})))
+        for _, params in aliases
+        if _is_ours(params.get("BACKEND", ""))
+    ]
+
+
+@cache
+def _is_ours(backend: str) -> bool:
+    try:
+        return issubclass(import_string(backend), Adapter)
+    except (ImportError, TypeError):
+        return False
+
+
+def is_session(key: object) -> bool:
+    """Whether a session engine has made `key`: one of Django's, or a subclass with a prefix of its own."""
+    try:
+        engine = sys.modules.get(_read_settings.get("SESSION_ENGINE") or settings.SESSION_ENGINE)
+    except ImproperlyConfigured:
+        engine = None
+    own = getattr(getattr(engine, "SessionStore", None), "cache_key_prefix", None)
+    return isinstance(key, str) and key.startswith((_SESSIONS, own) if own and isinstance(own, str) else _SESSIONS)

@@ -1,0 +1,89 @@
+"""Several caches of one application at the same hosts, as the databases /0 and /1 of Redis.
+
+One port serves one cluster. So the first cluster of an application keeps its ports, and each further one adds an offset
+to all of them. The offset comes from the name of the cluster, so every process computes the same.
+"""
+
+from __future__ import annotations
+
+import os
+import zlib
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+from urllib.parse import quote
+
+from crdtcache.config.addresses import ANY, DEFAULT_PORT, Address, parse, parse_peers
+from crdtcache.config.settings import ARGUMENTS
+from crdtcache.config.sources import from_env, from_url
+
+__all__ = ["PRIVATE", "Location", "moved"]
+
+Location: TypeAlias = tuple[str | None, Mapping[str, Any]]
+"""A URL, or None for the CRDTCACHE_ variables, and the arguments of `Node` that override it."""
+
+PRIVATE: Final = {
+    **dict.fromkeys(("peers", "listen", "advertise", "path", "resp", "http")),
+    "durability": "fast",
+    "one_copy_per_host": False,
+    "follow": False,
+}
+"""The arguments that keep a cache inside its process."""
+
+_OFFSETS: Final = range(2, 202)  # 1 would be the usual web port
+
+
+def moved(location: Location, all_locations: Sequence[Location]) -> dict[str, Any]:
+    """The arguments that move `location` out of the way of earlier clusters with the same peers; often none.
+
+    >>> pages, sessions = ("crdtcache://10.0.0.1:7000/pages", {}), ("crdtcache://10.0.0.1:7000/sessions", {})
+    >>> moved(pages, [pages, sessions]), moved(sessions, [pages, sessions])["peers"]
+    ({}, ['10.0.0.1:7...'])
+    """
+    if all(each == location for each in all_locations):
+        return {}
+    own = _arguments(location)
+    rivals = [each for each in map(_arguments, all_locations) if _seeds(each) & _seeds(own)]
+    offsets: dict[str, int] = {}
+    for cluster in dict.fromkeys(each["cluster"] for each in rivals):
+        start = zlib.crc32(cluster.encode("utf-8", "replace")) % len(_OFFSETS)
+        free = (offset for offset in (*_OFFSETS[start:], *_OFFSETS[:start]) if offset not in offsets.values())
+        offsets[cluster] = next(free) if offsets else 0
+    offset = offsets.get(own["cluster"])
+    return _shifted(own, offset, [each for each in rivals if each["cluster"] != own["cluster"]]) if offset else {}
+
+
+def _arguments(location: Location) -> dict[str, Any]:
+    url, options = location
+    given = {"cluster": "default", "listen": "auto", **(from_url(url) if url else from_env("CRDTCACHE_", os.environ))}
+    given.update(options)
+    for name in ("peers", "cluster", "listen"):
+        given[name] = ARGUMENTS[name].checked(given.get(name), name)
+    return given
+
+
+def _seeds(arguments: Mapping[str, Any]) -> set[object]:
+    peers = arguments["peers"] or ()
+    return {peers} if callable(peers) else set(parse_peers(peers))
+
+
+def _shifted(own: Mapping[str, Any], offset: int, others: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    def shift(address: Address) -> str:
+        return str(address._replace(port=address.port + offset if address.port else 0))
+
+    def shift_all(peers: Iterable[str]) -> list[str]:
+        return [shift(address) for address in parse_peers(peers)]
+
+    peers, listen = own["peers"], own["listen"]
+    found: dict[str, Any] = {"peers": (lambda: shift_all(peers())) if callable(peers) else shift_all(peers)}
+    if listen == "auto":
+        local = not callable(peers) and all(address.loopback for address in parse_peers(peers))
+        found["listen"] = shift(Address("localhost" if local else ANY, DEFAULT_PORT))
+    elif listen is not None:
+        found["listen"] = shift(parse(listen, "listen=", lowest_port=0))
+    if own.get("advertise"):
+        found["advertise"] = shift(parse(own["advertise"], "advertise="))
+    for name in ("path", "resp", "http"):  # each belongs to one cluster
+        if own.get(name) is not None and any(other.get(name) == own[name] for other in others):
+            found[name] = Path(own[name], f"cluster-{quote(own['cluster'], safe='')}") if name == "path" else None
+    return found

@@ -1,0 +1,117 @@
+"""Read your writes: a response is sent when all processes of the region show what its request has written.
+
+    app = ReadYourWritesASGI(app, cache)                 # FastAPI, Starlette, Quart, Litestar
+    app.wsgi_app = ReadYourWritesWSGI(app.wsgi_app)      # Flask, with Flask-Caching
+
+`cache` is a `Node`. Without it, the middleware waits for the nodes of all adapters of this process, and for that of
+`crdtcache.contrib.fastapi.lifespan`. Django has `crdtcache.contrib.django.ReadYourWritesMiddleware`.
+
+Decision: a request counts as a writer if the node has written while it ran. To tell the writes of concurrent requests
+apart, each `set` would have to look up its request. So a request that only reads may wait for a neighbour's write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapping
+from typing import Any, TypeAlias
+
+from crdtcache import Node
+from crdtcache.config.units import Seconds, seconds
+from crdtcache.contrib.adapter import WAIT_S
+from crdtcache.contrib.first_use import adapted_nodes
+from crdtcache.node import parts_of
+
+__all__ = ["ReadYourWritesASGI", "ReadYourWritesWSGI"]
+
+_Message: TypeAlias = MutableMapping[str, Any]
+_Send: TypeAlias = Callable[[_Message], Awaitable[None]]
+
+
+class Writes:
+    """The writes since a request began, on `node` or else on the nodes of all adapters."""
+
+    def __init__(self, node: Node[Any, Any] | None, wait_s: float, also: Node[Any, Any] | None = None) -> None:
+        self._nodes = (lambda: [node]) if node is not None else lambda: [*adapted_nodes(), also]
+        self._wait_s = wait_s
+        self._seen: dict[Node[Any, Any], int] = {}
+        self._writers()
+
+    def wait(self) -> None:
+        """Wait for the region, if there are writes that were not waited for."""
+        for node in self._writers():
+            parts_of(node).waiting.wait_region(self._wait_s)
+
+    async def await_(self) -> None:
+        """As `wait`, in an event loop."""
+        for node in self._writers():
+            await node.areplicated(to="region", timeout=self._wait_s, skip_stalled=True)
+
+    def _writers(self) -> list[Node[Any, Any]]:
+        before = self._seen
+        self._seen = {node: parts_of(node).state.written().stamp for node in self._nodes() if node is not None}
+        return [node for node, stamp in self._seen.items() if stamp != before.get(node, 0)]
+
+
+class ReadYourWritesASGI:
+    """ASGI middleware. It waits at most `timeout` before the headers are sent, and before the end of a stream."""
+
+    def __init__(
+        self, app: Callable[..., Awaitable[None]], node: Node[Any, Any] | None = None, timeout: Seconds = WAIT_S
+    ) -> None:
+        self._app = app
+        self._node = node
+        self._wait_s = seconds(timeout)
+
+    async def __call__(self, scope: _Message, receive: Callable[[], Awaitable[_Message]], send: _Send) -> None:
+        """Serve one connection."""
+        if scope["type"] != "http":
+            await self._app(scope, receive, send)
+            return
+        writes = Writes(self._node, self._wait_s, scope.get("state", {}).get("crdtcache"))
+        streams = False
+
+        async def send_later(message: _Message) -> None:
+            nonlocal streams
+            more = bool(message.get("more_body"))
+            if message["type"] == "http.response.start" or (streams and not more):
+                await writes.await_()
+            streams = more
+            await send(message)
+
+        await self._app(scope, receive, send_later)
+
+
+class ReadYourWritesWSGI:
+    """WSGI middleware. It waits at most `timeout` before the headers are sent, and before the end of a stream."""
+
+    def __init__(
+        self, app: Callable[..., Iterable[bytes]], node: Node[Any, Any] | None = None, timeout: Seconds = WAIT_S
+    ) -> None:
+        self._app = app
+        self._node = node
+        self._wait_s = seconds(timeout)
+
+    def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        """Serve one request."""
+        writes = Writes(self._node, self._wait_s)
+        body = self._app(environ, start_response)
+        writes.wait()
+        files = environ.get("wsgi.file_wrapper")
+        whole = isinstance(body, (list, tuple)) or (isinstance(files, type) and isinstance(body, files))
+        return body if whole else _Stream(body, writes)  # the server knows the first two, and sends them faster
+
+
+class _Stream:
+    """A body that may write while it is made. A generator would not close the body if it is never started."""
+
+    def __init__(self, body: Iterable[bytes], writes: Writes) -> None:
+        self._body = body
+        self._writes = writes
+        self.close: Callable[[], object] = getattr(body, "close", lambda: None)
+
+    def __iter__(self) -> Iterator[bytes]:
+        for number, part in enumerate(self._body):
+            if not number:
+                self._writes.wait()
+            yield part
+        self._writes.wait()

@@ -1,0 +1,122 @@
+"""Lets cached functions, `writes` and `invalidates` follow the transactions of SQLAlchemy's sessions.
+
+    from crdtcache.contrib.sqlalchemy import follow_sessions
+    follow_sessions()
+
+This holds for all sessions of the process, `AsyncSession` and SQLModel's included, and for all nodes. A caller works in
+the transaction of a session if it has used the session in this thread or task, or if it passes the session, or one of
+its objects, to the decorated function. For a `Connection` without a session, use `with cache.deferred():`.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterable
+from typing import Any, Final
+
+try:
+    from sqlalchemy import Engine, event
+    from sqlalchemy.orm import Session, object_session
+except ImportError as error:
+    raise ImportError(f"crdtcache.contrib.sqlalchemy needs SQLAlchemy ({error}): pip install sqlalchemy") from error
+
+from crdtcache.loading.transactions import Transaction, finders
+from crdtcache.values.libraries import is_mapped
+
+__all__ = ["follow_sessions"]
+
+_NAME: Final = "_crdtcache_transaction"
+_by_connection: Final[weakref.WeakKeyDictionary[Any, Transaction]] = weakref.WeakKeyDictionary()
+
+
+class _OfSession(Transaction):
+    """The outermost transaction of a session. It does not keep alive a session that was dropped without `close`."""
+
+    def __init__(self, session: Any) -> None:
+        super().__init__()
+        self._session = weakref.ref(session)
+        self.committed = False
+        self.connections: list[Any] = []
+
+    def is_open(self) -> bool:
+        return not self.ended and self._session() is not None
+
+    def is_dirty(self) -> bool:
+        session = self._session()
+        return super().is_dirty() or (session is not None and bool(session.new or session.deleted or session.dirty))
+
+
+def follow_sessions() -> None:
+    """Follow the transactions that sessions begin from now on. A second call changes nothing."""
+    if _in_arguments in finders:
+        return
+    finders.append(_in_arguments)
+    event.listen(Session, "after_transaction_create", _created)
+    event.listen(Session, "after_begin", _connected)
+    event.listen(Session, "after_attach", lambda session, _: _enter(session))
+    event.listen(Session, "after_commit", _committed)
+    event.listen(Session, "after_transaction_end", _ended)
+    event.listen(Engine, "handle_error", _failed)
+
+
+def _of(session: Any) -> _OfSession | None:
+    return getattr(session, _NAME, None)
+
+
+def _enter(session: Any) -> None:
+    if (transaction := _of(session)) is not None:
+        transaction.enter()
+
+
+def _in_arguments(arguments: Iterable[Any]) -> None:
+    """FastAPI runs a dependency and its endpoint in different contexts."""
+    for argument in arguments:
+        kind = type(argument)
+        if is_mapped(kind):
+            _enter(object_session(argument))
+        elif issubclass(kind, Session):
+            _enter(argument)
+        elif hasattr(kind, "sync_session_class"):
+            _enter(argument.sync_session)
+
+
+def _created(session: Any, created: Any) -> None:
+    if created.parent is None:
+        setattr(session, _NAME, _OfSession(session))
+    _enter(session)
+
+
+def _connected(session: Any, _transaction: Any, connection: Any) -> None:
+    transaction = _of(session)
+    if transaction is None or connection in (each() for each, _ in transaction.connections):
+        return
+
+    def note(_connection: Any, _cursor: Any, statement: str, *_: object) -> None:
+        transaction.note(statement)
+
+    event.listen(connection, "before_cursor_execute", note)
+    transaction.connections.append((weakref.ref(connection), note))
+    _by_connection[connection] = transaction
+
+
+def _failed(context: Any) -> None:
+    """PostgreSQL answers a later COMMIT by rolling back, without an error."""
+    if context.connection is not None and (transaction := _by_connection.get(context.connection)) is not None:
+        transaction.intact = False
+
+
+def _committed(session: Any) -> None:
+    transaction = _of(session)
+    if transaction is not None and not session.in_nested_transaction():
+        transaction.committed = True
+
+
+def _ended(session: Any, ended: Any) -> None:
+    transaction = _of(session)
+    if transaction is None or ended.parent is not None:
+        return
+    setattr(session, _NAME, None)
+    for connection, note in transaction.connections:
+        if connection() is not None:
+            event.remove(connection(), "before_cursor_execute", note)
+    transaction.end(committed=transaction.committed)

@@ -1,0 +1,24 @@
+"""A Celery app whose tasks use Django's cache. Tasks and results are files in the folder that TASKS names."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from celery import Celery
+from django.conf import settings
+from django.core.cache import cache
+
+settings.configure(CACHES={"default": {"BACKEND": "crdtcache.contrib.django.CrdtCache"}})
+folder = Path(os.environ["TASKS"])
+app = Celery("tests", broker="filesystem://")
+app.conf.broker_transport_options = {
+    "data_folder_in": str(folder),
+    "data_folder_out": str(folder),
+    "control_folder": str(folder / "control"),
+}
+
+
+@app.task
+def render(item: int) -> None:
+    cache.set(f"report:{item}", "x" * 1_000_000)

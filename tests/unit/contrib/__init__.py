@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.contrib`. Those with real servers are in `tests/system/frameworks`."""
