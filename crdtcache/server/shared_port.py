@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import errno
+import hashlib
 import logging
-import os
 import socket
 import ssl
-import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
+
+import trio
 
 from crdtcache.config.ports import PortAddress
 from crdtcache.errors import ConfigError
+from crdtcache.network.conditions import Conditions
+from crdtcache.process.system import close_here
 
-__all__ = ["RETRY_S", "SharedPort", "close_here"]
+__all__ = ["RETRY_S", "SharedPort"]
 
 RETRY_S: Final = 1.0  # between two attempts to take a port over
 _RELOAD_S: Final = 60.0  # between two readings of the certificate
+_FAILED_S: Final = 5.0  # the same after a reading that failed: a renewal may have been half done
 
 _log = logging.getLogger("crdtcache")
 
@@ -34,10 +39,10 @@ class SharedPort:
         self.address = ""  # the "host:port" where it listens, once open
         self.port = 0
         self.sockets: list[socket.socket] = []  # empty while another worker has the port
-        self.tls: ssl.SSLContext | None = None
+        self.tls: ssl.SSLContext | None = None  # for the next connection; a renewal replaces it
         self._waits = waits
         self._argument, self._given, self._clients = argument, given, clients
-        self._loaded_s = 0.0  # when the certificate was read
+        self._fingerprint = b""  # of the files that `tls` was built from
 
     def open(self, *, shared: bool) -> None:
         """Listen. `shared`: another worker of this service may have the port; then `bind` takes it over later.
@@ -45,10 +50,8 @@ class SharedPort:
         Raises `ConfigError`, with nothing left open.
         """
         given, named = self._given, f"{self._argument}={str(self._given)!r}"
-        if given.cert:
-            self.tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-            if problem := self._load_certificate(self.tls):
-                raise ConfigError(f"{named}: {problem}")
+        if given.cert and (problem := self._load_certificate()):
+            raise ConfigError(f"{named}: {problem}")
         try:
             self.bind()
         except OSError as failure:
@@ -60,7 +63,7 @@ class SharedPort:
     def bind(self) -> None:
         """Listen now. Raises OSError, with nothing left open."""
         if self._waits():
-            raise OSError(errno.EADDRINUSE, "the full node of this host is to have the port")
+            raise OSError(errno.EADDRINUSE, "the replica of this host is to have the port")
         host, port = self._given.address
         port = port or self.port  # after a failure, the same one again
         if self._given.address.wildcard:
@@ -86,21 +89,31 @@ class SharedPort:
         self.address = str(self._given.address._replace(port=port))
         _log.info("serving %s at %s", self._clients, self.address)
 
-    def renew_certificate(self) -> None:
-        """Read the certificate again if that was not done for a while, because it may have been renewed."""
-        if self.tls is not None and time.monotonic() > self._loaded_s + _RELOAD_S:
-            self._load_certificate(self.tls)
+    async def renew_certificate(self, conditions: Conditions) -> None:
+        """Follow the files of the certificate until cancelled. While they are unusable, the former one stays in use."""
+        case, subject = f"{self._argument}-certificate", f"the certificate for {self._clients}"
+        problem = ""
+        while self.tls is not None:
+            await trio.sleep(min(_RELOAD_S, _FAILED_S) if problem else _RELOAD_S)
+            if problem := self._load_certificate():
+                conditions.begin(case, f"{subject} cannot be renewed, so the former one stays in use: {problem}")
+            else:
+                conditions.end(case, f"{subject} is renewed")
 
-    def _load_certificate(self, tls: ssl.SSLContext) -> str:
-        """Read the certificate. Returns the problem, if there is one."""
-        self._loaded_s = time.monotonic()
+    def _load_certificate(self) -> str:
+        """Replace `tls` if the files have changed. Returns the problem, if there is one.
+
+        OpenSSL takes the certificate into a context before it reads the key. So a context in use is never changed.
+        """
         cert, key = self._given.cert, self._given.key
         try:
-            tls.load_cert_chain(cert, key)
+            fingerprint = hashlib.sha256(Path(cert).read_bytes() + Path(key).read_bytes()).digest()
+            if fingerprint != self._fingerprint:  # a new context cannot resume the TLS sessions of the old one
+                tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+                tls.load_cert_chain(cert, key, password=_refuse_password)
+                self.tls, self._fingerprint = tls, fingerprint
         except (OSError, ValueError) as failure:
-            problem = f"cert={cert!r}, key={key!r}: {failure}"
-            _log.warning("the certificate for %s cannot be read: %s", self._clients, problem)
-            return problem
+            return f"cert={cert!r}, key={key!r}: {failure}"
         return ""
 
     def abandon(self) -> None:
@@ -110,8 +123,6 @@ class SharedPort:
             close_here(listener)
 
 
-def close_here(sock: socket.socket) -> None:
-    """Close `sock` in this process only, whatever other objects hold it."""
-    number = sock.detach()
-    if number >= 0:
-        os.close(number)
+def _refuse_password() -> bytes:
+    """Without this callback, OpenSSL would ask at the terminal and block the thread of the network."""
+    raise ValueError("the key is encrypted; store it without a passphrase")

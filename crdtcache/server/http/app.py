@@ -17,11 +17,11 @@ from typing import Any, TypeAlias
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
-from starlette.routing import Mount, Route, Router
+from starlette.routing import Route, Router
 from starlette.types import ASGIApp
 
 from crdtcache.server.http.dashboard import Dashboard
-from crdtcache.server.http.guard import Guard
+from crdtcache.server.http.guard import Gatekeeper
 from crdtcache.server.http.keys import KeyResource
 from crdtcache.server.http.metrics import exposition
 from crdtcache.server.http.workers import ask_workers
@@ -33,7 +33,7 @@ Ask: TypeAlias = Callable[[dict[str, Any]], dict[str, Any]]
 
 
 def web_app(ask: Ask, keys: KeyResource, token: bytes, *, local: bool) -> ASGIApp:
-    """The app of one node. `token`, `local`: as in `Guard`."""
+    """The app of one node. `token`, `local`: as in `Gatekeeper`."""
 
     async def health(_request: Request) -> Response:
         return PlainTextResponse("ok\n")
@@ -65,8 +65,10 @@ def web_app(ask: Ask, keys: KeyResource, token: bytes, *, local: bool) -> ASGIAp
 
     async def list_keys(request: Request) -> Response:
         limit = request.query_params.get("limit", "1000")
+        if not limit.isdecimal():
+            return _answer({"error": "limit= is a whole number, such as 1000"})
         prefix = request.query_params.get("prefix", "")
-        return _answer(ask({"do": "keys", "prefix": prefix, "limit": int(limit[:18]) if limit.isdecimal() else limit}))
+        return _answer(ask({"do": "keys", "prefix": prefix, "limit": int(limit[:18])}))
 
     dashboard = Dashboard(ask)
     guarded = Router(
@@ -77,17 +79,12 @@ def web_app(ask: Ask, keys: KeyResource, token: bytes, *, local: bool) -> ASGIAp
             Route("/status", status),
             Route("/inspect", inspect),
             Route("/keys", list_keys),
-            Route("/keys/{key:path}", keys.answer, methods=["GET", "PUT", "DELETE"]),
         ],
         redirect_slashes=False,
+        default=keys,
     )
-    return Router(
-        [
-            Route("/healthz", health),
-            Route("/readyz", readiness),
-            Mount("/", Guard(guarded, token, local=local)),
-        ]
-    )
+    probes = [Route("/healthz", health), Route("/readyz", readiness)]
+    return Router(probes, redirect_slashes=False, default=Gatekeeper(guarded, token, local=local))
 
 
 def _answer(answer: dict[str, Any]) -> Response:

@@ -17,13 +17,14 @@ import secrets
 from typing import Final
 from urllib.parse import urlsplit
 
-from starlette.datastructures import Headers, MutableHeaders
+from starlette.datastructures import MutableHeaders
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from crdtcache.config.addresses import Address
+from crdtcache.server.http.fields import fields_of
 
-__all__ = ["Guard"]
+__all__ = ["Gatekeeper"]
 
 _HEADERS: Final = {
     "cache-control": "no-store",
@@ -36,7 +37,7 @@ _HEADERS: Final = {
 }
 
 
-class Guard:
+class Gatekeeper:
     """Passes requests on to `app`, or refuses them.
 
     `token`: callers need it if it is not empty. `local`: only this machine can reach the app. Otherwise all requests
@@ -58,10 +59,10 @@ class Guard:
                     headers.setdefault(name, value)
             await send(message)
 
-        refusal = self._refusal(scope["method"], Headers(scope=scope)) if scope["type"] == "http" else None
+        refusal = self._refusal(scope["method"], fields_of(scope)) if scope["type"] == "http" else None
         await (refusal or self._app)(scope, receive, send_safely)
 
-    def _refusal(self, method: str, headers: Headers) -> Response | None:
+    def _refusal(self, method: str, headers: dict[str, str]) -> Response | None:
         if _comes_from_another_site(method, headers):
             return _refused(403, "a page of another site may not use this cache")
         if self._token:
@@ -80,7 +81,7 @@ def _refused(status: int, text: str, headers: dict[str, str] | None = None) -> R
     return PlainTextResponse(f"{text}\n", status, headers)
 
 
-def _comes_from_another_site(method: str, headers: Headers) -> bool:
+def _comes_from_another_site(method: str, headers: dict[str, str]) -> bool:
     site = headers.get("sec-fetch-site")
     if site is not None:  # a page cannot forge this header
         follows_link = method == "GET" and (headers.get("sec-fetch-mode"), headers.get("sec-fetch-dest")) == (
@@ -99,7 +100,7 @@ def _names_this_machine(host: str) -> bool:
         return False
 
 
-def _shows(headers: Headers, token: bytes) -> bool:
+def _shows(headers: dict[str, str], token: bytes) -> bool:
     kind, _, given = headers.get("authorization", "").partition(" ")
     shown = given.strip().encode("latin-1")
     if kind.lower() == "basic":

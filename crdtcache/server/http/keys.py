@@ -9,6 +9,8 @@ clients and threads of one node: another node may write at the same time, and th
 
 Decision: a response says `no-cache`, because any node may change the value before it expires. So a client that keeps
 it asks again, with `If-None-Match: VERSION`.
+
+Decision: this is an ASGI app that reads the path itself. Starlette's patterns take the path `a%0A` for the key `a`.
 """
 
 from __future__ import annotations
@@ -16,48 +18,63 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Final
 
-from starlette.datastructures import Headers
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import PlainTextResponse, Response
+from starlette.types import Receive, Scope, Send
+from starlette.websockets import WebSocketClose
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import Key, Version
+from crdtcache.core.entry import Version
+from crdtcache.process.loops import in_thread
+from crdtcache.process.wait import await_until
+from crdtcache.server.http.fields import fields_of, has_tag
 from crdtcache.server.redis.conversion import text_of
-from crdtcache.server.redis.keyspace import Keyspace
+from crdtcache.server.redis.keyspace import Keyspace, LoadingError
 from crdtcache.server.redis.replies import CommandError
 
 __all__ = ["KeyResource"]
 
 _MEDIA: Final[dict[type, str]] = {bytes: "application/octet-stream", dict: "application/json", list: "application/json"}
 _TIME_TO_LIVE: Final = re.compile(r"(?<![\w-])max-age\s*=\s*\"?(\d{1,15})(?![\w.])")
+_PATH: Final = "/keys/"
+_METHODS: Final = ("GET", "HEAD", "PUT", "DELETE")
+_SETTLE_S: Final = 10.0  # as `fetch` by default
 _DISABLED: Final = "this process has disabled its cache for now\n"
 
 
 class KeyResource:
-    """Answers requests for one key. `change` calls a function of the clocks under the lock of the node.
+    """Answers requests for one key. `change` calls a function of the clocks under the lock of the node."""
 
-    `recall`: called with each key before that, because another process of this host may hold it.
-    """
-
-    def __init__(
-        self,
-        space: Keyspace,
-        change: Callable[[Callable[[Reading], Response], Response], Response],
-        recall: Callable[[Key], object],
-    ) -> None:
+    def __init__(self, space: Keyspace, change: Callable[[Callable[[Reading], Response], Response], Response]) -> None:
         self._space = space
-        self._recall = recall
         self._change = change
 
-    async def answer(self, request: Request) -> Response:
-        """Answer a GET, HEAD, PUT or DELETE."""
-        key: str = request.path_params["key"]
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a request for any path that is no other page."""
+        if scope["type"] != "http":
+            await WebSocketClose()(scope, receive, send)
+            return
+        path: str = scope["path"]
+        if path.startswith(f"{scope.get('root_path', '')}/"):  # the app may be mounted in another one
+            path = path.removeprefix(scope.get("root_path", ""))
+        if not path.startswith(_PATH):
+            response = _said(404, "Not Found")
+        elif scope["method"] not in _METHODS:
+            response = _said(405, "Method Not Allowed", {"allow": ", ".join(_METHODS)})
+        else:
+            response = await self._respond(Request(scope, receive), path.removeprefix(_PATH))
+        await response(scope, receive, send)
+
+    async def _respond(self, request: Request, key: str) -> Response:
         if "\N{REPLACEMENT CHARACTER}" in key:
             return _said(400, "a key in a URL is UTF-8 with %xx for all but letters and digits")
-        body = bytearray()
+        body, fields = bytearray(), fields_of(request.scope)
         if request.method == "PUT":
+            if (refusal := _unusable_body(fields)) is not None:
+                return refusal
             try:
                 async with aclosing(request.stream()) as parts:
                     async for part in parts:
@@ -70,35 +87,54 @@ class KeyResource:
         def at_once(reading: Reading) -> Response:
             self._space.begin(reading)
             try:
-                return self._answer(request.method, request.headers, key.encode(), bytes(body))
+                return self._answer(request.method, fields, key.encode(), bytes(body))
+            except LoadingError:
+                return _said(503, "this node is being filled, or is changing its upstream", {"retry-after": "1"})
             except CommandError as error:
                 return _said(406, str(error))
             finally:
                 self._space.end()
 
-        self._recall(self._space.key(key.encode()))
-        return self._change(at_once, PlainTextResponse(_DISABLED, 503))
+        response = await self._with_key(key, at_once)
+        if "retry-after" in response.headers and await await_until(self._space.is_settled, _SETTLE_S):
+            response = await self._with_key(key, at_once)
+        return response
 
-    def _answer(self, method: str, headers: Headers, name: bytes, body: bytes) -> Response:
+    async def _with_key(self, name: str, answer: Callable[[Reading], Response]) -> Response:
+        """Call `answer` under the lock. The event loop goes on while a follower asks for the key."""
+        key = self._space.key(name.encode())
+        if self._space.lacks(key):
+            await in_thread(partial(self._space.bring, [key]))
+        return self._change(answer, PlainTextResponse(_DISABLED, 503))
+
+    def _answer(self, method: str, fields: dict[str, str], name: bytes, body: bytes) -> Response:
         tag = self._tag(name)
-        if (refusal := _precondition(method, headers, tag)) is not None:
+        if method in ("GET", "HEAD"):
+            return self._get(fields, name, tag)
+        if (refusal := _other_version(fields, tag)) is not None:
             return refusal
+        if has_tag(fields.get("if-none-match", ""), tag, weak=True):
+            return _said(412, "it is here")
         if method == "PUT":
-            return self._put(headers, name, body, is_new=not tag)
-        if method == "DELETE":
-            self._space.delete(name)
-            return Response(status_code=204)
+            return self._put(fields, name, body, is_new=not tag)
+        self._space.delete(name)
+        return Response(status_code=204)
+
+    def _get(self, fields: dict[str, str], name: bytes, tag: str) -> Response:
+        """Preconditions count only if the answer without them would be 200 (RFC 9110, section 13.2.1)."""
         found = self._space.find(name)
         self._space.count(self._space.key(name), hit=found is not None)
         if found is None:
             return _said(404, "not here; inspect?key=... says why")
         value, expires = found
+        text = text_of(value)
+        if (refusal := _other_version(fields, tag)) is not None:
+            return refusal
         age = f", max-age={(expires - self._space.now_ms) // 1_000}" if expires else ""
-        return Response(
-            text_of(value),
-            media_type=_MEDIA.get(type(value), "text/plain"),
-            headers={"etag": tag, "cache-control": f"no-cache{age}"},
-        )
+        headers = {"etag": tag, "cache-control": f"no-cache{age}"}
+        if has_tag(fields.get("if-none-match", ""), tag, weak=True):
+            return Response(status_code=304, headers=headers)
+        return Response(text, media_type=_MEDIA.get(type(value), "text/plain"), headers=headers)
 
     def _tag(self, name: bytes) -> str:
         """The version of `name` as an ETag; "" if it is missing."""
@@ -109,33 +145,35 @@ class KeyResource:
         *_, total = version  # of a counter
         return f'"{Version(*version[:2])}{"" if total is None else f".{total!r}"}"'
 
-    def _put(self, headers: Headers, name: bytes, body: bytes, *, is_new: bool) -> Response:
-        wish, expires = headers.get("cache-control", "").lower(), None
+    def _put(self, fields: dict[str, str], name: bytes, body: bytes, *, is_new: bool) -> Response:
+        wish, expires = fields.get("cache-control", "").lower(), None
         if "max-age" in wish:
             found = _TIME_TO_LIVE.search(wish)
             if found is None:
                 return _said(400, f"Cache-Control: {wish}: write the seconds, as in max-age=3600")
             expires = self._space.now_ms + int(found[1]) * 1_000
         self._space.put(name, body, expires)
-        return Response(status_code=201 if is_new else 204, headers={"etag": self._tag(name)})
+        tag = self._tag(name)  # with max-age=0 there is none
+        return Response(status_code=201 if is_new and tag else 204, headers={"etag": tag} if tag else None)
 
 
-def _said(status: int, text: str) -> Response:
-    return PlainTextResponse(f"{text}\n", status)
+def _said(status: int, text: str, headers: dict[str, str] | None = None) -> Response:
+    return PlainTextResponse(f"{text}\n", status, headers)
 
 
-def _precondition(method: str, headers: Headers, tag: str) -> Response | None:
-    """The response if the version is not the wanted one. `tag`: the ETag; "" if there is no value."""
-    wanted, known = headers.get("if-match"), headers.get("if-none-match")
-    if wanted is not None and not _names(wanted, tag):
-        return _said(412, f"the version is {tag}" if tag else "there is no value")
-    if known is None or not _names(known, tag):
+def _unusable_body(fields: dict[str, str]) -> Response | None:
+    """The refusal of a PUT whose body is not the value itself (RFC 9110, sections 14.5 and 15.5.16)."""
+    if "content-range" in fields:
+        return _said(400, "a PUT replaces the whole value: send it without Content-Range")
+    if {coding.strip() for coding in fields.get("content-encoding", "").lower().split(",")} - {"", "identity"}:
+        return _said(
+            415, "a body is stored as it is: send it without Content-Encoding", {"accept-encoding": "identity"}
+        )
+    return None
+
+
+def _other_version(fields: dict[str, str], tag: str) -> Response | None:
+    """The refusal if `If-Match` wants another version than `tag`, which is "" if there is no value."""
+    if "if-match" not in fields or has_tag(fields["if-match"], tag, weak=False):
         return None
-    return Response(status_code=304, headers={"etag": tag}) if method in ("GET", "HEAD") else _said(412, "it is here")
-
-
-def _names(header: str, tag: str) -> bool:
-    """Whether `header`, a list of ETags or *, has this one."""
-    return bool(tag) and (
-        header.strip() == "*" or tag in (each.strip().removeprefix("W/") for each in header.split(","))
-    )
+    return _said(412, f"the version is {tag}" if tag else "there is no value")

@@ -2,12 +2,14 @@
 
 Decision: if there are too many connections, the oldest one is closed. So a probe gets its answer, whatever others keep
 open. Refused: to close the new one, because then anybody could make the node look dead.
+
+Decision: `hypercorn.trio.serve` can neither close a chosen connection nor swap the certificate. So this module uses
+hypercorn's class for one connection, which is not public, and the extra `server` bounds the version of hypercorn.
 """
 
 from __future__ import annotations
 
 import logging
-import resource
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -24,6 +26,7 @@ from starlette.types import ASGIApp
 from crdtcache.config.ports import PortAddress
 from crdtcache.network.conditions import PASSING_S, Conditions
 from crdtcache.process.forks import close_in_children
+from crdtcache.process.system import open_files
 from crdtcache.server.shared_port import RETRY_S, SharedPort
 
 __all__ = ["WebPort"]
@@ -56,7 +59,7 @@ class WebPort:
         """Serve clients until cancelled. A failure closes their connections, and becomes a condition."""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._renew_certificate)
+                nursery.start_soon(self._port.renew_certificate, conditions)
                 while True:
                     if not self._port.sockets:
                         with suppress(OSError):  # another worker still has it
@@ -73,24 +76,21 @@ class WebPort:
             self._port.abandon()
 
     async def _serve(self, conditions: Conditions) -> None:
-        listeners: list[trio.abc.Listener[trio.abc.Stream]] = [
-            trio.SocketListener(trio.socket.from_stdlib_socket(sock)) for sock in self._port.sockets
-        ]
-        if self._port.tls is not None:
-            listeners = [trio.SSLListener(each, self._port.tls, https_compatible=True) for each in listeners]
+        listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(sock)) for sock in self._port.sockets]
         await trio.serve_listeners(partial(self._converse, conditions), listeners)
 
-    async def _converse(self, conditions: Conditions, stream: trio.abc.Stream) -> None:
+    async def _converse(self, conditions: Conditions, accepted: trio.SocketStream) -> None:
+        tls = self._port.tls
+        stream = accepted if tls is None else trio.SSLStream(accepted, tls, server_side=True, https_compatible=True)
         # Most of the file descriptors are for the rest of the process.
-        files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        most = min(_MOST_CLIENTS, files // 4) if files > 0 else _MOST_CLIENTS
+        most = min(_MOST_CLIENTS, open_files() // 4)
         with trio.CancelScope() as scope:
             self._clients[scope] = None
             if len(self._clients) > most:
                 next(iter(self._clients)).cancel()
             try:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(_close_at_end, stream)
+                    nursery.start_soon(_close_at_end, accepted)
                     await TCPServer(self._app, self._config, WorkerContext(None), ConnectionState({}), stream)
                     nursery.cancel_scope.cancel()
             except* Exception as error:  # noqa: BLE001 - some strange requests raise in hypercorn
@@ -99,22 +99,15 @@ class WebPort:
             finally:
                 del self._clients[scope]
 
-    async def _renew_certificate(self) -> None:
-        while True:
-            await trio.sleep(60)
-            self._port.renew_certificate()
-
     def abandon(self) -> None:
         """Close the port in this process only. The parent of a fork goes on serving."""
         self._port.abandon()
 
 
-async def _close_at_end(stream: trio.abc.Stream) -> None:
+async def _close_at_end(stream: trio.SocketStream) -> None:
     """Close the socket once this task is cancelled. Hypercorn shields what it sends, and the client may never read."""
-    below = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
-    assert isinstance(below, trio.SocketStream), "it was accepted by a listener of this port"
-    close_in_children(below.socket)
+    close_in_children(stream.socket)
     try:
         await trio.sleep_forever()
     finally:
-        below.socket.close()
+        stream.socket.close()

@@ -8,22 +8,36 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeAlias
 
+from crdtcache.core.entry import Key
 from crdtcache.server.redis.commands import COMMANDS, Command, find
-from crdtcache.server.redis.replies import LARGEST, NOTHING, CommandError, error
+from crdtcache.server.redis.replies import LARGEST, LOADING, NOTHING, CommandError, error
+from crdtcache.server.redis.server import RedisServer
+from crdtcache.server.redis.tracking import Tracking
 
-if TYPE_CHECKING:
-    from crdtcache.server.redis.server import Server
-    from crdtcache.server.redis.tracking import Tracking
+__all__ = ["Client", "Task"]
 
-__all__ = ["Client"]
+Task: TypeAlias = Callable[[], Awaitable[bytes | list[bytes]]]
+"""The rest of a command that has to wait. It returns the reply, or a command to run in its place."""
 
 _QUEUED = b"+QUEUED\r\n"
 _FOR_STRANGERS = ("auth", "hello", "quit", "reset")
 _SUBSCRIPTIONS = ("subscribe", "unsubscribe", "psubscribe", "punsubscribe")
-_WHILE_LOADING = (*_FOR_STRANGERS, *_SUBSCRIPTIONS, "client", "command", "config", "info", "role", "select", "time")
+_WHILE_LOADING = (
+    *_FOR_STRANGERS,
+    *_SUBSCRIPTIONS,
+    "client",
+    "command",
+    "config",
+    "info",
+    "role",
+    "script",
+    "select",
+    "time",
+)
 _FOR_SUBSCRIBERS = (*_SUBSCRIPTIONS, "ping", "quit", "reset")
 _AT_ONCE = ("exec", "discard", "multi", "watch", "quit", "reset")  # also in a transaction
 _LARGE = 65_536  # bytes of a reply that is sent before the next command runs, or a pipeline could fill the memory
@@ -39,9 +53,11 @@ class Client:
 
     __slots__ = (
         "address",
+        "atomic",
         "began_s",
         "channels",
         "closing",
+        "database",
         "elsewhere",
         "last",
         "library",
@@ -60,13 +76,14 @@ class Client:
         "special",
         "spoiled",
         "stranger",
+        "task",
         "tracking",
         "used_s",
         "version",
         "watched",
     )
 
-    def __init__(self, server: Server, number: int, address: str) -> None:
+    def __init__(self, server: RedisServer[Client], number: int, address: str) -> None:
         self.server = server
         self.space = server.space
         self.number = number
@@ -76,6 +93,8 @@ class Client:
         self.out: list[bytes] = []
         self.closing = False  # after the replies are sent
         self.pauses = False  # the next command, of any client, waits for the next turn, and the replies are sent first
+        self.task: Task | None = None  # the rest of the current command, see `wait`
+        self.atomic = False  # EXEC or a script is running, so no command can wait
         self.last = ""  # the name of the last command
         self.tracking: Tracking | None = None
         self.channels: dict[bytes, None] = {}
@@ -88,11 +107,12 @@ class Client:
         self.null = NOTHING[2]
         self.name = b""
         self.stranger = bool(self.server.password)
-        self.elsewhere = False  # it has selected another database than 0
+        self.database = 0
+        self.elsewhere = False  # it has selected a database that does not exist
         self.queue: list[tuple[Command, list[bytes]]] | None = None  # of a transaction
         self.queued = 0  # bytes of memory
         self.spoiled = False  # a command of the transaction was wrong
-        self.watched: dict[bytes, object] = {}
+        self.watched: dict[tuple[int, bytes], object] = {}  # versions, by database and name
         self.mute = 0  # replies that are left out; -1: all
         self.look()
 
@@ -117,6 +137,7 @@ class Client:
         """
         out, known, now_ns = self.out, COMMANDS, time.perf_counter_ns
         count = 0
+        self.space.database = self.database
         for args in commands:
             count += 1
             command = known.get(args[0])
@@ -143,6 +164,57 @@ class Client:
         self.last = args[0].decode("utf-8", "replace").lower()
         return count
 
+    def keys_to_read(self, commands: list[list[bytes]]) -> list[Key]:
+        """The keys that `commands` will probably look up. It needs no lock."""
+        names: list[bytes] = []
+        for args in commands if not self.stranger else ():
+            with suppress(CommandError):
+                command = find(args)
+                parts = self.queue or () if command.name == "exec" else [(command, args)]
+                names += [name for each, its in parts if not _only_writes(each, its) for name in each.keys_of(its)]
+        with self.space.visit(self.database):
+            return [self.space.key(name) for name in names]
+
+    def select(self, database: int) -> None:
+        """Let the following commands use `database`."""
+        self.database = self.space.database = database
+
+    def wait(self, task: Task) -> bytes:
+        """Let `task` finish the current command, without the lock of the node. The command returns the result."""
+        assert not self.atomic, "the command has looked at it"
+        self.task, self.pauses = task, True
+        return b""
+
+    def waits_for_lua(self, args: list[bytes]) -> bool:
+        """Whether the command `args` cannot run scripts now. Then it returns at once, and is run again later."""
+        if self.atomic:  # EXEC has asked
+            return False
+        self.pauses = True  # a script takes as long as many commands
+        if self.server.lua.begin():
+            return False
+
+        async def again() -> list[bytes]:
+            await self.server.lua.prepare()
+            return args
+
+        self.wait(again)
+        return True
+
+    async def finish(self) -> list[bytes]:
+        """Run the task of `wait`, and append its reply to `out`. Returns a command that is to run next, or []."""
+        assert self.task is not None, "the caller has looked at it"
+        try:
+            result = await self.task()
+        except CommandError as refused:
+            result = error(str(refused))
+        except Exception:  # noqa: BLE001 - as in `run`
+            result = self._failed([self.last.encode()])
+        self.task = None
+        if isinstance(result, list):
+            return result
+        self._reply(result, self.mute)
+        return []
+
     def _failed(self, args: list[bytes]) -> bytes:
         _log.exception("the Redis command %r failed", args[0])
         return error("ERR the command failed in the cache; the log of its process says why")
@@ -156,6 +228,11 @@ class Client:
         before = self.mute
         reply = self.answer(args)
         self.look()  # the node may have been filled meanwhile
+        if self.task is None:
+            self._reply(reply, before)
+
+    def _reply(self, reply: bytes, before: int) -> None:
+        """Append `reply`, unless the client wants none. `before`: `mute` before the command."""
         if not before or not self.mute:  # CLIENT REPLY ON has a reply
             self.out.append(reply)
             if len(reply) > _LARGE:
@@ -173,7 +250,7 @@ class Client:
                 self._append(self.queue, command, args)
                 return _QUEUED
             reply = self.call(command, args)
-            if self.tracking is not None:
+            if self.tracking is not None and self.task is None:
                 self.tracking.answered(command)
             return reply
         except CommandError as refused:
@@ -192,9 +269,9 @@ class Client:
             raise CommandError("NOAUTH Authentication required.")
         if command.name.partition("|")[0] not in _WHILE_LOADING:
             if self.server.is_loading():
-                raise CommandError("LOADING this node is being filled by its peers; try again")
+                raise CommandError(LOADING)
             if self.elsewhere:  # some clients go on after that error, and a FLUSHDB would delete everything
-                raise CommandError("ERR there is only database 0, and this client has selected another one")
+                raise CommandError("ERR this client has selected a database that does not exist; there are 0 to 15")
         subscribed = self.version == 2 and (self.channels or self.patterns)
         if subscribed and command.name not in _FOR_SUBSCRIBERS:
             raise CommandError(
@@ -217,3 +294,9 @@ class Client:
         if self.tracking is not None:
             self.tracking.ran(command, args)
         return reply
+
+
+def _only_writes(command: Command, args: list[bytes]) -> bool:
+    if command.name == "set":
+        return not any(option.lower() in (b"nx", b"xx", b"get", b"keepttl") for option in args[3:])
+    return command.name in ("setex", "psetex", "mset")

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import command, container
 from crdtcache.server.redis.connection_commands import checked_name
 from crdtcache.server.redis.replies import OK, CommandError, bulk, number
 from crdtcache.server.redis.string_commands import integer
-
-if TYPE_CHECKING:
-    from crdtcache.server.redis.client import Client
 
 _SYNTAX: Final = "ERR syntax error"
 _NO_CLIENT: Final = "ERR No such client"
@@ -64,7 +62,7 @@ def _line(client: Client) -> bytes:
         "age": int(now - client.began_s),
         "idle": int(now - client.used_s),
         "flags": flags,
-        "db": 0,
+        "db": client.database,
         "sub": len(client.channels),
         "psub": len(client.patterns),
         "ssub": 0,

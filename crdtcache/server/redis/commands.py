@@ -11,16 +11,15 @@ of the node is held. `client|id` is a subcommand.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
+from crdtcache.server.redis.protocol import whole_number
 from crdtcache.server.redis.replies import CommandError
 
-if TYPE_CHECKING:
-    from crdtcache.server.redis.client import Client
+__all__ = ["COMMANDS", "ONE_KEY", "SUBCOMMANDS", "Command", "check_count", "command", "container", "find"]
 
-__all__ = ["COMMANDS", "ONE_KEY", "Command", "check_count", "command", "container", "find"]
-
-Run: TypeAlias = "Callable[[Client, list[bytes]], bytes]"
+Run: TypeAlias = Callable[[Any, list[bytes]], bytes]
+"""The function of a command. The table passes the client on, and knows nothing of it."""
 Keys: TypeAlias = tuple[int, int, int]
 """The first key among the parts, the last one (-1: the last part), and the step from one to the next."""
 
@@ -45,12 +44,16 @@ class Command:
 
     def keys_of(self, args: list[bytes]) -> list[bytes]:
         """The keys among the parts of a command."""
+        if "movablekeys" in self.flags:  # a script, and then the number of its keys
+            return args[3 : 3 + max(0, whole_number(args[2]) or 0)]
         first, last, step = self.keys
         return args[first : last + 1 if last >= 0 else len(args) + last + 1 : step] if first else []
 
 
 COMMANDS: Final[dict[bytes, Command]] = {}
 """Every command by its name, in small and in capital letters."""
+SUBCOMMANDS: Final[dict[bytes, Command]] = {}
+"""Every subcommand by its name in small letters, such as `config|get`. A client cannot send that name."""
 
 
 def command(
@@ -60,7 +63,10 @@ def command(
 
     def add(run: Run) -> Run:
         added = Command(name, arity, tuple(flags.split()), keys, since, run)
-        COMMANDS[name.encode()] = COMMANDS[name.upper().encode()] = added
+        if "|" in name:
+            SUBCOMMANDS[name.encode()] = added
+        else:
+            COMMANDS[name.encode()] = COMMANDS[name.upper().encode()] = added
         return run
 
     return add
@@ -82,7 +88,7 @@ def find(args: list[bytes]) -> Command:
             given += f"'{_text(arg)[: 128 - len(given)]}' "
         raise CommandError(f"ERR unknown command '{_text(args[0])[:128]}', with args beginning with: {given}")
     if "container" in found.flags and len(args) > 1:
-        sub = COMMANDS.get(b"%b|%b" % (found.name.encode(), args[1].lower()))
+        sub = SUBCOMMANDS.get(b"%b|%b" % (found.name.encode(), args[1].lower()))
         if sub is None:
             raise CommandError(f"ERR unknown subcommand '{_text(args[1])[:128]}'. Try {found.name.upper()} HELP.")
         found = sub

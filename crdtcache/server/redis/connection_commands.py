@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import hmac
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import command
+from crdtcache.server.redis.databases import DATABASES
+from crdtcache.server.redis.keyspace import LoadingError
 from crdtcache.server.redis.replies import (
     EMPTY,
     LARGEST,
@@ -20,9 +23,6 @@ from crdtcache.server.redis.replies import (
     table,
 )
 from crdtcache.server.redis.string_commands import integer
-
-if TYPE_CHECKING:
-    from crdtcache.server.redis.client import Client
 
 VERSION: Final = "7.4.0"
 """The release of Redis that this port reports. Clients choose their features by it."""
@@ -60,16 +60,19 @@ def reset(client: Client, _args: list[bytes]) -> bytes:
     """Returns the connection to its first state."""
     client.server.forget(client)
     client.reset()
+    client.select(0)
     return b"+RESET\r\n"
 
 
 @command("select", 2, "fast")
 def select(client: Client, args: list[bytes]) -> bytes:
-    """Accepts only database 0. After another one, the client gets errors until it selects 0."""
-    client.elsewhere = integer(args[1]) != 0
+    """Chooses a database from 0 to 15. After another number, the client gets errors until it selects one of them."""
+    database = integer(args[1])
+    client.elsewhere = database not in range(DATABASES)
     client.look()
     if client.elsewhere:
         raise CommandError("ERR DB index is out of range")
+    client.select(database)
     return OK
 
 
@@ -169,23 +172,37 @@ def _end_transaction(client: Client) -> None:
 
 
 @command("exec", 1, since="1.2.0")
-def exec_(client: Client, _args: list[bytes]) -> bytes:
+def exec_(client: Client, args: list[bytes]) -> bytes:
     """Runs the commands of the transaction, unless a watched key has changed."""
     queue, spoiled = client.queue, client.spoiled
     if queue is None:
         raise CommandError("ERR EXEC without MULTI")
-    same = all(client.space.version(name) == version for name, version in client.watched.items())
+    if any("lua" in queued.flags for queued, _ in queue) and client.waits_for_lua(args):
+        return b""
+    try:
+        same = all(_version(client, *place) == version for place, version in client.watched.items())
+    except LoadingError:
+        same = False
     _end_transaction(client)
     if spoiled:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
     if not same:
         return b"*-1\r\n" if client.version == 2 else client.null
     replies, size = [], 0
-    for queued, parts in queue:
-        reply = client.call(queued, parts)
-        size += len(reply)
-        replies.append(reply if size <= LARGEST else _TOO_MUCH)
+    client.atomic = True
+    try:
+        for queued, parts in queue:
+            reply = client.call(queued, parts)
+            size += len(reply)
+            replies.append(reply if size <= LARGEST else _TOO_MUCH)
+    finally:
+        client.atomic = False
     return array(replies)
+
+
+def _version(client: Client, database: int, name: bytes) -> object:
+    with client.space.visit(database):
+        return client.space.version(name)
 
 
 @command("discard", 1, "fast", since="2.0.0")
@@ -203,7 +220,7 @@ def watch(client: Client, args: list[bytes]) -> bytes:
     if client.queue is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     for name in args[1:]:
-        client.watched.setdefault(name, client.space.version(name))
+        client.watched.setdefault((client.database, name), client.space.version(name))
     return OK
 
 

@@ -4,22 +4,27 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+import trio
+
+from crdtcache.core.entry import Key
+from crdtcache.server.redis import listing
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import ONE_KEY, command, container
 from crdtcache.server.redis.conversion import text_of
+from crdtcache.server.redis.databases import DATABASES
 from crdtcache.server.redis.glob import matcher
-from crdtcache.server.redis.replies import OK, ONE, ZERO, CommandError, array, bulk, bulks, number, simple
+from crdtcache.server.redis.replies import DISABLED, OK, ONE, ZERO, CommandError, array, bulk, bulks, number, simple
 from crdtcache.server.redis.string_commands import integer
-
-if TYPE_CHECKING:
-    from crdtcache.server.redis.client import Client
 
 _SYNTAX: Final = "ERR syntax error"
 _NO_KEY: Final = "ERR no such key"
 _MOST: Final = (1 << 63) - 1
 _CURSOR: Final = re.compile(rb"[+-]?[0-9]{1,99}|")
+_STEP: Final = 100  # keys that FLUSHDB deletes in one turn of the lock, which takes about 2 ms
 _LAST = (1, -1, 1)
 _TWO_KEYS = (1, 2, 1)
 
@@ -69,7 +74,7 @@ def rename(client: Client, args: list[bytes]) -> bytes:
     if source not in client.space:
         raise CommandError(_NO_KEY)
     if source != target:
-        client.space.copy(source, target)
+        client.space.copy(source, target, client.database)
         client.space.delete(source)
     return OK
 
@@ -89,24 +94,46 @@ def renamenx(client: Client, args: list[bytes]) -> bytes:
 def copy(client: Client, args: list[bytes]) -> bytes:
     """Copies a value to another key."""
     _, source, target, *options = args
-    replace, at = False, 0
+    replace, at, database = False, 0, client.database
     while at < len(options):
         option = options[at].lower()
         if option == b"replace":
             replace = True
         elif option == b"db" and at + 1 < len(options):
             at += 1
-            if integer(options[at]):
-                raise CommandError("ERR DB index is out of range")
+            database = _database(options[at])
         else:
             raise CommandError(_SYNTAX)
         at += 1
-    if source == target:
-        raise CommandError("ERR source and destination objects are the same")
-    if source not in client.space or (target in client.space and not replace):
+    return ONE if _copied(client, source, target, database, replace=replace) else ZERO
+
+
+@command("move", 3, "write fast", ONE_KEY)
+def move(client: Client, args: list[bytes]) -> bytes:
+    """Moves a key to another database if it is missing there."""
+    if not _copied(client, args[1], args[1], _database(args[2]), replace=False):
         return ZERO
-    client.space.copy(source, target)
+    client.space.delete(args[1])
     return ONE
+
+
+def _database(text: bytes) -> int:
+    database = integer(text)
+    if database not in range(DATABASES):
+        raise CommandError("ERR DB index is out of range")
+    return database
+
+
+def _copied(client: Client, source: bytes, target: bytes, database: int, *, replace: bool) -> bool:
+    space = client.space
+    if source == target and database == client.database:
+        raise CommandError("ERR source and destination objects are the same")
+    with space.visit(database):
+        taken = target in space
+    if source not in space or (taken and not replace):
+        return False
+    space.copy(source, target, database)
+    return True
 
 
 # ---- expiry ---------------------------------------------------------------------------------------------------------
@@ -197,7 +224,7 @@ def keys(client: Client, args: list[bytes]) -> bytes:
     """Returns all keys that match a pattern. SCAN does it in steps."""
     matches = matcher(args[1])
     client.pauses = True  # it has looked at every key, so others get their turn now
-    return bulks([name for name in client.space.names() if matches(name)])
+    return bulks([name for name in listing.names(client.space) if matches(name)])
 
 
 @command("scan", -2, "readonly", since="2.8.0")
@@ -221,7 +248,7 @@ def scan(client: Client, args: list[bytes]) -> bytes:
             case _:
                 raise CommandError(_SYNTAX)
     client.pauses = True  # as in `keys`
-    following, names = client.space.scan(cursor % (1 << 64), count)
+    following, names = listing.scan(client.space, cursor % (1 << 64), count)
     found = [name for name in names if matches(name) and (not kind or _type_of(client, name).encode() == kind)]
     return array([bulk(b"%d" % following), bulks(found)])
 
@@ -229,27 +256,55 @@ def scan(client: Client, args: list[bytes]) -> bytes:
 @command("randomkey", 1, "readonly")
 def randomkey(client: Client, _args: list[bytes]) -> bytes:
     """Returns a random key."""
-    name = client.space.any_name()
+    name = listing.any_name(client.space)
     return client.null if name is None else bulk(name)
 
 
 @command("dbsize", 1, "readonly fast")
 def dbsize(client: Client, _args: list[bytes]) -> bytes:
     """Returns the number of keys, with those that only Python can read."""
-    return number(len(client.space))
+    client.pauses = True  # as in `keys`
+    return number(listing.sizes(client.space)[client.database])
 
 
-@command("flushdb", -1, "write")
-def flush(client: Client, args: list[bytes]) -> bytes:
-    """Deletes everything on every node."""
-    if len(args) > 2 or (len(args) == 2 and args[1].lower() not in (b"async", b"sync")):
-        raise CommandError(_SYNTAX)
+@command("flushall", -1, "write")
+def flushall(client: Client, args: list[bytes]) -> bytes:
+    """Deletes all databases on every node."""
+    check_flush_mode(args[1:])
     client.space.clear()
     client.server.cleared()
     return OK
 
 
-command("flushall", -1, "write")(flush)
+@command("flushdb", -1, "write")
+def flushdb(client: Client, args: list[bytes]) -> bytes:
+    """Deletes the selected database on every node."""
+    check_flush_mode(args[1:])
+    if client.database:
+        client.space.clear_database()
+    elif (keys := listing.apart_from_others(client.space)) is None:
+        client.space.clear()
+    elif client.atomic or len(keys) <= _STEP:  # database 0 is no namespace, so no clear covers it alone
+        client.space.delete_keys(keys)
+    else:
+        return client.wait(partial(_delete_in_steps, client, keys))
+    client.server.cleared()
+    return OK
+
+
+async def _delete_in_steps(client: Client, keys: list[Key]) -> bytes:
+    for start in range(0, len(keys), _STEP):
+        await trio.lowlevel.checkpoint()
+        if not client.server.under_lock(partial(client.space.delete_keys, keys[start : start + _STEP])):
+            return DISABLED
+    client.server.cleared()
+    return OK
+
+
+def check_flush_mode(options: list[bytes]) -> None:
+    """Raises `CommandError` for other options than ASYNC or SYNC, which both have no effect."""
+    if len(options) > 1 or (options and options[0].lower() not in (b"async", b"sync")):
+        raise CommandError(_SYNTAX)
 
 
 # ---- one key --------------------------------------------------------------------------------------------------------

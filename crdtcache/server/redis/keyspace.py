@@ -5,70 +5,105 @@ Decision: clients see only values that this node has in memory. An evicted value
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import chain, islice
-from typing import Final
+from typing import Final, TypeAlias
 
+from crdtcache.cache.backend import Backend
 from crdtcache.cache.hot_keys import AT_ONCE, PAUSE_NS, HotKeys
+from crdtcache.cache.port_counts import PortCounts
 from crdtcache.config.units import MAX_MS, MISSING
 from crdtcache.core.clock import Reading, stamp_ms
-from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, TOUCH, VALUE, Entry, Key, Packed, Value
-from crdtcache.core.map.counters import counter_of, fits
-from crdtcache.core.map.digest import GROUP_BITS
-from crdtcache.core.map.store import INDEX_BYTES, Store, weight
-from crdtcache.core.replica import Replica
-from crdtcache.errors import CounterError
-from crdtcache.server.redis.conversion import name_of, text_of, text_or_bytes
+from crdtcache.core.entry import EXPIRES, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key, Packed, Value
+from crdtcache.core.map.counter_value import fits
+from crdtcache.core.table.table import Table
+from crdtcache.errors import CounterError, EncodeError
+from crdtcache.server.backing import AllKeys, Backing
+from crdtcache.server.redis.batched import write_all
+from crdtcache.server.redis.conversion import text_of, text_or_bytes
+from crdtcache.server.redis.databases import NAMESPACES, key_in, locate
 from crdtcache.server.redis.protocol import whole_number
-from crdtcache.server.redis.replies import CommandError
+from crdtcache.server.redis.replies import LOADING, CommandError
 from crdtcache.values.format import PLAIN
 from crdtcache.values.registry import read_data
+from crdtcache.values.tagged import is_tagged, unwrap
 
-__all__ = ["Keyspace"]
+__all__ = ["Keyspace", "LoadingError"]
+
+Elect: TypeAlias = Callable[[Key, Value, int], Awaitable[bool]]
+"""Writes a value with its expiry if the key is missing, and returns whether it has won in the region."""
 
 _TOO_LARGE: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 _NO_NUMBER: Final = "ERR value is not an integer or out of range"
 _SHORT: Final = 256  # bytes of a key that is certainly within the limit
-_GROUPS: Final = 1 << GROUP_BITS
-_LOOKED: Final = 1_000  # keys that one call of `scan` looks at, at least, though none of them has a value here
+
+
+class LoadingError(CommandError):
+    """A key was not found, but may exist: the node is being filled, or is changing its upstream."""
 
 
 class Keyspace:
     """The entries of one node, for commands. The caller holds the lock of the node, and calls `begin` before and `end`
-    after them.
+    after them. Names are those of the selected `database`.
+
+    A follower asks its upstream for a key that it does not hold. `bring` does that before, without the lock.
 
     `as_keys` returns the keys that stand for a long one, the one to use first. `read` returns the value in a `Packed`
     or MISSING, and `usual_expiry` when an entry without an expiry of its own expires. `largest`: bytes of a value.
-    `hot_keys` gets a sample of the lookups. `hits`, `misses` and `writes` are added to those of `Node.stats`.
+    `hot_keys` gets a sample of the lookups. `counts`: of all ports. `elect`: None unless SET NX is confirmed.
     """
 
     def __init__(
         self,
-        replica: Replica,
+        backing: Backing,
         as_keys: Callable[[object], list[Key]],
         read: Callable[[object], object],
         usual_expiry: Callable[[int], int],
         largest: int,
         hot_keys: HotKeys,
+        counts: PortCounts,
+        elect: Elect | None = None,
     ) -> None:
-        self.hits = self.misses = self.writes = 0
+        self.counts = counts
         self._hot_keys = hot_keys
+        self._elect = elect
+        self.confirms = elect is not None
         self._to_note = 0  # lookups that the current sample still takes
         self._sample_ns = 0  # when the next sample begins
         self.largest = largest
+        self.database = 0
         self.now_ms = 0
         self._reading = Reading(0, 0)
-        self._own = replica
+        self._backing = backing
         #: Writes that wait for `end`: a text and when it expires, or the sum of a counter and what to add for it
         self._later: dict[Key, tuple[str | bytes | int, int]] = {}
+        self._counts_later = False  # some of them are increments
         self._lasting = False  # entries have no ttl unless a command gives one, and `heard` is False
         self.heard = False  # someone listens to changes
-        self._young = replica.store.young
+        self._young: Mapping[Key, Entry] = {}  # empty in a follower, whose lookups have to check the lease
         self._as_keys = as_keys
         self._read = partial(read_data, read)  # a registered `decode` may wait for a thread that waits for the lock
         self._usual_expiry = usual_expiry
+
+    @property
+    def follows(self) -> bool:
+        """Whether the node is a follower now."""
+        return self._backing.line is not None
+
+    def lacks(self, key: Key) -> bool:
+        """Whether a lookup of `key` would wait for an upstream. It needs no lock."""
+        line = self._backing.line
+        return line is not None and key not in line.follower.table.entries
+
+    def bring(self, keys: list[Key]) -> None:
+        """Let a follower hold `keys`, in one round trip. Call it without the lock, so that no other thread waits."""
+        if (line := self._backing.line) is not None:
+            line.ask_all(keys, patient=True)
+
+    def is_settled(self) -> bool:
+        """Whether lookups raise no `LoadingError`. It needs no lock."""
+        return self._backing.cluster.is_settled()
 
     def begin(self, reading: Reading) -> None:
         """Commands until the next call happen at this moment."""
@@ -76,7 +111,9 @@ class Keyspace:
         self.now_ms = reading.wall_ms
         if reading.mono_ns >= self._sample_ns:
             self._sample_ns, self._to_note = reading.mono_ns + PAUSE_NS, AT_ONCE
-        self.heard = self._own.map.listening
+        backend = self._backing.backend
+        self._young = {} if self.follows else backend.table.young
+        self.heard = backend.listening
         self._lasting = not self.heard and not self._usual_expiry(self.now_ms)
 
     def end(self) -> None:
@@ -85,34 +122,64 @@ class Keyspace:
         A pipeline often writes one key again and again, such as a counter. Its last value is enough, because
         the lock hides the others. If someone listens to changes, no write waits.
         """
+        backend, replica = self._backing.backend, self._backing.replica
         try:
+            if replica is not None and not self._counts_later and write_all(replica, self._later, self._reading):
+                return
             for key, (value, rest) in self._later.items():
                 if value.__class__ is not int:
-                    self._own.write(key, value, min(rest, MAX_MS), self.now_ms)
+                    backend.write(key, value, rest, self.now_ms)
                 elif rest:
-                    self._own.add(key, rest, 0, self._reading)
+                    backend.add(key, rest, 0, self._reading)
         finally:
             self._later.clear()  # a write that failed once would fail again and again
+            self._counts_later = False
 
     @property
-    def _replica(self) -> Replica:
-        """The replica, with every write so far."""
+    def _backend(self) -> Backend:
+        """The backend, with every write so far."""
         if self._later:
             self.end()
-        return self._own
+        return self._backing.backend
 
     @property
-    def _store(self) -> Store:
-        return self._replica.store
+    def cluster(self) -> AllKeys:
+        """All keys, with every write so far."""
+        if self._later:
+            self.end()
+        return self._backing.cluster
+
+    @property
+    def _table(self) -> Table:
+        return self._backend.table
 
     def key(self, name: bytes) -> Key:
         """The key that Python uses for `name`."""
+        if self.database or len(name) > _SHORT:
+            key = self._whole_key(name)
+            return key if len(name) <= _SHORT else self._as_keys(key)[0]
+        try:  # `text_or_bytes`, without the call: GET and SET come here
+            return name.decode()
+        except UnicodeDecodeError:
+            return name
+
+    def _whole_key(self, name: bytes) -> Key:
+        """The key for `name` before a long one is shortened."""
         key = text_or_bytes(name)
-        return key if len(name) <= _SHORT else self._as_keys(key)[0]
+        return key_in(self.database, key) if self.database else key
+
+    @contextmanager
+    def visit(self, database: int) -> Iterator[None]:
+        """Select another database while the `with` lasts."""
+        selected, self.database = self.database, database
+        try:
+            yield
+        finally:
+            self.database = selected
 
     def event_name(self, name: bytes) -> bytes:
         """The name that events have for `name`: another one if it is very long."""
-        return name if len(name) <= _SHORT else name_of(self.key(name)) or name
+        return locate(self.key(name))[1] or name
 
     # ---- reading --------------------------------------------------------------------------------------------------
 
@@ -121,8 +188,8 @@ class Keyspace:
 
         `use`: whether this counts as a use, after which others are evicted first.
         """
-        entry = (self._store.promote if use else self._store.shown)(self.key(name))
-        if entry is None or 0 < entry[EXPIRES] <= self.now_ms:
+        entry = self._shown(name, use=use)
+        if entry is None:
             return None
         value: object = entry[VALUE]
         if value.__class__ is Packed:
@@ -150,9 +217,9 @@ class Keyspace:
     def count(self, key: Key, *, hit: bool) -> None:
         """Count a lookup of a client."""
         if hit:
-            self.hits += 1
+            self.counts.hits += 1
         else:
-            self.misses += 1
+            self.counts.misses += 1
         if self._to_note:
             self._to_note -= 1
             self._hot_keys.note(key)
@@ -169,10 +236,27 @@ class Keyspace:
         unreadable = value.__class__ is Packed and value[0] != PLAIN and self._read(value) is MISSING
         return None if unreadable else entry[EXPIRES]
 
-    def _shown(self, name: bytes) -> Entry | None:
+    def _shown(self, name: bytes, *, use: bool = False) -> Entry | None:
         """The entry that `find` reads. The map may hold a newer one, with a large value that is still on its way."""
-        entry = self._store.shown(self.key(name))
-        return None if entry is None or 0 < entry[EXPIRES] <= self.now_ms else entry
+        key, table, line = self.key(name), self._table, self._backing.line
+        told = line.ask(key, patient=True) if line is not None else None
+        entry = table.promote(key) if use else table.shown(key)
+        if entry is None and told is not None and told[STATE] == LIVE:  # it is too large to be held
+            entry = told
+        if entry is None or 0 < entry[EXPIRES] <= self.now_ms:
+            if not self.is_settled():
+                raise LoadingError(LOADING)
+            return None
+        value = entry[VALUE]
+        if line is not None and value.__class__ is Packed and is_tagged(value):
+            with suppress(EncodeError):  # `read` reports it
+                line.ask_all([tag for tag, _, _ in unwrap(value)[1]], patient=True)
+        return entry
+
+    def has_expired(self, key: Key) -> bool:
+        """Whether the value of `key` is still in memory, although its time is over."""
+        entry = self._table.shown(key)
+        return entry is not None and 0 < entry[EXPIRES] <= self.now_ms
 
     def version(self, name: bytes) -> tuple[int, int, int, Value] | None:
         """Changes with each write of `name`, on any node. None if it is missing.
@@ -182,7 +266,8 @@ class Keyspace:
         entry = self._shown(name)
         if entry is None:
             return None
-        counts = self.key(name) in self._store.counted
+        line = self._backing.line
+        counts = self.key(name) in (self._table.pinned if line is None else line.follower.near.sums)
         return entry[STAMP], entry[ORIGIN], entry[TOUCH], entry[VALUE] if counts else None
 
     def idle_s(self, name: bytes) -> int:
@@ -193,7 +278,7 @@ class Keyspace:
     def memory(self, name: bytes) -> int:
         """The bytes that the entry of `name` takes."""
         entry = self._shown(name)
-        return 0 if entry is None else INDEX_BYTES + weight(self.key(name)) + weight(entry[VALUE])
+        return 0 if entry is None else self._table.budget.size_of(self.key(name), entry)
 
     # ---- writing --------------------------------------------------------------------------------------------------
 
@@ -201,7 +286,7 @@ class Keyspace:
         """Store `text`. `expires` in Unix ms, 0 for never, None for the time to live of the node."""
         if len(text) > self.largest:
             raise CommandError(_TOO_LARGE)
-        self.writes += 1
+        self.counts.writes += 1
         value = text_or_bytes(text)
         if expires is None and self._lasting:  # the most common write
             key = self.key(name)
@@ -210,12 +295,23 @@ class Keyspace:
         else:
             self._put(name, value, expires)
 
+    def bid(self, name: bytes, text: bytes, expires: int | None) -> Callable[[], Awaitable[bool]] | None:
+        """The election for a missing key, to be awaited without the lock. None if the key has an evicted value."""
+        assert self._elect is not None, "the caller has looked at `confirms`"
+        self.check_size(len(text))
+        self.counts.writes += 1
+        key = self.key(name)
+        if self._backend.entry(key, self._reading) is not None:
+            return None
+        expires = self._usual_expiry(self.now_ms) if expires is None else min(expires, MAX_MS)
+        return partial(self._elect, key, text_or_bytes(text), expires)
+
     def put_all(self, names: list[bytes], values: list[bytes]) -> None:
         """Store several values, or none if one of them is too large."""
         self.check_size(max(map(len, values)))
         later = self._later
         for name, text in zip(names, values, strict=True):
-            if self._lasting and len(name) <= _SHORT:
+            if self._lasting and len(name) <= _SHORT and not self.database:
                 try:
                     key, value = name.decode(), text.decode()
                 except UnicodeDecodeError:
@@ -223,7 +319,7 @@ class Keyspace:
                 else:  # as in `put`, without its calls
                     later.pop(key, None)
                     later[key] = value, 0
-                    self.writes += 1
+                    self.counts.writes += 1
             else:
                 self.put(name, text)
 
@@ -240,7 +336,7 @@ class Keyspace:
             return
         key = self.key(name)
         self._later.pop(key, None)  # the keys stay in the order of their last writes
-        self._later[key] = value, expires
+        self._later[key] = value, min(expires, MAX_MS)
         if self.heard:
             self.end()
 
@@ -251,7 +347,7 @@ class Keyspace:
 
         Raises `CommandError` for a value that is no whole number, and with the text `overflow` beyond 64 bits.
         """
-        self.writes += 1
+        self.counts.writes += 1
         key = self.key(name)
         total, rest = self._later.get(key, ("", 0))
         if total.__class__ is int and fits(total + delta) and fits(rest + delta):
@@ -264,13 +360,13 @@ class Keyspace:
             if number is None:
                 raise CommandError(_NO_NUMBER)
             if found[0].__class__ is bytes:  # Python reads no number in them
-                self._replica.write(key, number, found[1], self.now_ms)
+                self._backend.write(key, number, found[1], self.now_ms)
         try:
-            total = self._replica.add(key, delta, self._usual_expiry(self.now_ms), self._reading)
+            total = self._backend.add(key, delta, self._usual_expiry(self.now_ms), self._reading)
         except CounterError:  # the first case: this node has evicted the value, and it is no number
             raise CommandError(_NO_NUMBER if found is None else overflow) from None
         if not self.heard:
-            self._later[key] = total, 0
+            self._later[key], self._counts_later = (total, 0), True
         return total
 
     def touch(self, name: bytes, expires: int) -> None:
@@ -278,98 +374,61 @@ class Keyspace:
         if 0 < expires <= self.now_ms:
             self.delete(name)
         else:
-            self._replica.touch(self.key(name), min(expires, MAX_MS), self._reading)
+            self._backend.touch(self.key(name), min(expires, MAX_MS), self._reading)
 
-    def copy(self, source: bytes, target: bytes) -> None:
-        """Store the value of `source`, of any Python type, under `target`, with its expiry."""
+    def copy(self, source: bytes, target: bytes, database: int) -> None:
+        """Store the value of `source`, of any Python type, under `target` in `database`, with its expiry."""
         entry = self._shown(source)
         assert entry is not None, "the caller has found it"
-        self.writes += 1
-        self._replica.put(self.key(target), entry[VALUE], entry[EXPIRES], self._reading)
+        self.counts.writes += 1
+        with self.visit(database):
+            self._backend.put(self.key(target), entry[VALUE], entry[EXPIRES], self._reading)
 
     def delete(self, name: bytes) -> bool:
         """Delete `name` on every node. Returns whether it was here."""
-        here = name in self
-        for key in self._as_keys(text_or_bytes(name)):
-            self._replica.delete(key, self._reading)
+        try:
+            here = name in self
+        except LoadingError:  # a log-out does not wait for that
+            here = False
+        self.delete_keys(self._as_keys(self._whole_key(name)))
         return here
 
+    def delete_keys(self, keys: list[Key]) -> None:
+        """Delete these keys of the node on every node."""
+        for key in keys:
+            self._backend.delete(key, self._reading)
+
     def clear(self) -> None:
-        """Delete everything on every node."""
-        self._replica.clear(self._reading)
+        """Delete all databases on every node."""
+        self._backend.clear(self._reading)
 
-    # ---- all keys -------------------------------------------------------------------------------------------------
+    def clear_database(self) -> None:
+        """Delete the selected database, which is not 0, on every node."""
+        self._backend.clear_space(NAMESPACES[self.database], self._reading)
 
-    def __len__(self) -> int:
-        return self._store.live
+    # ---- all databases --------------------------------------------------------------------------------------------
 
     @property
     def used_bytes(self) -> int:
         """The accounted memory of all entries."""
-        return self._store.bytes
+        return self._table.budget.bytes
 
     @property
     def evicted(self) -> int:
         """How many values had to leave this node's memory."""
-        return self._replica.map.evicted
+        return self._backing.stats()["evicted"]
 
     @property
     def expired(self) -> int:
         """How many entries have expired."""
-        return self._replica.map.expired
+        return self._backing.stats().get("expired", 0)
 
     @property
     def most_bytes(self) -> int:
         """The limit of `used_bytes`; 0 for none."""
-        return self._store.max_bytes or 0
+        return self._table.budget.max_bytes or 0
 
     @property
     def expiring(self) -> int:
         """About how many keys expire."""
-        return len(self._store.expiring)
-
-    def _keys(self) -> list[Key]:
-        store, now = self._store, self.now_ms
-        # A list, because readers in other threads may change the order meanwhile.
-        entries = [*store.old.items(), *store.young.items(), *store.counted.items()]
-        return [key for key, entry in entries if not 0 < entry[EXPIRES] <= now]
-
-    def names(self) -> Iterator[bytes]:
-        """The names of all keys that are text or bytes."""
-        return _names(self._keys())
-
-    def any_name(self) -> bytes | None:
-        """The name of a random key, or None."""
-        for _ in range(100):  # it may have expired, or be no text
-            number = random.randrange(self._store.live or 1)
-            keys = chain(self._store.old, self._store.young, self._store.counted)
-            for name in _names(islice(keys, number, number + 1)):
-                if name in self:
-                    return name
-        return next(self.names(), None)
-
-    def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
-        """About `count` names from `cursor` on, and the next cursor. 0 begins, and 0 is the end.
-
-        The cursor is a group of keys in the digest. A key never leaves its group. So a key that is here all the time is
-        returned, whatever is written or deleted meanwhile.
-        """
-        held, most = self._replica.map, _LOOKED + 10 * count
-        entries, registers = held.store.entries, held.registers
-        found: list[bytes] = []
-        while cursor < _GROUPS and len(found) < count and most > 0:
-            keys = held.digest.keys_of_group(cursor)
-            for key in keys:
-                counter = counter_of(key)
-                # A counter has several entries, and is found with the first one.
-                if counter is None or (counter not in entries and next(iter(registers[counter])) == key):
-                    name = name_of(key if counter is None else counter)
-                    if name is not None and name in self:
-                        found.append(name)
-            most -= len(keys)
-            cursor += 1
-        return (cursor if cursor < _GROUPS else 0), found
-
-
-def _names(keys: Iterable[Key]) -> Iterator[bytes]:
-    return (name for key in keys if (name := name_of(key)) is not None)
+        return len(self._table.expiring)

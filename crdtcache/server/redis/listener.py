@@ -6,16 +6,14 @@ burst of commands never holds up replication.
 
     sockets -> selector -> task: recv from all -> lock: run -> send to all
 
-Decision: one selector and no task per client. A task switch costs several times as much as a GET.
+Decision: one selector and no task per client. A task switch costs several times as much as a GET. Only a
+command that has to wait gets a task (`Client.wait`).
 """
 
 from __future__ import annotations
 
 import errno
-import resource
-import selectors
 import socket
-import ssl
 import threading
 import time
 from collections.abc import Callable
@@ -29,12 +27,23 @@ from crdtcache.cache.subscriptions import Subscription
 from crdtcache.config.ports import PortAddress
 from crdtcache.core.clock import Reading
 from crdtcache.network.conditions import PASSING_S, Conditions
+from crdtcache.process.system import Selector, close_here, open_files
+from crdtcache.server.redis import (  # noqa: F401 - they add their commands to the table
+    client_commands,
+    connection_commands,
+    key_commands,
+    script_commands,
+    server_commands,
+    string_commands,
+    tracking_commands,
+)
 from crdtcache.server.redis.client import Client
+from crdtcache.server.redis.connection import READ, WRITE, ClientSocket
 from crdtcache.server.redis.keyspace import Keyspace
-from crdtcache.server.redis.protocol import READ_BYTES, Requests
-from crdtcache.server.redis.replies import error
-from crdtcache.server.redis.server import Server
-from crdtcache.server.shared_port import RETRY_S, SharedPort, close_here
+from crdtcache.server.redis.replies import DISABLED, error
+from crdtcache.server.redis.server import RedisServer
+from crdtcache.server.redis.tracking import Recipient
+from crdtcache.server.shared_port import RETRY_S, SharedPort
 
 __all__ = ["RedisPort"]
 
@@ -42,32 +51,14 @@ _TURN_NS: Final = 1_000_000
 _MOST_AT_ONCE: Final = 350  # parts of commands while the lock is held
 _MOST_REPLIES: Final = 512  # that wait for the rest of a pipeline
 _MOST_UNSENT: Final = 100_000  # messages for a client that does not read
-_MOST_HELD: Final = 1 << 26  # bytes of a client that does not read
 _MOST_CLIENTS: Final = 10_000
 _FULL: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
-_READ, _WRITE = selectors.EVENT_READ, selectors.EVENT_WRITE
-_LATER = (BlockingIOError, InterruptedError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-
-
-class _Connection:
-    """The socket of one client, with what waits on both sides."""
-
-    __slots__ = ("blocked", "client", "held", "requests", "socket", "unsent", "waiting")
-
-    def __init__(self, sock: socket.socket, client: Client) -> None:
-        self.socket = sock
-        self.client = client
-        self.requests = Requests(stranger=client.stranger)
-        self.waiting: list[list[bytes]] = []  # commands that have not run yet
-        self.held = bytearray()  # later bytes, which arrived while the socket took no replies
-        self.unsent = memoryview(b"")
-        self.blocked = False  # the socket takes no more bytes for now
 
 
 class RedisPort:
     """The port of one node. `change` calls a function of the clocks under the lock of the node (`LocalState`).
 
-    `waits`: as in `SharedPort`. `is_filling`: as in `Server`.
+    `waits`: as in `SharedPort`. `is_filling`: as in `RedisServer`.
     """
 
     def __init__(
@@ -81,14 +72,18 @@ class RedisPort:
     ) -> None:
         self._port = SharedPort("resp", given, "Redis clients", waits)
         self._change = change
-        self._server = Server(space, subscribe, self._wake, given.password, is_filling)
-        self._connections: dict[Client, _Connection] = {}
-        self._busy: dict[_Connection, None] = {}  # with commands that can run now
-        self._selector = selectors.DefaultSelector()
+        self._server: RedisServer[Client] = RedisServer(
+            space, subscribe, self._wake, given.password, is_filling, change
+        )
+        self._connections: dict[Recipient, ClientSocket] = {}
+        self._busy: dict[ClientSocket, None] = {}  # with commands that can run now
+        self._selector = Selector()
         self._token: trio.lowlevel.TrioToken | None = None
         self._full = False  # there are no file descriptors for new connections
         self._again_s = inf  # monotonic s; then it tries again to accept clients, or to take the port over
-        self._served: dict[_Connection, None] = {}  # their commands have run, and their replies are not sent yet
+        self._served: dict[ClientSocket, None] = {}  # their commands have run, and their replies are not sent yet
+        self._nursery: trio.Nursery | None = None  # for the tasks of commands that wait
+        self._idle = trio.CancelScope()  # around the wait for the sockets
 
     @property
     def address(self) -> str:
@@ -100,16 +95,15 @@ class RedisPort:
 
         Raises `ConfigError`, with nothing left open.
         """
-        self._selector = selectors.DefaultSelector()
+        self._selector = Selector()
         self._port.open(shared=shared)
         self._listen()
 
     def _listen(self) -> None:
         for listener in self._port.sockets:
-            self._selector.register(listener, _READ)
+            self._selector.register(listener, READ)
         # The other half of the file descriptors is for the rest of the process, replication included.
-        files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        self._server.most_clients = min(_MOST_CLIENTS, files // 2) if files > 0 else _MOST_CLIENTS
+        self._server.most_clients = min(_MOST_CLIENTS, open_files() // 2, self._selector.most_sockets)
         self._server.port = self._port.port
 
     def abandon(self) -> None:
@@ -120,6 +114,7 @@ class RedisPort:
         self._selector.close()
         self._token = None
         self._connections.clear()
+        self._server.lua.abandon()
         self._server.end()
 
     # ---- the task -------------------------------------------------------------------------------------------------
@@ -130,19 +125,23 @@ class RedisPort:
         self._token = trio.lowlevel.current_trio_token()
         self._server.thread = threading.get_ident()
         try:
-            while True:
-                try:
-                    await self._serve()
-                except Exception as failure:  # noqa: BLE001 - a bug here must not end the network of the node
-                    text = "the port for Redis clients failed, and closed their connections"
-                    conditions.begin("redis", text, lasts_s=PASSING_S, error=failure)
-                    for connection in list(self._connections.values()):
-                        self._close(connection)
-                    await trio.sleep(RETRY_S)
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
+                nursery.start_soon(self._port.renew_certificate, conditions)
+                while True:
+                    try:
+                        await self._serve()
+                    except Exception as failure:  # noqa: BLE001 - a bug here must not end the network of the node
+                        text = "the port for Redis clients failed, and closed their connections"
+                        conditions.begin("redis", text, lasts_s=PASSING_S, error=failure)
+                        for connection in list(self._connections.values()):
+                            self._close(connection)
+                        await trio.sleep(RETRY_S)
         finally:
-            self._token = None
+            self._token = self._nursery = None
             for connection in list(self._connections.values()):
                 self._close(connection)
+            self._server.lua.stop()
             self.abandon()
 
     async def _serve(self) -> None:
@@ -152,8 +151,8 @@ class RedisPort:
             else:
                 if not self._port.sockets:
                     self._again_s = min(self._again_s, time.monotonic() + RETRY_S)
-                with trio.move_on_after(max(0.0, self._again_s - time.monotonic())):
-                    await trio.lowlevel.wait_readable(self._selector.fileno())
+                with trio.move_on_after(max(0.0, self._again_s - time.monotonic())) as self._idle:
+                    await self._selector.wait()
             if time.monotonic() >= self._again_s:  # also while clients are busy all the time
                 self._again_s = inf
                 self._try_again()
@@ -163,7 +162,7 @@ class RedisPort:
         if self._full:
             self._full = False
             for listener in self._port.sockets:
-                self._selector.register(listener, _READ)
+                self._selector.register(listener, READ)
         elif not self._port.sockets:
             with suppress(OSError):
                 self._port.bind()
@@ -178,13 +177,19 @@ class RedisPort:
             elif connection.client not in self._connections:
                 continue  # it has just made room for a new one
             elif connection.blocked:
-                if events & _READ:
-                    self._hold(connection)
-                if events & _WRITE:
+                if events & READ:
+                    connection.hold()
+                if events & WRITE:
                     self._flush(connection)
                     self._go_on(connection)
+            elif connection.client.task is not None:
+                connection.watch(0)  # until `_finish`, or the selector would report it again and again
             elif not connection.waiting:
-                self._read(connection)
+                alive = connection.read()
+                if connection.waiting or connection.requests.fault:
+                    self._busy[connection] = None
+                elif not alive:
+                    self._close(connection)
             if time.perf_counter_ns() > end_ns:
                 break
         while self._busy:
@@ -204,7 +209,7 @@ class RedisPort:
         sock.setblocking(False)
         if len(self._connections) >= self._server.most_clients:
             # The oldest client without the password makes room, or strangers could keep all others out.
-            stranger = next((each for client, each in self._connections.items() if client.stranger), None)
+            stranger = next((each for each in self._connections.values() if each.client.stranger), None)
             if stranger is not None:
                 self._close(stranger)
         if len(self._connections) >= self._server.most_clients:
@@ -214,77 +219,44 @@ class RedisPort:
             return
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._port.tls is not None:
-            self._port.renew_certificate()
             try:
                 sock.getpeername()  # if this fails, so does the next line, and leaves a socket open for a while
                 sock = self._port.tls.wrap_socket(sock, server_side=True, do_handshake_on_connect=False)
             except OSError:  # the client has gone already, as some probes do
                 sock.close()
                 return
-        client = self._server.connect(f"{place[0]}:{place[1]}")
-        connection = self._connections[client] = _Connection(sock, client)
-        self._selector.register(sock, _READ, connection)
+        client = self._server.connect(lambda number: Client(self._server, number, f"{place[0]}:{place[1]}"))
+        self._connections[client] = ClientSocket(sock, client, self._selector)
 
-    def _close(self, connection: _Connection) -> None:
+    def _close(self, connection: ClientSocket) -> None:
         if self._connections.pop(connection.client, None) is not None:
             self._busy.pop(connection, None)
-            self._selector.unregister(connection.socket)
+            connection.watch(0)
             connection.socket.close()
             self._server.disconnect(connection.client)
 
     # ---- one client -----------------------------------------------------------------------------------------------
 
-    def _read(self, connection: _Connection) -> None:
-        requests = connection.requests
-        try:
-            data = connection.socket.recv(READ_BYTES)
-            connection.waiting = requests.feed(data)
-            while self._port.tls is not None and data and connection.socket.pending():  # type: ignore[attr-defined]
-                data = connection.socket.recv(READ_BYTES)
-                connection.waiting += requests.feed(data)
-        except _LATER:
-            if not connection.waiting:
-                return
-        except OSError:
-            data = b""
-        if connection.waiting or requests.fault:
-            self._busy[connection] = None
-        elif not data:
-            self._close(connection)
-
-    def _hold(self, connection: _Connection) -> None:
-        """Take bytes of a client that takes no replies. Most clients send a whole pipeline before they read one."""
-        try:
-            data = connection.socket.recv(READ_BYTES)
-        except _LATER:
-            return
-        except OSError:
-            data = b""
-        connection.held += data
-        if not data or connection.client.stranger or len(connection.held) > _MOST_HELD:
-            self._selector.modify(connection.socket, _WRITE, connection)
-
-    def _go_on(self, connection: _Connection) -> None:
+    def _go_on(self, connection: ClientSocket) -> None:
         """Let the commands run that wait, unless the client has to take its replies first."""
-        if connection.blocked or connection.client not in self._connections:
+        if connection.blocked or connection.client.task is not None or connection.client not in self._connections:
             return
-        held, requests = connection.held, connection.requests
-        while (held or requests.paused) and not connection.waiting and not requests.fault:
-            connection.waiting = requests.feed(bytes(held[:READ_BYTES]))
-            del held[:READ_BYTES]
-        if connection.waiting or requests.fault:
+        connection.parse_held()
+        if connection.waiting or connection.requests.fault:
             self._busy[connection] = None
 
     def _run(self) -> None:
         """Run commands that wait, tell others of what has changed, and send the replies."""
         server, served = self._server, self._served
+        if server.space.follows:
+            wanted = (each.client.keys_to_read(each.waiting[:_MOST_AT_ONCE]) for each in self._busy)
+            server.space.bring([key for keys in wanted for key in keys])
         count = self._change(self._burst, -1)
         server.writer = None
         if count < 0:
             served.update(self._busy)
             for connection in served:
-                refusal = error("ERR this process has disabled its cache for now")
-                connection.client.out += [refusal] * len(connection.waiting)
+                connection.client.out += [DISABLED] * len(connection.waiting)
                 connection.waiting = []
         if server.wishes_changed:
             server.listen()
@@ -319,13 +291,16 @@ class RedisPort:
             space.end()
         return ran
 
-    def _answer(self, connection: _Connection) -> None:
+    def _answer(self, connection: ClientSocket) -> None:
         """Send the replies to one client. Its commands have run."""
         client, requests = connection.client, connection.requests
         requests.stranger = client.stranger
         if client.closing:
             connection.waiting = []
             connection.held.clear()
+        elif client.task is not None:
+            assert self._nursery is not None, "commands run only while the port is served"
+            self._nursery.start_soon(self._finish, connection)
         elif requests.fault and not connection.waiting:
             client.out.append(error(f"ERR Protocol error: {requests.fault}"))
             client.closing = True
@@ -335,26 +310,21 @@ class RedisPort:
         if connection.waiting or connection.held or requests.paused:
             self._go_on(connection)
 
-    def _flush(self, connection: _Connection) -> None:
-        """Send what can be sent now. The rest goes when the client has read some."""
-        client = connection.client
-        if client.out and not connection.unsent:
-            connection.unsent = memoryview(b"".join(client.out))
-            client.out.clear()
-        if connection.unsent:
-            try:
-                connection.unsent = connection.unsent[connection.socket.send(connection.unsent) :]
-            except _LATER:
-                pass
-            except OSError:
-                self._close(connection)
-                return
-        blocked = bool(connection.unsent or client.out)
-        if client.closing and not blocked:
+    def _flush(self, connection: ClientSocket) -> None:
+        if not connection.flush():
             self._close(connection)
-        elif blocked != connection.blocked:
-            connection.blocked = blocked
-            self._selector.modify(connection.socket, _READ | _WRITE if blocked else _READ, connection)
+
+    async def _finish(self, connection: ClientSocket) -> None:
+        """Finish the command that a client waits for. Its later commands wait too, and those of others do not."""
+        client = connection.client
+        if again := await client.finish():
+            connection.waiting.insert(0, again)
+        if client in self._connections:
+            if not connection.events:
+                connection.watch(READ)
+            client.pauses = True  # the reply goes out at once
+            self._answer(connection)
+            self._idle.cancel()
 
     # ---- messages that no command asked for -----------------------------------------------------------------------
 

@@ -11,12 +11,14 @@ So it gets whole commands only, and this module parses everything else.
 from __future__ import annotations
 
 import re
+import sys
 from contextlib import suppress
 from typing import Any, Final
 
 hiredis: Any = None
-with suppress(ImportError):  # pip install 'crdtcache[redis]'
-    import hiredis
+if getattr(sys, "_is_gil_enabled", lambda: True)():  # its import would turn the GIL on for the whole process
+    with suppress(ImportError):  # pip install 'crdtcache[redis]'
+        import hiredis
 
 __all__ = ["READ_BYTES", "Requests", "whole_number"]
 

@@ -13,8 +13,10 @@ from collections.abc import Iterable
 from typing import Final, TypeAlias
 
 __all__ = [
+    "DISABLED",
     "EMPTY",
     "LARGEST",
+    "LOADING",
     "NOTHING",
     "OK",
     "ONE",
@@ -35,6 +37,8 @@ OK: Final = b"+OK\r\n"
 EMPTY: Final = b"*0\r\n"
 ZERO: Final = b":0\r\n"
 ONE: Final = b":1\r\n"
+DISABLED: Final = b"-ERR this process has disabled its cache for now\r\n"
+LOADING: Final = "LOADING this node is being filled by its peers; try again"
 NOTHING: Final = {2: b"$-1\r\n", 3: b"_\r\n"}
 """The reply for a missing value, by version of the protocol."""
 

@@ -7,37 +7,38 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from typing import Generic, TypeVar
+
+import trio
 
 from crdtcache.cache.events import Event
+from crdtcache.cache.long_keys import SHORTENED
 from crdtcache.cache.subscriptions import Subscription
+from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Key
-from crdtcache.server.redis import (  # noqa: F401 - they add their commands to the table
-    client_commands,
-    connection_commands,
-    key_commands,
-    server_commands,
-    string_commands,
-    tracking_commands,
-)
-from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.conversion import name_of
+from crdtcache.server.redis.databases import locate
 from crdtcache.server.redis.keyspace import Keyspace
+from crdtcache.server.redis.lua.runner import LuaRunner
+from crdtcache.server.redis.lua.scripts import Scripts
 from crdtcache.server.redis.replies import bulk, push
-from crdtcache.server.redis.tracking import Readers
+from crdtcache.server.redis.tracking import Recipient, TrackedKeys
 
-__all__ = ["Server"]
+__all__ = ["RedisServer"]
 
 _MOST_EVENTS = 10_000  # that wait to be sent
 _TURN_NS = 5_000_000  # of the thread of the network, for messages about changes
 _NAMES = {"set": b"set", "deleted": b"del", "expired": b"expired", "evicted": b"evicted"}
 
+_C = TypeVar("_C", bound=Recipient)
 
-class Server:
+
+class RedisServer(Generic[_C]):
     """The shared state of all clients. All methods belong to the thread of the network, except `_note`.
 
     `is_filling`: whether the node is still being filled. A counter would begin anew then, and a session be missing.
     `subscribe` returns a subscription to changes of keys. `wake` lets the thread of the network call `deliver` soon. It
-    may be called in any thread.
+    may be called in any thread. `change` calls a function of the clocks under the lock of the node.
     """
 
     def __init__(
@@ -47,28 +48,34 @@ class Server:
         wake: Callable[[], object],
         password: bytes,
         is_filling: Callable[[], bool],
+        change: Callable[[Callable[[Reading], int], int], int],
     ) -> None:
         self.space = space
         self.password = password
         self.run_id = secrets.randbits(160)
         self.port = 0
         self.most_clients = 0
-        self.clients: dict[int, Client] = {}
-        self.told: dict[Client, None] = {}  # clients with messages that are not sent yet
-        self.readers = Readers()
-        self.subscribers: dict[Client, None] = {}
-        self.writer: Client | None = None  # the client that is served now
+        self.clients: dict[int, _C] = {}
+        self.told: dict[Recipient, None] = {}  # clients with messages that are not sent yet
+        self.readers = TrackedKeys()
+        self.scripts = Scripts()
+        self.lua = LuaRunner()
+        self.elections: dict[Key, trio.Event] = {}  # of each SET NX that waits for the region
+        self.subscribers: dict[Recipient, None] = {}
+        self.writer: Recipient | None = None  # the client that is served now
         self.began_s = time.monotonic()
         self.connections = self.commands = self.refused = 0
-        self.before_reset = 0, 0  # hits and misses until CONFIG RESETSTAT; the metrics of the node go on counting
+        #: Hits and misses until this start or CONFIG RESETSTAT; the metrics of the node go on counting.
+        self.before_reset = space.counts.hits, space.counts.misses
         self._is_filling = is_filling
+        self._change = change
         self._loading = True
         self._subscribe = subscribe
         self._wake = wake
         self._subscription: Subscription | None = None
         self.wishes_changed = False  # call `listen`
-        self._events: deque[tuple[Key | None, str, Client | None]] = deque()
-        self._lost = False  # more changes came than can wait
+        self._events: deque[tuple[Key | None, str, Recipient | None]] = deque()
+        self._all_changed = False  # a database was flushed, or changes were missed
         self.thread = 0  # of the network
         self._last = 0
 
@@ -78,20 +85,33 @@ class Server:
             self._loading = self._is_filling()
         return self._loading
 
-    def connect(self, address: str) -> Client:
-        """A new client."""
+    def under_lock(self, step: Callable[[], object]) -> bool:
+        """Call `step` as a command is called, for the task of a command. Returns False if the cache is disabled."""
+
+        def change(reading: Reading) -> int:
+            self.space.begin(reading)
+            try:
+                step()
+            finally:
+                self.space.end()
+            return True
+
+        return bool(self._change(change, False))
+
+    def connect(self, make: Callable[[int], _C]) -> _C:
+        """A new client. `make` gets its number."""
         self._last += 1
         self.connections += 1
-        client = self.clients[self._last] = Client(self, self._last, address)
+        client = self.clients[self._last] = make(self._last)
         return client
 
-    def disconnect(self, client: Client) -> None:
+    def disconnect(self, client: Recipient) -> None:
         """Forget a client that has gone."""
         self.clients.pop(client.number, None)
         self.told.pop(client, None)
         self.forget(client)
 
-    def forget(self, client: Client) -> None:
+    def forget(self, client: Recipient) -> None:
         """Tell a client of nothing any more."""
         client.tracking = None
         client.channels.clear()
@@ -100,7 +120,7 @@ class Server:
         self.subscribers.pop(client, None)
         self.wishes_changed = True
 
-    def send(self, client: Client, message: bytes) -> None:
+    def send(self, client: Recipient, message: bytes) -> None:
         """Send a message that no command asked for. A client that does not read for long is closed."""
         if not client.closing:
             client.out.append(message)
@@ -116,7 +136,7 @@ class Server:
         self.wishes_changed = False
         wanted = bool(self.readers.everyone or self.subscribers)
         if wanted and self._subscription is None:
-            self._subscription = self._subscribe(*_NAMES)
+            self._subscription = self._subscribe(*_NAMES, "lost")
             self._subscription.receive = self._note
             self._subscription(self._note)
         elif not wanted and self._subscription is not None:
@@ -131,11 +151,11 @@ class Server:
 
     def _note(self, event: Event) -> None:
         """Called with each change, under the lock of the node, in any thread."""
-        if len(self._events) < _MOST_EVENTS:
+        if len(self._events) < _MOST_EVENTS and event.kind != "lost":
             writer = self.writer if threading.get_ident() == self.thread else None
             self._events.append((event.key, event.kind, writer))
         else:
-            self._lost = True
+            self._all_changed = True
         self._wake()
 
     def deliver(self) -> None:
@@ -146,21 +166,25 @@ class Server:
                 self._wake()
                 break
             key, kind, writer = self._events.popleft()
-            name = name_of(key)
+            database, name = locate(key)
             if name is not None:
-                self.readers.changed(name, writer)
+                self.readers.changed(name, writer, shortened=_is_shortened(key))
                 if self.subscribers:
-                    self._publish(name, _NAMES[kind])
-        if self._lost:
-            self._lost = False
+                    self._publish(database, name, _NAMES[kind])
+        if self._all_changed:
+            self._all_changed = False
             self.readers.cleared()
+        self.readers.broadcast()
 
     def cleared(self) -> None:
-        """A client has deleted everything."""
-        self.readers.cleared()
+        """A client has flushed a database. Those that track keys hear of it after the reply, as in Redis."""
+        self.readers.forget_keys()
+        self._all_changed = True
+        self._wake()
 
-    def _publish(self, name: bytes, event: bytes) -> None:
-        for channel, message in ((b"__keyspace@0__:" + name, event), (b"__keyevent@0__:" + event, name)):
+    def _publish(self, database: int, name: bytes, event: bytes) -> None:
+        for kind, subject, message in ((b"space", name, event), (b"event", event, name)):
+            channel = b"__key%b@%d__:%b" % (kind, database, subject)
             for client in self.subscribers:
                 if channel in client.channels:
                     parts = [bulk(b"message"), bulk(channel), bulk(message)]
@@ -169,3 +193,10 @@ class Server:
                     if matches(channel):
                         parts = [bulk(b"pmessage"), bulk(pattern), bulk(channel), bulk(message)]
                         self.send(client, push(client.version, parts))
+
+
+def _is_shortened(key: Key | None) -> bool:
+    """Whether `key` may stand for a long one. A tuple ends in a digest of 16 bytes then."""
+    if isinstance(key, tuple):
+        return isinstance(key[1], bytes) and len(key[1]) == 16
+    return SHORTENED.match(name_of(key) or b"") is not None

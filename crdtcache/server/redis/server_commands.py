@@ -5,15 +5,15 @@ from __future__ import annotations
 import os
 import platform
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from crdtcache.server.redis.commands import COMMANDS, Command, check_count, command, container, find
+from crdtcache.server.redis import listing
+from crdtcache.server.redis.client import Client
+from crdtcache.server.redis.commands import COMMANDS, SUBCOMMANDS, Command, check_count, command, container, find
 from crdtcache.server.redis.connection_commands import VERSION
+from crdtcache.server.redis.databases import DATABASES
 from crdtcache.server.redis.glob import matcher
 from crdtcache.server.redis.replies import EMPTY, OK, CommandError, array, bulk, bulks, number, simple, table
-
-if TYPE_CHECKING:
-    from crdtcache.server.redis.client import Client
 
 _SECTIONS: Final = ("server", "clients", "memory", "persistence", "stats", "replication", "cpu", "cluster", "keyspace")
 
@@ -64,6 +64,7 @@ def _facts(client: Client, section: str) -> dict[str, object]:
                 "maxmemory": space.most_bytes,
                 "maxmemory_human": f"{space.most_bytes / 2**20:.2f}M",
                 "maxmemory_policy": "allkeys-lru",
+                "number_of_cached_scripts": len(server.scripts),
             }
         case "persistence":
             return {"loading": int(server.is_loading())}  # some clients send nothing else until it is 0
@@ -71,8 +72,8 @@ def _facts(client: Client, section: str) -> dict[str, object]:
             return {
                 "total_connections_received": server.connections,
                 "total_commands_processed": server.commands,
-                "keyspace_hits": space.hits - server.before_reset[0],
-                "keyspace_misses": space.misses - server.before_reset[1],
+                "keyspace_hits": space.counts.hits - server.before_reset[0],
+                "keyspace_misses": space.counts.misses - server.before_reset[1],
                 "evicted_keys": space.evicted,
                 "expired_keys": space.expired,
                 "tracking_total_keys": len(server.readers),
@@ -85,8 +86,12 @@ def _facts(client: Client, section: str) -> dict[str, object]:
             return {"used_cpu_sys": f"{times.system:.6f}", "used_cpu_user": f"{times.user:.6f}"}
         case "cluster":
             return {"cluster_enabled": 0}
-        case "keyspace" if count := len(space):
-            return {"db0": f"keys={count},expires={min(count, space.expiring)},avg_ttl=0"}
+        case "keyspace":  # keys that expire are counted for the node only, so each database gets its share
+            sizes = listing.sizes(space)
+            share = min(1, space.expiring / (sizes.total() or 1))
+            return {
+                f"db{n}": f"keys={size},expires={round(size * share)},avg_ttl=0" for n, size in sorted(sizes.items())
+            }
     return {}
 
 
@@ -111,7 +116,7 @@ container("config", since="2.0.0")
 def _settings(client: Client) -> dict[bytes, bytes]:
     return {
         b"appendonly": b"no",
-        b"databases": b"1",
+        b"databases": b"%d" % DATABASES,
         b"maxclients": b"%d" % client.server.most_clients,
         b"maxmemory": b"%d" % client.space.most_bytes,
         b"maxmemory-policy": b"allkeys-lru",
@@ -151,7 +156,7 @@ def config_set(client: Client, args: list[bytes]) -> bytes:
 @command("config|resetstat", 2, since="2.0.0")
 def config_resetstat(client: Client, _args: list[bytes]) -> bytes:
     """Sets the counters of INFO to zero."""
-    client.server.before_reset = client.space.hits, client.space.misses
+    client.server.before_reset = client.space.counts.hits, client.space.counts.misses
     client.server.connections = client.server.commands = client.server.refused = 0
     return OK
 
@@ -160,14 +165,18 @@ def config_resetstat(client: Client, _args: list[bytes]) -> bytes:
 
 
 def _all() -> list[Command]:
-    return [found for found in {*COMMANDS.values()} if "|" not in found.name]
+    return list(dict.fromkeys(COMMANDS.values()))
+
+
+def _named(name: bytes) -> Command | None:
+    return COMMANDS.get(name.lower()) or SUBCOMMANDS.get(name.lower())
 
 
 def _described(version: int, found: Command) -> bytes:
-    flags = [flag.encode() for flag in found.flags if flag != "container"]
+    flags = [flag.encode() for flag in found.flags if flag not in ("container", "lua")]
     read = [b"@write"] if "write" in found.flags else [b"@read"] if found.reads else []
     categories = [*read, b"@fast" if "fast" in found.flags else b"@slow"]
-    subcommands = [other for name, other in COMMANDS.items() if name.startswith(found.name.encode() + b"|")]
+    subcommands = [other for name, other in SUBCOMMANDS.items() if name.startswith(found.name.encode() + b"|")]
     return array(
         [
             bulk(found.name.encode()),
@@ -207,14 +216,14 @@ def command_info(client: Client, args: list[bytes]) -> bytes:
     """Describes some commands."""
     if len(args) == 2:
         return command_(client, args[:1])
-    found = [COMMANDS.get(name.lower()) for name in args[2:]]
+    found = [_named(name) for name in args[2:]]
     return array([client.null if each is None else _described(client.version, each) for each in found])
 
 
 @command("command|docs", -2, since="7.0.0")
 def command_docs(client: Client, args: list[bytes]) -> bytes:
     """Returns one line about each command."""
-    found = [COMMANDS[name.lower()] for name in args[2:] if name.lower() in COMMANDS] if len(args) > 2 else _all()
+    found = [each for name in args[2:] if (each := _named(name))] if len(args) > 2 else _all()
     return table(client.version, [(each.name, _documented(client.version, each)) for each in found])
 
 
@@ -242,9 +251,9 @@ def command_getkeys(_client: Client, args: list[bytes]) -> bytes:
 
 def _help(_client: Client, args: list[bytes]) -> bytes:
     """Returns one line about each subcommand."""
-    found = [each for name, each in COMMANDS.items() if name.startswith(args[0].lower() + b"|")]
+    found = [each for name, each in SUBCOMMANDS.items() if name.startswith(args[0].lower() + b"|")]
     return array([simple(f"{each.name.partition('|')[2].upper()}: {each.summary}") for each in found])
 
 
-for _name in ("client", "command", "config", "memory", "object"):
+for _name in ("client", "command", "config", "memory", "object", "script"):
     command(f"{_name}|help", 2, since="5.0.0")(_help)

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import re
 from fractions import Fraction
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+import trio
+
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import ONE_KEY, command
 from crdtcache.server.redis.protocol import whole_number
 from crdtcache.server.redis.replies import LARGEST, OK, ONE, ZERO, CommandError, array, bulk, number
-
-if TYPE_CHECKING:
-    from crdtcache.server.redis.client import Client
 
 _SYNTAX: Final = "ERR syntax error"
 _NO_NUMBER: Final = "ERR value is not an integer or out of range"
 _OVERFLOW: Final = "ERR increment or decrement would overflow"
 _MOST: Final = (1 << 63) - 1
 _DECIMAL: Final = re.compile(rb"[+-]?(\d{1,3000}(\.\d{0,3000})?|\.\d{1,3000})(e[+-]?\d{1,3})?", re.IGNORECASE)
+_ELECTION_S: Final = 2.0  # longer than any election takes
 _LAST = (1, -1, 1)
 _PAIRS = (1, -1, 2)
 
@@ -96,6 +97,8 @@ def set_(client: Client, args: list[bytes]) -> bytes:
         return OK
     flags, unit, time = _options(args[3:], (b"nx", b"xx", b"get", b"keepttl"))
     expires = moment_of(time, unit, space.now_ms, "set") if unit else None
+    if b"nx" in flags and _waits_for_election(client, args):
+        return b""
     old = client.null
     if b"get" in flags:
         old = get(client, args)
@@ -105,17 +108,65 @@ def set_(client: Client, args: list[bytes]) -> bytes:
             return old
         if b"keepttl" in flags and held is not None:
             expires = held
+    written = old if b"get" in flags else OK
+    if b"nx" in flags:
+        return _put_missing(client, args, expires, written, None if b"get" in flags else old)
     space.put(name, args[2], expires)
-    return old if b"get" in flags else OK
+    return written
+
+
+def _put_missing(client: Client, args: list[bytes], expires: int | None, won: bytes, lost: bytes | None) -> bytes:
+    """Store the value `args[2]` for a key that is missing here, and confirm it with the region if the port does so.
+
+    `won` and `lost` are the replies. Without `lost`, a loser runs the command again, and so reads the winner's value.
+    """
+    space = client.space
+    if not space.confirms or client.atomic or (expires is not None and expires <= space.now_ms):
+        space.put(args[1], args[2], expires)
+        return won
+    has_won = space.bid(args[1], args[2], expires)
+    if has_won is None:
+        return lost or client.null
+    key, elections = space.key(args[1]), client.server.elections
+    decided = elections[key] = trio.Event()
+
+    async def reply() -> bytes | list[bytes]:
+        try:
+            return won if await has_won() else lost or args
+        finally:
+            elections.pop(key, None)
+            decided.set()
+
+    return client.wait(reply)
+
+
+def _waits_for_election(client: Client, args: list[bytes]) -> bool:
+    """Whether another client's SET NX of this key is not confirmed yet. Then `args` run again after its reply.
+
+    As with Redis, no loser hears before the winner. aiocache's losers look for the winner in their own process.
+    """
+    elections = client.server.elections
+    if not elections or client.atomic or (key := client.space.key(args[1])) not in elections:
+        return False
+    decided = elections[key]
+
+    async def again() -> list[bytes]:
+        with trio.move_on_after(_ELECTION_S):
+            await decided.wait()
+        if elections.get(key) is decided:  # the port has failed before its task began
+            del elections[key]
+        return args
+
+    client.wait(again)
+    return True
 
 
 @command("setnx", 3, "write denyoom fast", ONE_KEY)
 def setnx(client: Client, args: list[bytes]) -> bytes:
     """Sets the value of a key if it is missing on this node."""
-    if args[1] in client.space:
-        return ZERO
-    client.space.put(args[1], args[2])
-    return ONE
+    if _waits_for_election(client, args):
+        return b""
+    return ZERO if args[1] in client.space else _put_missing(client, args, None, ONE, ZERO)
 
 
 @command("setex", 4, "write denyoom", ONE_KEY, since="2.0.0")

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import command
 from crdtcache.server.redis.glob import matcher
 from crdtcache.server.redis.replies import OK, CommandError, bulk, bulks, number, push, table
 from crdtcache.server.redis.string_commands import integer
 from crdtcache.server.redis.tracking import Tracking
-
-if TYPE_CHECKING:
-    from crdtcache.server.redis.client import Client
 
 _SYNTAX: Final = "ERR syntax error"
 
@@ -55,7 +53,7 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
     mode = next(iter(modes), "")
     if mode == "bcast":
         prefixes = list(dict.fromkeys([*former, *(prefixes or [b""])]))  # no prefix stands for all keys
-    client.tracking = Tracking(client, mode, prefixes, redirect, noloop=noloop)
+    client.tracking = Tracking(client.server, client, mode, prefixes, redirect, noloop=noloop)
     client.server.readers.everyone[client] = None
     client.server.wishes_changed = client.pauses = True  # a key that is read next must not change unheard
     client.look()

@@ -1,13 +1,12 @@
 """The port answers as Redis does. `answers.txt` has commands with the replies of Redis 7.0.
 
 If redis-server is installed, random commands are sent to both, and the recorded answers are compared with its own.
-`python -m tests.server.test_against_redis` writes them again.
+`python -m tests.unit.server.test_against_redis` writes them again.
 """
 
 from __future__ import annotations
 
 import shutil
-import socket
 import subprocess
 import time
 from contextlib import contextmanager
@@ -18,8 +17,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdtcache.server.redis.protocol import split_line
-from tests.server.redis_commands import commands, comparable
-from tests.server.support import Peer, door
+from tests.ports import free_port
+from tests.unit.server.redis_commands import commands, comparable
+from tests.unit.server.support import Peer, door
 
 ANSWERS = Path(__file__).with_name("answers.txt")
 
@@ -27,12 +27,11 @@ ANSWERS = Path(__file__).with_name("answers.txt")
 @contextmanager
 def redis_server():
     """The port of a real Redis server that keeps nothing on disk."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    port = free_port()
     options = ["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]
     process = subprocess.Popen(["redis-server", "--port", str(port), *options], stdout=subprocess.DEVNULL)
     try:
-        for _ in range(500):
+        for _ in range(6_000):
             try:
                 Peer(port).socket.close()
                 break

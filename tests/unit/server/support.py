@@ -18,16 +18,21 @@ from crdtcache.core.entry import GHOST, Entry, Key, Value
 def door(**arguments: Any) -> Iterator[tuple[Node, int]]:
     """A running node without peers, and its port for Redis clients."""
     with Node(**{"listen": None, "resp": "127.0.0.1:0", **arguments}) as node:
-        yield node, int(node.status()["resp"].rpartition(":")[2])
+        yield node, port_of(node)
+
+
+def port_of(node: Node) -> int:
+    """The port of `node` for Redis clients."""
+    return int(node.status()["resp"].rpartition(":")[2])
 
 
 def hear(node: Node, key: Key, state: int = GHOST, value: Value = (40_000, 0), *, ago_ms: int = -1) -> None:
     """Another node has written `key`. By default it is a large value, which is still on its way."""
-    reading = node._clock.reading()
+    reading = node._parts.state.clock.reading()
     stamp = reading.wall_ms - ago_ms << COUNTER_BITS
     entry: Entry = (stamp, 1, stamp, 1, 0, stamp, state, value)
-    with node._lock:
-        node._replica.map.offer(key, entry, reading, None)
+    with node._parts.state.lock:
+        node._parts.roles.replica.map.offer(key, entry, reading, None)
 
 
 class Peer:

@@ -13,7 +13,7 @@ import threading
 import time
 import urllib.parse
 from contextlib import ExitStack, contextmanager
-from http.client import HTTPConnection, HTTPSConnection
+from http.client import HTTPConnection, HTTPMessage, HTTPSConnection
 from pathlib import Path
 from typing import NamedTuple
 
@@ -30,10 +30,10 @@ from crdtcache.core.entry import COUNT
 from crdtcache.server.http.dashboard import Dashboard
 from crdtcache.server.http.metrics import metrics
 from crdtcache.testing import LocalCluster
-from tests.hosts.stage import free_port
-from tests.network.test_certificates import Authority
-from tests.server.support import hear
-from tests.server.test_redis_port import eventually
+from tests.ports import free_port
+from tests.unit.network.test_certificates import Authority
+from tests.unit.server.support import hear
+from tests.unit.server.test_redis_port import eventually
 
 TOKEN = new_secret()
 HOSTILE = {
@@ -52,7 +52,7 @@ class Answer(NamedTuple):
 
 
 class Client:
-    """Asks one port, each request on a connection of its own."""
+    """Asks one port, each request on a connection of its own. A list is several lines of one header."""
 
     def __init__(self, address, tls=None):
         self.address, self._tls = address, tls
@@ -61,7 +61,11 @@ class Client:
         kind = {"context": self._tls} if self._tls else {}
         connection = (HTTPSConnection if self._tls else HTTPConnection)(self.address, timeout=10, **kind)
         try:
-            connection.request(method, path, body, {name.replace("_", "-"): text for name, text in headers.items()})
+            lines = HTTPMessage()
+            for name, given in headers.items():
+                for text in given if isinstance(given, list) else [given]:
+                    lines[name.replace("_", "-")] = text
+            connection.request(method, path, body, lines)
             response = connection.getresponse()
             return Answer(response.status, response.read(), {k.lower(): v for k, v in response.getheaders()})
         finally:
@@ -132,8 +136,8 @@ class TestKeys:
         cache["a"] = "old"
         hear(cache, "a")
         old = ask("/keys/a")
-        with cache._lock:
-            cache._replica.map.fill("a", "new", cache._clock.reading())
+        with cache._parts.state.lock:
+            cache._parts.roles.replica.map.fill("a", "new", cache._parts.state.clock.reading())
         assert (old.body, ask("/keys/a", If_None_Match=old.headers["etag"]).body) == (b"old", b"new")
 
     def test_a_counter_has_another_tag_after_an_increment_that_comes_late(self):
@@ -151,6 +155,60 @@ class TestKeys:
         assert cache.ttl("a") is None
         assert ask("/keys/a").headers["cache-control"] == "no-cache"
         assert ask("/keys/a", "PUT", "1", Cache_Control="max-age=1h").status == 400
+
+    @pytest.mark.parametrize("key", ["a\n", "a\nb", "\na", "a\r\n", "a/", "a//b", "a ", "a%0A", "a\0", "../status"])
+    def test_a_path_names_exactly_one_key(self, cache, ask, key):
+        cache["a"] = "other"
+        path = "/keys/" + urllib.parse.quote(key, safe="")
+        assert ask(path, "PUT", "meant").status == 201
+        assert dict(cache) == {"a": "other", key: "meant"}
+        assert ask(path).body == b"meant"
+        assert ask(path, "DELETE").status == 204
+        assert dict(cache) == {"a": "other"}
+
+    def test_other_methods_and_paths_are_refused(self, ask):
+        refused = ask("/keys/a", "POST", "1")
+        assert (refused.status, refused.headers["allow"]) == (405, "GET, HEAD, PUT, DELETE")
+        assert ask("/key/a").status == 404
+
+    def test_a_body_that_is_not_the_whole_plain_value_is_refused(self, cache, ask):
+        cache["a"] = "whole"
+        assert ask("/keys/a", "PUT", "le", Content_Range="bytes 3-4/5").status == 400
+        for coding in ("gzip", "br", ["identity", "deflate"]):
+            refused = ask("/keys/a", "PUT", "packed", Content_Encoding=coding)
+            assert (refused.status, refused.headers["accept-encoding"]) == (415, "identity")
+        assert cache["a"] == "whole"
+        assert ask("/keys/a", "PUT", "new", Content_Encoding="Identity").status == 204
+
+    def test_every_line_of_a_header_counts(self, cache, ask):
+        tag = ask("/keys/a", "PUT", "1", Cache_Control=["no-transform", "max-age=90"]).headers["etag"]
+        assert 80 < cache.ttl("a") <= 90
+        assert ask("/keys/a", If_None_Match=['"old"', tag]).status == 304
+        assert ask("/keys/a", "PUT", "2", If_None_Match=['"old"', tag]).status == 412
+        assert ask("/keys/a", Sec_Fetch_Site=["none", "cross-site"]).status == 403
+        assert ask("/keys/a", "DELETE", If_Match=['"old"', tag]).status == 204
+
+    def test_only_if_none_match_accepts_a_weak_tag(self, cache, ask):
+        weak = "W/" + ask("/keys/a", "PUT", "1").headers["etag"]
+        assert [ask("/keys/a", method, If_Match=weak).status for method in ("GET", "PUT", "DELETE")] == [412] * 3
+        assert ask("/keys/a", If_None_Match=weak).status == 304
+
+    def test_a_304_has_the_headers_of_the_200(self, cache, ask):
+        cache.set("a", 1, ttl=3_600)
+        whole = ask("/keys/a").headers
+        again = ask("/keys/a", If_None_Match=whole["etag"]).headers
+        assert again.keys() == whole.keys() - {"content-length", "content-type"}
+        assert again["etag"] == whole["etag"]
+        assert again["cache-control"].startswith("no-cache, max-age=35")
+
+    def test_a_precondition_does_not_hide_another_error(self, cache, ask):
+        cache["date"] = dt.date(2026, 1, 1)
+        assert ask("/keys/missing", If_Match='"old"').status == 404
+        assert ask("/keys/date", If_None_Match="*").status == 406
+
+    def test_a_value_that_expires_at_once_has_no_tag(self, ask):
+        answer = ask("/keys/a", "PUT", "1", Cache_Control="max-age=0")
+        assert (answer.status, answer.headers.get("etag")) == (204, None)
 
     def test_a_value_that_is_too_large_is_refused(self):
         with web(max_value_bytes=30_000) as (cache, ask):
@@ -174,6 +232,7 @@ class TestKeys:
         assert "is here: written" in json.loads(ask("/inspect?key=page").body)["sentence"]
         assert "is here: written" in json.loads(ask("/inspect?json_key=[%22user%22,3]").body)["sentence"]
         assert ask("/inspect?json_key=[").status == ask("/keys?limit=all").status == 400
+        assert json.loads(ask("/keys?limit=all").body) == {"error": "limit= is a whole number, such as 1000"}
         assert ask("/keys?limit=" + "9" * 5_000).status == 200
 
 
@@ -216,7 +275,7 @@ class TestPages:
         status = cache.status()
         names = " ".join(metric.name for metric in metrics(status))
         renamed = {"live": "values", "visible": "keys", "dead": "tombstones", "bytes": "memory_bytes"}
-        renamed["links_up"] = "connections"
+        renamed |= {"links_up": "connections", "ghost_bytes": "evicted_key_bytes", "dead_bytes": "tombstone_bytes"}
         assert [name for name in status["stats"] if f"crdtcache_{renamed.get(name, name)}" not in names] == []
 
 

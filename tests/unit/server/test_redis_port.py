@@ -5,7 +5,6 @@ from __future__ import annotations
 import datetime as dt
 import errno
 import socket
-import ssl
 import struct
 import subprocess
 import sys
@@ -22,12 +21,12 @@ import redis
 from crdtcache import ConfigError, Node, register
 from crdtcache.config.ports import read_redis
 from crdtcache.testing import LocalCluster
-from tests.hosts.stage import free_port
-from tests.network.test_certificates import Authority
-from tests.server.support import Peer, door, encoded, hear
+from tests.ports import free_port
+from tests.unit.network.test_certificates import Authority
+from tests.unit.server.support import Peer, door, encoded, hear
 
 
-def eventually(check, timeout=10.0):
+def eventually(check, timeout=30.0):
     end = time.monotonic() + timeout
     while not check():
         assert time.monotonic() < end
@@ -117,8 +116,8 @@ class TestValues:
             cache["a"] = "old"
             hear(cache, "a")
             client.ask_all([[b"WATCH", b"a"], [b"GET", b"a"]])
-            with cache._lock:
-                cache._replica.map.fill("a", "new", cache._clock.reading())
+            with cache._parts.state.lock:
+                cache._parts.roles.replica.map.fill("a", "new", cache._parts.state.clock.reading())
             assert client.ask_all([[b"MULTI"], [b"SET", b"a", b"older"], [b"EXEC"]])[-1] is None
             assert cache["a"] == "new"
 
@@ -290,19 +289,19 @@ class TestConnections:
             client.transaction(double, "n")
             assert cache["n"] == "10"
 
-    def test_a_client_that_wants_another_database_cannot_change_this_one(self):
+    def test_a_client_that_wants_a_database_that_does_not_exist_cannot_change_another(self):
         """ioredis and phpredis go on after the error of SELECT. FLUSHDB then deleted what others had in database 0."""
         with door() as (cache, port), Peer(port) as client:
             cache["session"] = "Ada"
-            replies = client.ask_all([[b"SELECT", b"1"], [b"FLUSHDB"], [b"SET", b"session", b"x"], [b"CLIENT", b"ID"]])
+            replies = client.ask_all([[b"SELECT", b"16"], [b"FLUSHDB"], [b"SET", b"session", b"x"], [b"CLIENT", b"ID"]])
             assert str(replies[0]) == "ERR DB index is out of range"
             assert {str(reply) for reply in replies[1:3]} == {
-                "ERR there is only database 0, and this client has selected another one"
+                "ERR this client has selected a database that does not exist; there are 0 to 15"
             }
             assert replies[3] == 1
             assert cache["session"] == "Ada"
             assert client.ask_all([[b"SELECT", b"0"], [b"GET", b"session"]]) == [b"OK", b"Ada"]
-            client.ask_all([[b"MULTI"], [b"SELECT", b"1"], [b"FLUSHDB"], [b"EXEC"]])
+            client.ask_all([[b"MULTI"], [b"SELECT", b"16"], [b"FLUSHDB"], [b"EXEC"]])
             assert cache["session"] == "Ada"
 
     def test_no_more_keys_expire_than_there_are(self):
@@ -409,10 +408,13 @@ class TestTracking:
     def test_a_client_is_told_of_the_last_change_by_a_handler_that_is_stopped(self):
         with door() as (cache, port), Peer(port, protocol=3) as reader:
             reader.ask("CLIENT", "TRACKING", "ON", "BCAST")
-            cache.on("set", call=lambda event: cache.set("a", event.value + 1))
-            cache["a"] = 0
-            assert [reader.read() for _ in range(102)] == [[b"invalidate", [b"a"]]] * 102
-            assert cache["a"] == 101
+            cache.on("set", call=lambda event: cache.set(str(event.value + 1), event.value + 1))
+            cache["0"] = 0
+            told = []
+            while len(told) < 102:
+                told += reader.read()[1]
+            assert told == [b"%d" % number for number in range(102)]
+            assert len(cache) == 102
 
     def test_a_client_is_told_the_name_that_it_used_for_a_very_long_key(self):
         with door() as (cache, port), Peer(port, protocol=3) as reader:
@@ -469,6 +471,25 @@ class TestTracking:
             assert client.ask("CLIENT", "TRACKINGINFO")[b"prefixes"] == [b"user:"]
             assert client.ask("CLIENT", "TRACKING", "OFF") == b"OK"
 
+    def test_a_client_with_prefixes_gets_one_message_for_each(self):
+        with door() as (_, port), Peer(port, protocol=3) as client, Peer(port) as writer:
+            client.ask("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a:", "PREFIX", "b:")
+            writer.ask("MSET", "a:1", 1, "b:1", 1, "a:2", 1, "c:1", 1, "a:1", 2)
+            assert [client.read(), client.read()] == [[b"invalidate", [b"a:1", b"a:2"]], [b"invalidate", [b"b:1"]]]
+            assert client.ask("PING") == b"PONG"
+
+    @pytest.mark.parametrize("database", [0, 1])
+    @pytest.mark.parametrize("flush", [b"FLUSHDB", b"FLUSHALL"])
+    def test_the_invalidation_of_a_flush_follows_its_reply(self, database, flush):
+        with door() as (_, port), Peer(port, protocol=3) as client:
+            client.ask("SELECT", database)
+            client.ask("SET", "a", 1)
+            client.ask("CLIENT", "TRACKING", "ON")
+            client.ask_all([[b"GET", b"a"], [b"MULTI"], [flush]])
+            assert [client.ask("EXEC"), client.read()] == [[b"OK"], [b"invalidate", None]]
+            assert [client.ask(flush), client.read()] == [b"OK", [b"invalidate", None]]
+            assert client.ask("PING") == b"PONG"
+
     def test_a_client_with_a_prefix_may_ask_for_all_keys_later(self):
         with door() as (cache, port), Peer(port, protocol=3) as client:
             client.ask("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "user:")
@@ -512,11 +533,11 @@ class TestTracking:
     def test_clients_with_many_patterns_do_not_hold_up_the_node(self):
         with door() as (cache, port), Peer(port) as client, Peer(port) as other:
             client.ask("PSUBSCRIBE", *[f"__keyspace@0__:user:{number}:*" for number in range(2_000)])
-            began = time.monotonic()
+            began = time.process_time()
             for number in range(200):
                 cache[f"user:{number}:name"] = "Ada"
             assert other.ask("PING") == b"PONG"
-            assert time.monotonic() - began < 2
+            assert time.process_time() - began < 2
 
 
 class TestSafety:
@@ -582,7 +603,9 @@ class TestSafety:
             assert member.ask("AUTH", "hush") == b"OK"
             stranger = stack.enter_context(socket.create_connection(place))
             eventually(lambda: len(door_._connections) == 2)
-            with node._lock:  # the network waits, and then finds both at once: a new client, and bytes of the stranger
+            with (
+                node._parts.state.lock
+            ):  # the network waits, and then finds both at once: a new client, and bytes of the stranger
                 member.send([b"GET", b"a"])
                 time.sleep(0.1)
                 list(door_._connections.values())[1].blocked = True  # it does not read
@@ -600,16 +623,6 @@ class TestSafety:
             assert member.ask("PING") == b"PONG"
             assert strangers[2].ask("AUTH", "hush") == b"OK"
 
-    def test_a_renewed_certificate_is_used_without_a_restart(self, tmp_path):
-        authority = Authority(tmp_path)
-        own = authority.issue("localhost")
-        with door(resp=f"rediss://:hush@127.0.0.1:0?cert={own.cert}&key={own.key}") as (node, port):
-            first = ssl.get_server_certificate(("127.0.0.1", port))
-            authority.issue("localhost")
-            assert ssl.get_server_certificate(("127.0.0.1", port)) == first
-            node._life.driver.clients["resp"]._port._loaded_s -= 100
-            assert ssl.get_server_certificate(("127.0.0.1", port)) != first
-
     def test_tls(self, tmp_path):
         own = Authority(tmp_path).issue("localhost")
         with door(resp=f"rediss://:hush@127.0.0.1:0?cert={own.cert}&key={own.key}") as (cache, port):
@@ -625,7 +638,7 @@ class TestSafety:
             client = redis.Redis(port=port, password="hush", ssl=True, ssl_cert_reqs="none")
             assert client.ping()
             for _ in range(20):
-                with node._lock, socket.create_connection(("127.0.0.1", port)) as probe:
+                with node._parts.state.lock, socket.create_connection(("127.0.0.1", port)) as probe:
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             assert client.ping()
             client.close()

@@ -1,0 +1,37 @@
+"""What the ports need of their node. Its backend may change between two requests, so they look it up each time."""
+# ruff: noqa: D102
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from crdtcache.cache.backend import Backend, ToUpstream
+from crdtcache.core.entry import Key
+from crdtcache.core.replica import Replica
+
+__all__ = ["AllKeys", "Backing"]
+
+
+class AllKeys(Protocol):
+    """The methods are documented in `cluster.view.Cluster`."""
+
+    def count(self) -> int: ...
+    def keys(self) -> list[Key]: ...
+    def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]: ...
+    def known_keys(self) -> list[Key] | None: ...
+    def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]: ...
+    def is_settled(self) -> bool: ...
+
+
+class Backing(Protocol):
+    """The current role of a node (`roles.roles.Roles`). It changes only under the lock. A replica has no `line`."""
+
+    @property
+    def backend(self) -> Backend: ...
+    @property
+    def replica(self) -> Replica | None: ...
+    @property
+    def line(self) -> ToUpstream | None: ...
+    @property
+    def cluster(self) -> AllKeys: ...
+    def stats(self) -> dict[str, int]: ...

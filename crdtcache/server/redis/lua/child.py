@@ -1,0 +1,113 @@
+"""The child process that runs scripts. Its standard input is a socket to the node, and messages are MessagePack.
+
+    to the node      nil                                     once, when it is ready
+    from the node    [source, digest, version, keys, args]   a script; without `keys` it is only compiled
+    to the node      [version, name, argument, ...]          a command of the script; the node sends the reply
+    to the node      bytes                                   the reply for the client
+
+Replies are RESP, and `version` is the version of that protocol.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import msgpack
+from lupa import lua51
+
+from crdtcache.process.system import confine
+from crdtcache.server.redis.lua.limits import MEMORY_BYTES, TIME_S
+
+__all__ = ["main"]
+
+_SOCKET: Final = 0
+_ORPHAN_S: Final = 4 * TIME_S  # CPU time after which a script ends itself, in case its node has died
+_NO_MEMORY: Final = b"-ERR the script needs more than %d MiB of memory\r\n" % (MEMORY_BYTES >> 20)
+
+
+class _Child:
+    """One Lua state, and the three functions of Python that its sandbox uses."""
+
+    def __init__(self) -> None:
+        self._messages = msgpack.Unpacker(max_buffer_size=4 * MEMORY_BYTES)
+        self._lua = lua51.LuaRuntime(
+            encoding=None,
+            register_eval=False,
+            register_builtins=False,
+            attribute_filter=_no_attribute,
+            unpack_returned_tuples=True,
+            max_memory=MEMORY_BYTES,
+        )
+        parts = [self._load(name) for name in ("resp", "cjson")]
+        host = {b"ask": self._ask, b"sha1": _sha1, b"decode": self._decode, b"memory": MEMORY_BYTES}
+        self._run = self._load("sandbox")(self._lua.table_from(host), *parts)
+
+    def _load(self, name: str) -> Any:
+        return self._lua.execute(Path(__file__).with_name(f"{name}.lua").read_bytes(), name=f"={name}")
+
+    def serve(self) -> NoReturn:
+        """Run scripts until the node closes the socket."""
+        reply = None
+        while True:
+            source, digest, version, *lists = self._exchange(reply)
+            signal.setitimer(signal.ITIMER_PROF, _ORPHAN_S)
+            try:
+                reply = self._run(source, digest, version, *map(self._lua.table_from, lists)) or _NO_MEMORY
+            except MemoryError:
+                reply = _NO_MEMORY
+            if reply is _NO_MEMORY or self._lua.get_memory_used() > MEMORY_BYTES // 8:
+                self._lua.gccollect()  # Lua 5.1 does not collect when an allocation fails
+
+    def _exchange(self, message: object) -> Any:
+        """Send one message, and return the next one of the node."""
+        with suppress(OSError):
+            unsent = memoryview(msgpack.packb(message))
+            while unsent:
+                unsent = unsent[os.write(_SOCKET, unsent) :]
+            while data := os.read(_SOCKET, 65_536):
+                self._messages.feed(data)
+                for answer in self._messages:
+                    return answer
+        os._exit(0)  # a script could catch SystemExit
+
+    def _ask(self, version: int, parts: Any) -> Any:
+        return self._exchange([version, *parts.values()])
+
+    def _decode(self, text: bytes, null: object) -> tuple[object, bytes | None]:
+        """The Lua value for JSON, or else the reason why it has none."""
+
+        def converted(value: object) -> object:
+            if isinstance(value, dict):
+                return self._lua.table_from({converted(name): converted(each) for name, each in value.items()})
+            if isinstance(value, list):
+                return self._lua.table_from([converted(each) for each in value])
+            if isinstance(value, str):
+                return value.encode("utf-8", "surrogateescape")
+            return null if value is None else value
+
+        try:
+            return converted(json.loads(text.decode("utf-8", "surrogateescape"), parse_int=float, strict=False)), None
+        except (ValueError, RecursionError) as failure:
+            return None, f"invalid JSON: {failure}".encode()
+
+
+def _sha1(text: bytes) -> bytes:
+    return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
+
+
+def _no_attribute(*_: object) -> NoReturn:
+    raise AttributeError("scripts cannot use objects of Python")
+
+
+def main() -> NoReturn:
+    """Give up the right to open files and sockets, in case Lua has a flaw, and serve the node."""
+    child = _Child()
+    signal.signal(signal.SIGPROF, signal.SIG_DFL)
+    confine(8 * MEMORY_BYTES)  # also for the copies in Python, and for `cjson.decode`
+    child.serve()

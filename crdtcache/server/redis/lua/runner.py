@@ -1,0 +1,184 @@
+"""Starts the child process that runs scripts, answers its commands, and ends it when the time of a script is up."""
+
+from __future__ import annotations
+
+import importlib.util
+import logging
+import os
+import socket
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import msgpack
+import trio
+
+from crdtcache.process.system import POSIX, apart_from_terminal, close_here
+from crdtcache.server.redis.lua.limits import MEMORY_BYTES, TIME_S
+from crdtcache.server.redis.replies import CommandError
+
+__all__ = ["LuaRunner"]
+
+_STEP_S: Final = 0.05  # the longest wait for the child before the time is looked at
+_LONG_S: Final = 0.01  # after a script that took longer, the next one waits as long, so that the network gets its turn
+_START_S: Final = 10.0
+_RETRY_S: Final = 1.0  # after a start that failed
+_PROGRAM: Final = "import sys; sys.path[:] = sys.argv[1:]; from crdtcache.server.redis.lua.child import main; main()"
+_INHERITED: Final = ("PYTHONHOME", "PYTHONDONTWRITEBYTECODE", "LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH")  # and no secret
+_NO_LUPA: Final = "scripts need the package lupa in the Python of this node: pip install 'crdtcache[redis]'"
+_WRITES_STAY: Final = "; its writes until then stay"
+
+_log = logging.getLogger("crdtcache")
+
+
+class LuaRunner:
+    """The child process of one port, started for the first script. Call `begin` before `run`, under the same lock."""
+
+    def __init__(self) -> None:
+        self._process: subprocess.Popen[bytes] | None = None
+        self._socket: socket.socket | None = None
+        self._messages: Any = None
+        self._ready = False
+        self._starting = trio.Lock()
+        self._failure = ""  # why the child could not be started
+        self._until_s = 0.0  # monotonic; the end of the rest after a long script, or of `_failure`
+        self._spent_s = 0.0  # since `begin`
+        self._marks = 0.0, 0.0  # wall and CPU time that `_spent_s` includes
+
+    def begin(self) -> bool:
+        """Give the next scripts their time. Returns False if the caller has to wait for `prepare` first."""
+        self._spent_s = 0.0
+        early = time.monotonic() < self._until_s
+        return early if self._failure else not early and self._is_running()
+
+    def _is_running(self) -> bool:
+        return self._ready and self._process is not None and self._process.poll() is None
+
+    async def prepare(self) -> None:
+        """Wait until the child runs and may take the next script, or has failed to start."""
+        async with self._starting:
+            if self._failure and time.monotonic() < self._until_s:
+                return
+            if not self._is_running():
+                self.stop()
+                failure = await self._start()
+                if failure and failure != self._failure:  # some clients hide the error from their users
+                    _log.warning("a Redis client has sent a script, and got an error: %s", failure)
+                self._failure = failure
+            if self._failure:
+                self.stop()
+                self._until_s = time.monotonic() + _RETRY_S
+            else:
+                await trio.sleep(max(0.0, self._until_s - time.monotonic()))
+
+    async def _start(self) -> str:
+        """Start the child. Returns the reason if that fails."""
+        if not POSIX:
+            return "scripts need a node on Linux, macOS or WSL"
+        if importlib.util.find_spec("lupa") is None:
+            return _NO_LUPA
+        command = [_python(), "-S", "-c", _PROGRAM, *map(str, sys.path), str(Path(__file__).parents[4])]
+        environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+        environment["MIMALLOC_ARENA_RESERVE"] = "32MiB"  # free-threaded Python reserves 1 GiB, above the child's limit
+        try:
+            self._socket, theirs = socket.socketpair()
+            with theirs:
+                os.set_blocking(theirs.fileno(), True)
+                self._process = subprocess.Popen(  # noqa: ASYNC220, S603 - it returns at once; no client has a say in it
+                    command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, env=environment, **apart_from_terminal()
+                )
+            # Timeouts of the kernel: those of Python need two system calls, and each gives up the GIL.
+            os.set_blocking(self._socket.fileno(), True)
+            for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
+                self._socket.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", 0, int(_STEP_S * 1e6)))
+            with trio.move_on_after(_START_S):
+                await trio.lowlevel.wait_readable(self._socket)
+                self._ready = os.read(self._socket.fileno(), 1) == msgpack.packb(None)
+        except OSError as failure:
+            return f"the process for scripts cannot be started: {failure}"
+        self._messages = msgpack.Unpacker(max_buffer_size=2 * MEMORY_BYTES)
+        return "" if self._ready else f"the process for scripts did not start with {command[0]}; see its standard error"
+
+    def run(self, script: list[object], answer: Callable[[int, list[bytes]], bytes]) -> bytes:
+        """The reply of `script`, a message as in `child`. `answer` runs a command, in a version of the protocol.
+
+        Raises `CommandError` if the script cannot run, or has to be ended.
+        """
+        if not self._ready:
+            raise CommandError(f"ERR {self._failure or 'an earlier script of this transaction had to be ended'}")
+        self._marks = time.monotonic(), time.thread_time()
+        try:
+            message = self._exchange(script)
+            while message.__class__ is list:
+                message = self._exchange(answer(message[0], message[1:]))
+        except BaseException as failure:
+            self.stop()  # it may be in the middle of the script
+            if isinstance(failure, TimeoutError):
+                reason = f"the script was ended after {TIME_S} seconds{_WRITES_STAY}"
+            elif isinstance(failure, OSError | msgpack.UnpackException):
+                reason = f"the script has crashed Lua, by too deep a recursion or too much memory{_WRITES_STAY}"
+            else:
+                raise
+            _log.warning("a script of a Redis client failed: %s", reason)
+            raise CommandError(f"ERR {reason}") from None
+        finally:
+            self._count_time()
+            if self._spent_s > _LONG_S:
+                self._until_s = time.monotonic() + self._spent_s
+        return bytes(message)
+
+    def _exchange(self, message: object) -> Any:
+        """Send one message, and return the next one of the child. Raises TimeoutError, or OSError if it has ended."""
+        assert self._socket is not None, "it is ready"
+        number, unsent = self._socket.fileno(), memoryview(msgpack.packb(message))
+        while self._count_time() < TIME_S:
+            with suppress(BlockingIOError):
+                if unsent and (unsent := unsent[os.write(number, unsent) :]):
+                    continue
+                data = os.read(number, 65_536)
+                if not data:
+                    raise ConnectionResetError
+                self._messages.feed(data)
+                for answer in self._messages:
+                    return answer
+        raise TimeoutError
+
+    def _count_time(self) -> float:
+        """Add the time since the last call, and return the sum.
+
+        A pause of this whole process counts as one step. Otherwise it would end a script between INCR and EXPIRE.
+        """
+        (wall_s, cpu_s), self._marks = self._marks, (time.monotonic(), time.thread_time())
+        self._spent_s += max(min(self._marks[0] - wall_s, 2 * _STEP_S), self._marks[1] - cpu_s)
+        return self._spent_s
+
+    def stop(self) -> None:
+        """End the child, if there is one."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+        self._forget()
+
+    def abandon(self) -> None:
+        """Forget the child in this process only. The parent of a fork goes on using it."""
+        self._forget()
+        self._starting = trio.Lock()
+
+    def _forget(self) -> None:
+        if self._socket is not None:
+            close_here(self._socket)
+        if self._process is not None:
+            self._process.poll()  # after a fork this finds no such child, and `Popen` does not warn of it later
+        self._process, self._socket, self._ready = None, None, False
+
+
+def _python() -> str:
+    """The interpreter of this process. Under uWSGI and mod_wsgi, `sys.executable` is the server."""
+    if Path(sys.executable or "").name.lower().startswith(("python", "pypy")):
+        return sys.executable
+    return str(Path(sys.base_exec_prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}"))

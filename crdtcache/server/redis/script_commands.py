@@ -1,0 +1,116 @@
+"""Commands for Lua scripts: EVAL, EVALSHA and SCRIPT.
+
+A script runs while the lock of the node is held, so it is atomic on this node. Its commands are ordinary ones, and
+other nodes get their writes, never the script.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from crdtcache.server.redis.client import Client
+from crdtcache.server.redis.commands import COMMANDS, command, container, find
+from crdtcache.server.redis.key_commands import check_flush_mode
+from crdtcache.server.redis.lua.limits import SOURCE_BYTES
+from crdtcache.server.redis.replies import NOTHING, OK, ONE, ZERO, CommandError, array, error
+from crdtcache.server.redis.string_commands import integer
+
+_GROUPS: Final = ("string", "key")  # a script may call these commands
+_OTHERS: Final = ("echo", "info", "ping", "select", "time")  # and these
+_SHEBANG: Final = re.compile(rb"#!lua(?: +flags=([a-z,-]*))? *\r?(?=\n)")
+
+
+def _evaluate(*, by_digest: bool, read_only: bool) -> Callable[[Client, list[bytes]], bytes]:
+    def run(client: Client, args: list[bytes]) -> bytes:
+        """Runs a Lua script, atomically on this node."""
+        count = integer(args[2])
+        if count > len(args) - 3:
+            raise CommandError("ERR Number of keys can't be greater than number of args")
+        if count < 0:
+            raise CommandError("ERR Number of keys can't be negative")
+        digest = args[1].lower() if by_digest else _digest(args[1])
+        source = client.server.scripts.get(digest) if by_digest else args[1]
+        if source is None:
+            raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
+        if client.waits_for_lua(args):
+            return b""
+        return _run(client, source, digest, [args[3 : 3 + count], args[3 + count :]], read_only=read_only)
+
+    return run
+
+
+command("eval", -3, "lua movablekeys", since="2.6.0")(_evaluate(by_digest=False, read_only=False))
+command("evalsha", -3, "lua movablekeys", since="2.6.0")(_evaluate(by_digest=True, read_only=False))
+command("eval_ro", -3, "readonly lua movablekeys", since="7.0.0")(_evaluate(by_digest=False, read_only=True))
+command("evalsha_ro", -3, "readonly lua movablekeys", since="7.0.0")(_evaluate(by_digest=True, read_only=True))
+
+
+def _digest(source: bytes) -> bytes:
+    if len(source) > SOURCE_BYTES:
+        raise CommandError(f"ERR a script has at most {SOURCE_BYTES} bytes; pass data as its arguments")
+    return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
+
+
+def _run(client: Client, source: bytes, digest: bytes, lists: list[list[bytes]], *, read_only: bool) -> bytes:
+    """The reply of a script with KEYS and ARGV in `lists`. Without them it is only compiled, and returns its digest."""
+    code = source
+    if shebang := _SHEBANG.match(source):
+        code, read_only = source[shebang.end() :], read_only or b"no-writes" in (shebang[1] or b"").split(b",")
+    version, database, atomic = client.version, client.database, client.atomic
+    client.atomic = True
+    try:
+        reply = client.server.lua.run([code, digest, version, *lists], partial(_call, client, version, read_only))
+    finally:
+        client.atomic = atomic
+        client.select(database)  # SELECT in a script ends with it
+    if not reply.startswith(b"-ERR Error compiling script"):
+        client.server.scripts.add(digest, source)
+    return reply
+
+
+def _call(client: Client, version: int, read_only: bool, spoken: int, args: list[bytes]) -> bytes:
+    """The reply to a command of a script, in the protocol `spoken`. That of the client is `version`."""
+    try:
+        found = find(args)
+    except CommandError as refused:
+        if args[0].lower() in COMMANDS and "wrong number" in str(refused):
+            return error("ERR Wrong number of args calling Redis command from script")
+        return error(f"ERR Unknown Redis command called from script: '{args[0][:128].decode('utf-8', 'replace')}'")
+    if found.group not in _GROUPS and found.name not in _OTHERS:
+        return error("ERR This Redis command is not allowed from script")
+    if read_only and "write" in found.flags:
+        return error("ERR Write commands are not allowed from read-only scripts.")
+    client.version, client.null = spoken, NOTHING[spoken]
+    try:
+        return client.call(found, args)
+    finally:
+        client.version, client.null = version, NOTHING[version]
+        client.elsewhere = False  # the script has got the error of SELECT
+
+
+container("script", since="2.6.0")
+
+
+@command("script|load", 3, "lua", since="2.6.0")
+def script_load(client: Client, args: list[bytes]) -> bytes:
+    """Keeps a script on this node, and returns the digest for EVALSHA."""
+    digest = _digest(args[2])
+    return b"" if client.waits_for_lua(args) else _run(client, args[2], digest, [], read_only=True)
+
+
+@command("script|exists", -3, since="2.6.0")
+def script_exists(client: Client, args: list[bytes]) -> bytes:
+    """Returns for each digest whether this node has its script."""
+    return array([ZERO if client.server.scripts.get(digest.lower()) is None else ONE for digest in args[2:]])
+
+
+@command("script|flush", -2, since="2.6.0")
+def script_flush(client: Client, args: list[bytes]) -> bytes:
+    """Forgets all scripts of this node."""
+    check_flush_mode(args[2:])
+    client.server.scripts.clear()
+    return OK

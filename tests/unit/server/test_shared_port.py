@@ -1,0 +1,43 @@
+"""Both ports follow the files of their certificate, and keep the former one while a renewal is half done."""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives import serialization
+
+from crdtcache import ConfigError, Node
+from tests.unit.network.test_certificates import Authority
+from tests.unit.server.test_redis_port import eventually
+
+
+@pytest.mark.parametrize(("argument", "scheme"), [("resp", "rediss"), ("http", "https")])
+@pytest.mark.parametrize("mishap", ["old key", "no key", "half a certificate"])
+def test_a_renewal_takes_effect_only_when_it_is_complete(tmp_path, monkeypatch, argument, scheme, mishap):
+    monkeypatch.setattr("crdtcache.server.shared_port._RELOAD_S", 0.02)
+    (tmp_path / "next").mkdir()
+    own, renewed = (Authority(folder).issue("localhost") for folder in (tmp_path, tmp_path / "next"))
+    cert, key, new_cert, new_key = map(Path, (own.cert, own.key, renewed.cert, renewed.key))
+    with Node(listen=None, control=False, **{argument: f"{scheme}://127.0.0.1:0?cert={cert}&key={key}"}) as node:
+        address = "127.0.0.1", int(node.status()[argument].rpartition(":")[2])
+        first = ssl.get_server_certificate(address)
+        cert.write_bytes(new_cert.read_bytes()[: 300 if mishap == "half a certificate" else None])
+        if mishap == "no key":
+            key.unlink()
+        eventually(lambda: any("the former one stays in use" in text for text in node.status()["conditions"]))
+        assert ssl.get_server_certificate(address) == first
+        new_cert.replace(cert)
+        new_key.replace(key)
+        eventually(lambda: not any("certificate" in text for text in node.status()["conditions"]))
+        assert ssl.get_server_certificate(address) == cert.read_text() != first
+
+
+def test_an_encrypted_key_is_refused_without_a_prompt(tmp_path):
+    own = Authority(tmp_path).issue("localhost")
+    key = serialization.load_pem_private_key(Path(own.key).read_bytes(), None)
+    locked = serialization.BestAvailableEncryption(b"hush")
+    Path(own.key).write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, locked))
+    with pytest.raises(ConfigError, match="the key is encrypted"):
+        Node(listen=None, resp=f"rediss://127.0.0.1:0?cert={own.cert}&key={own.key}").start()
