@@ -11,18 +11,15 @@ import json
 import os
 import sys
 import time
+import warnings
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from pathlib import Path
+from typing import Any, TypeAlias
 
 from crdtcache import __version__
-from crdtcache.cli.output import node_line, prepare_output, status_lines, text_of, top_lines
+from crdtcache.cli.output import node_line, prepare_output, status_lines, text_of, top_lines, write_lines
 from crdtcache.errors import ConfigError
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from crdtcache.node import Node
 
 __all__ = ["main"]
 
@@ -38,7 +35,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         return int(options.run(options))
     except ConfigError as error:
-        sys.stderr.write(f"crdtcache {options.command}: {error}\n")
+        write_lines(sys.stderr, f"crdtcache {options.command}: {error}".split("\n"))
         return 2
     except KeyboardInterrupt:
         return 130
@@ -47,13 +44,33 @@ def main(arguments: Sequence[str] | None = None) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
     except OSError as error:
-        sys.stderr.write(f"crdtcache {options.command}: {error}\n")
+        write_lines(sys.stderr, [f"crdtcache {options.command}: {error}"])
         return 1
+
+
+def _named_socket(text: str) -> Path:
+    """The value of the deprecated `--control`."""
+    with warnings.catch_warnings():
+        if not sys.warnoptions:  # Python would hide this category from the user of a command
+            warnings.simplefilter("always", DeprecationWarning)
+        advice = "--control is deprecated: commands find the nodes of this user, and --node chooses one"
+        warnings.warn(advice, DeprecationWarning, stacklevel=1)
+    return Path(text)
+
+
+class _Version(argparse.Action):
+    """Prints one line, which the action of argparse would wrap."""
+
+    def __call__(self, parser: argparse.ArgumentParser, *_: object, **__: object) -> None:
+        from crdtcache.native import describe
+
+        write_lines(sys.stdout, [f"crdtcache {__version__} ({describe()})"])
+        parser.exit()
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="crdtcache", description="A distributed cache inside your process.")
-    parser.add_argument("--version", action="version", version=f"crdtcache {__version__}")
+    parser.add_argument("--version", action=_Version, nargs=0, help="show the version, and which table runs")
     commands = parser.add_subparsers(dest="command", metavar="command", required=True)
     _add_serve(commands)
     _add_asking(commands)
@@ -83,39 +100,14 @@ def _add_serve(commands: _Commands) -> None:
         "--http", metavar="HOST:PORT", help="serve web pages there; give a URL with a token in CRDTCACHE_HTTP"
     )
     serve.add_argument("--insecure", action="store_true", default=None, help="do without a secret beyond this machine")
+    serve.add_argument("--control", dest="socket", metavar="PATH", type=_named_socket, help="deprecated")
     serve.set_defaults(run=_serve)
 
 
 def _serve(options: argparse.Namespace) -> int:
-    import logging
+    from crdtcache.cli.serve import serve
 
-    import trio
-
-    from crdtcache import Node
-    from crdtcache.config.settings import ARGUMENTS
-
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    given = {name: value for name, value in vars(options).items() if name in ARGUMENTS and value is not None}
-    node: Node = Node.from_env(**given)
-    trio.run(_serving, node)
-    return 0
-
-
-async def _serving(node: Node) -> None:
-    import signal
-
-    import trio
-
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
-        async with node:
-            status = node.status()
-            redis = f", for Redis clients at {status['resp']}" if status["resp"] else ""
-            web = f", on the web at {status['http']}" if status["http"] else ""
-            sys.stdout.write(f"{node!r} at {status['address'] or 'no port'}{redis}{web}\n")
-            sys.stdout.flush()
-            async for number in signals:
-                sys.stdout.write(f"leaving after {signal.Signals(number).name}\n")
-                break
+    return serve(options)
 
 
 # ---- asking a running node ------------------------------------------------------------------------------------------
@@ -135,6 +127,7 @@ def _add_asking(commands: _Commands) -> None:
         parser.add_argument("--json", action="store_true", help="print the answer as JSON")
         if node:
             parser.add_argument("--node", metavar="NAME", help=f"its name or pid (default: {node})")
+            parser.add_argument("--control", dest="node", metavar="PATH", type=_named_socket, help="deprecated")
         parser.set_defaults(run=run)
         return parser
 
@@ -204,9 +197,7 @@ def _asker(path: Path) -> _Ask:
 
 def _print(options: argparse.Namespace, answer: object, *lines: str) -> None:
     """Print `answer` as JSON if `--json` is given, else `lines`."""
-    shown = [json.dumps(answer)] if options.json else lines
-    sys.stdout.write("".join(f"{line}\n" for line in shown))
-    sys.stdout.flush()
+    write_lines(sys.stdout, [json.dumps(answer)] if options.json else lines)
 
 
 def _nodes(options: argparse.Namespace) -> int:
@@ -259,7 +250,11 @@ def _get(options: argparse.Namespace) -> int:
             time.sleep(0.01)
             answer = ask(do="get", key=key)
         if answer["found"]:
-            _print(options, answer, text_of(answer["value"]))
+            if isinstance(answer["value"], str) and not (options.json or sys.stdout.isatty()):
+                sys.stdout.write(answer["value"] + "\n")  # a file or a program gets the text itself
+                sys.stdout.flush()
+            else:
+                _print(options, answer, text_of(answer["value"]))
             return 0
     _print(options, answer)
     where = "here" if len(found) == 1 else f"on any of the {len(found)} nodes here"
@@ -342,8 +337,8 @@ def _top(options: argparse.Namespace) -> int:
             except NotRunning as error:  # it hangs, or has ended a moment ago
                 failures.append(f"{error}\n")
         lines = map(json.dumps, nodes) if options.json else top_lines(nodes, list(before.values()))
-        sys.stdout.write(clear + "".join(f"{line}\n" for line in lines))
-        sys.stdout.flush()
+        sys.stdout.write(clear)
+        write_lines(sys.stdout, lines)
         sys.stderr.writelines(failures)
         before.update({node["origin"]: node for node in nodes})
         shown += 1
@@ -381,10 +376,12 @@ def _add_demo(commands: _Commands) -> None:
         "demo",
         help="three regions in processes of their own, cut apart, healed, killed; with a verdict",
         description="Run services in several processes and regions. Delay their messages, cut a region off, heal it, "
-        "and kill a process. The exit status is 0 if every promise held.",
+        "kill a process, overfill the cache, and deploy it anew. The exit status is 0 if every promise held.",
     )
-    demo.add_argument("--seconds", type=float, default=55.0, help="how long, start included (default: %(default)g)")
-    demo.add_argument("--regions", default="eu,us,ap", help="their names, with commas (default: %(default)s)")
+    demo.add_argument(
+        "--seconds", type=float, default=55.0, help="15 or more; the deploy may add some (default: %(default)g)"
+    )
+    demo.add_argument("--regions", default="eu,us,ap", help="two or more names, with commas (default: %(default)s)")
     demo.add_argument("--nodes", type=int, default=2, help="services per region (default: %(default)s)")
     demo.add_argument("--seed", type=int, default=0, help="of the traffic and the script (default: %(default)s)")
     demo.add_argument("--json", action="store_true", help="one JSON document on stdout; lines for people on stderr")
@@ -395,5 +392,5 @@ def _add_demo(commands: _Commands) -> None:
 def _demo(options: argparse.Namespace) -> int:
     from crdtcache.demo import regions, run
 
-    world = regions.World(tuple(options.regions.split(",")), options.nodes, options.seed)
+    world = regions.Geography(tuple(options.regions.split(",")), options.nodes, options.seed)
     return run.run(run.Options(world, options.seconds, json=options.json, keep_logs=options.keep_logs))

@@ -1,18 +1,26 @@
-"""The answers of nodes as lines for people."""
+"""The answers of nodes as lines for people.
+
+Keys and values come from the visitors of a service, and names from other machines. No character of theirs may steer the
+terminal or begin a line, so each line passes `harmless`.
+"""
 
 from __future__ import annotations
 
 import io
 import json
 import os
+import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Final, TextIO
 
 from crdtcache.network.local_nodes import hot_keys_of
 
-__all__ = ["node_line", "prepare_output", "status_lines", "text_of", "top_lines"]
+__all__ = ["harmless", "node_line", "prepare_output", "status_lines", "text_of", "top_lines", "write_lines"]
+
+# Control characters, separators of lines, and the marks that turn the direction of the following text.
+_STEERING: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 
 
 def prepare_output() -> None:
@@ -24,9 +32,26 @@ def prepare_output() -> None:
         sys.stdout.reconfigure(errors="backslashreplace")  # a key may have letters that the locale lacks
 
 
+def harmless(text: str) -> str:
+    """`text`, with an escape as in JSON for each character that would steer a terminal."""
+    return _STEERING.sub(lambda found: json.dumps(found[0])[1:-1], text)
+
+
+def write_lines(out: TextIO, lines: Iterable[str]) -> None:
+    """Write each of `lines` as one harmless line."""
+    out.write("".join(f"{harmless(line)}\n" for line in lines))
+    out.flush()
+
+
 def text_of(value: object) -> str:
-    """Text as it is, anything else as JSON."""
-    return value if isinstance(value, str) else json.dumps(value)
+    r"""Text as it is. Anything else as JSON, and so is text that would steer a terminal: `--json-key` takes that form.
+
+    >>> print(text_of("caf\xe9"), text_of("caf\xe9\n\x1b[2J"), text_of(["a", 1]))
+    café "café\n\u001b[2J" ["a", 1]
+    """
+    if not isinstance(value, str):
+        return json.dumps(value)
+    return harmless(json.dumps(value, ensure_ascii=False)) if _STEERING.search(value) else value
 
 
 def node_line(node: dict[str, Any]) -> str:
@@ -58,7 +83,7 @@ def status_lines(status: dict[str, Any], *, several: bool = False) -> Iterator[s
     yield f"  {_size(status)}, {up} of {_count(len(peers), 'peer')} connected"
     host = status["host"] or {}
     if host.get("role") == "partial":
-        yield f"  asks {host['full_node']} for the keys that it does not hold (one copy per host)"
+        yield f"  asks {host['full_node']} for the keys that it does not hold"
     elif host.get("role") == "full":
         yield "  holds all keys for this host (one copy per host)"
     stats = status["stats"]
@@ -66,7 +91,7 @@ def status_lines(status: dict[str, Any], *, several: bool = False) -> Iterator[s
     for peer in peers:
         if several and (peer["connected"] or (peer["indirect"] and peer["standing"] == "alive")):
             continue
-        apart = "through a full node" if peer["indirect"] else "not connected"
+        apart = "through a replica" if peer["indirect"] else "not connected"
         lag = "connected" if peer["lag_ms"] is None else f"lag {peer['lag_ms']} ms"
         lag = lag if peer["connected"] else f"{apart}, {peer['standing']}"
         yield f"  {peer['name']:<24} {peer['region']:<12} {peer['address']:<24} {lag}"

@@ -1,9 +1,9 @@
-"""`crdtcache demo`: services in three regions share a cache through a partition and a crash, then a verdict.
+"""`crdtcache demo`: services in three regions share a cache through a partition, a crash, overflow and a deploy.
 
 | in reading order | contains |
 |---|---|
 | `regions`, `script` | the regions with their delays; the timetable |
-| `analysis`, `traffic` | the work that the services cache; which requests and writes they make |
+| `analysis`, `traffic`, `crawl` | the work that the services cache; their requests and writes; the cache's overflow |
 | `lines`, `relay` | how the processes talk to the conductor; the network between them, with delays and cuts |
 | `ledger`, `witness` | the data that every process must show; the events that one process saw |
 | `service` | one process with a `Node` in it |

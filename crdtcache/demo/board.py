@@ -15,9 +15,9 @@ from typing import TextIO
 
 from crdtcache.demo.figures import Delivery, ServiceFigures, totals
 from crdtcache.demo.script import PHASES
-from crdtcache.demo.verdict import Check
+from crdtcache.demo.verdict import Finding
 
-__all__ = ["Board", "View", "matrix_lines", "render", "verdict_lines"]
+__all__ = ["Board", "BoardData", "matrix_lines", "render", "verdict_lines"]
 
 _BOLD, _DIM, _RED, _GREEN, _YELLOW, _CYAN = (f"\x1b[{code}m" for code in (1, 2, 31, 32, 33, 36))
 _END = "\x1b[0m"
@@ -32,7 +32,7 @@ _PLAIN_EVERY = 5.0  # seconds between the summary lines of a run without a termi
 
 
 @dataclass
-class View:
+class BoardData:
     """The data on the board; the conductor keeps it up to date."""
 
     seconds: float = 0.0
@@ -44,7 +44,7 @@ class View:
     news: list[str] = field(default_factory=list)
 
 
-def render(view: View, width: int = 100, height: int = 50, *, colour: bool = False) -> list[str]:
+def render(view: BoardData, width: int = 100, height: int = 50, *, colour: bool = False) -> list[str]:
     """The lines of the block: at most `width` wide and `height` many. Empty lines go first if there is no room."""
     regions = list(dict.fromkeys(each.region for each in view.services))
     clock = f"{view.seconds:5.1f} / {view.limit:.0f} s"
@@ -85,7 +85,7 @@ def matrix_lines(deliveries: list[Delivery]) -> list[str]:
     return lines
 
 
-def verdict_lines(checks: list[Check], *, colour: bool = False) -> list[str]:
+def verdict_lines(checks: list[Finding], *, colour: bool = False) -> list[str]:
     """The verdict, one aligned line per check and one for all."""
     lines = [_paint("verdict", _BOLD if colour else "")]
     for check in checks:
@@ -116,7 +116,7 @@ class Board:
         live = out.isatty() and os.environ.get("TERM", "") not in {"", "dumb"}
         return cls(out, live=live, colour=live and not os.environ.get("NO_COLOR"))
 
-    def show(self, view: View) -> None:
+    def show(self, view: BoardData) -> None:
         """Redraw the board, or print the news since the last call."""
         if self._live:
             self._redraw(view)
@@ -124,12 +124,12 @@ class Board:
         for line in view.news[self._told :]:
             self._write(line + "\n")
         self._told = len(view.news)
-        # The first and the last phase have no requests. Summaries there would only show entries that expire.
-        if view.phase not in (PHASES[0], PHASES[-1]) and view.seconds >= self._next_plain:
+        # Only these phases have requests. Summaries in the others would only show entries that expire.
+        if view.phase in PHASES[1 : PHASES.index("quiet")] and view.seconds >= self._next_plain:
             self._next_plain = view.seconds - view.seconds % _PLAIN_EVERY + _PLAIN_EVERY
             self._write(_plain_line(view) + "\n")
 
-    def end(self, view: View, checks: list[Check]) -> None:
+    def end(self, view: BoardData, checks: list[Finding]) -> None:
         """The last board and the verdict below it."""
         self.show(view)
         lines = [] if self._live else ["", *matrix_lines(view.deliveries), _relay_line(view.relay)]
@@ -141,7 +141,7 @@ class Board:
             self._live = False
             self._write("\x1b[?25h")
 
-    def _redraw(self, view: View) -> None:
+    def _redraw(self, view: BoardData) -> None:
         columns, height = _size(self._out)
         lines = render(view, columns - 1, height - 1, colour=self._colour)
         lines += [""] * (min(self._drawn, height - 1) - len(lines))
@@ -188,7 +188,7 @@ def _total_line(services: list[ServiceFigures]) -> str:
     )
 
 
-def _plain_line(view: View) -> str:
+def _plain_line(view: BoardData) -> str:
     total, rate = totals(view.services), sum(each.rate for each in view.services)
     counts = total._asdict()
     return (

@@ -1,12 +1,14 @@
 """The conductor starts the processes, plays the script, and collects the evidence for the verdict.
 
-start: the relay and the services start; every service connects to every other one
-work:  requests, reviews and probes everywhere
-cut:   one region is cut off; both sides go on, write the same keys and delete keys
-heal:  the region is reconnected; the conductor times how long each process takes to show the right data
-kill:  one process gets SIGKILL
-back:  it is launched again, empty; the conductor times how long it takes to have all keys
-quiet: all writing stops; the digests must become equal, and every process reports its final state
+start:  the relay and the services start; every service connects to every other one
+work:   requests, reviews and probes everywhere
+cut:    one region is cut off; both sides go on, write the same keys and delete keys
+heal:   the region is reconnected; the conductor times how long each process takes to show the right data
+kill:   one process gets SIGKILL
+back:   it is launched again, empty; the conductor times how long it takes to have all keys
+quiet:  all writing stops; the digests must become equal, and every process reports its final state
+fill:   new pages overfill the cache, while every process keeps reading the same sessions
+deploy: region by region, new processes replace all old ones; both kinds of traffic go on
 
 Decision: the conductor has no cache and is no member of the cluster. It computes the right data from the reports
 of the processes alone. So a write that the whole cluster forgot still counts as lost.
@@ -23,11 +25,12 @@ from typing import Any
 
 import trio
 
-from crdtcache.demo.board import Board, View
+from crdtcache.demo.board import Board, BoardData
+from crdtcache.demo.crawl import MAXSIZE, PAGES, SESSIONS
 from crdtcache.demo.crew import Child, ChildGone, Crew
 from crdtcache.demo.figures import Latencies, ServiceFigures
 from crdtcache.demo.ledger import Ledger, stamp_ms
-from crdtcache.demo.regions import World
+from crdtcache.demo.regions import Geography
 from crdtcache.demo.script import patience, slots
 from crdtcache.demo.traffic import plan_writes, review_pools
 from crdtcache.demo.verdict import Facts
@@ -37,16 +40,17 @@ __all__ = ["Conductor"]
 _RELAY = "relay"
 _FRAME = 0.25  # seconds between redraws
 _LOOK = 0.05  # seconds between looks at the digests
+_SLOW_CRAWL = 150  # pages per second during the deploy, of all processes together
 
 
 class Conductor:
     """One run on `world` of `seconds` in all, shown on `board`; the processes log into the folder `logs`."""
 
-    def __init__(self, world: World, seconds: float, board: Board, logs: Path, modules: list[str]) -> None:
+    def __init__(self, world: Geography, seconds: float, board: Board, logs: Path, modules: list[str]) -> None:
         self._side = {each.name: each.region == world.cut_region for each in world.services}
         self.facts = Facts(Ledger(self._side.__getitem__), nodes=list(self._side), victim=world.victim)
         self.latencies = Latencies(world)
-        self.view = View(limit=seconds)
+        self.view = BoardData(limit=seconds)
         self.began = time.monotonic()
         self._world = world
         self._seconds = seconds
@@ -75,6 +79,8 @@ class Conductor:
                 await self._kill(slot.kill)
                 await self._back(slot.back)
                 await self._quiet(slot.quiet)
+                await self._fill(slot.fill)
+                await self._deploy(slot.deploy)
             finally:
                 await self._crew.close()
             nursery.cancel_scope.cancel()
@@ -190,6 +196,47 @@ class Conductor:
         self.facts.finals = {name: final["states"] for name, final in finals.items()}
         self.facts.digests = {name: final["digest"] for name, final in finals.items()}
 
+    async def _fill(self, seconds: float) -> None:
+        """Crawl until every process has forgotten keys, and go on slowly."""
+        await self._phase("fill")
+        names, began = self.facts.nodes, time.monotonic()
+        await self._each(names, lambda name: self._ask(name, "log in", writes=name == names[0]))
+        await self._all("crawl", rate=PAGES / seconds / len(names))
+        self._news(f"a crawler fills the cache past its {MAXSIZE} values; all keep reading {len(SESSIONS)} sessions")
+        while not all(each.counts["forgotten"] for each in self._figures.values()):
+            if time.monotonic() > began + seconds + self._patience:
+                break
+            await trio.sleep(_FRAME)
+        await self._all("pause")
+        await self._all("crawl", rate=_SLOW_CRAWL / len(names))
+        self.facts.filled = self._counts()
+        evicted, forgotten = (sum(each[n] for each in self.facts.filled.values()) for n in ("evicted", "forgotten"))
+        self._news(f"the processes have evicted {evicted} values, and forgotten {forgotten} keys")
+
+    async def _deploy(self, seconds: float) -> None:
+        await self._phase("deploy")
+        began, regions = time.monotonic(), self._world.regions
+
+        async def replace(name: str) -> None:
+            await self._crew.stop(name)
+            self._figures[name].ended("starting")
+            await self._relay("gone", node=name)
+            await self._launch(name)
+            await self._configure(name)
+            await self._ask(name, "meet", peers=len(self.facts.nodes) - 1)
+            await self._ask(name, "crawl", rate=_SLOW_CRAWL / len(self.facts.nodes))
+
+        for number, region in enumerate(regions, 1):
+            await self._each([each.name for each in self._world.services if each.region == region], replace)
+            self._news(f"{region} is deployed anew: its processes began empty, and are ready")
+            await self._until(began + seconds * number / len(regions))
+        await self._all("pause")
+        await self._agree("report")
+        self.facts.deployed = self._counts()
+
+    def _counts(self) -> dict[str, dict[str, int]]:
+        return {name: figures.counts for name, figures in self._figures.items()}
+
     async def _agree(self, ask: str) -> tuple[bool, dict[str, dict[str, Any]]]:
         """Ask all services until their digests are equal. Returns whether they are, and the last answers."""
         end = time.monotonic() + self._patience
@@ -276,7 +323,7 @@ class Conductor:
         await self._each(self.facts.nodes, one)
         return [answers[name] for name in self.facts.nodes]
 
-    async def _each(self, names: Iterable[str], step: Callable[[str], Awaitable[None]]) -> None:
+    async def _each(self, names: Iterable[str], step: Callable[[str], Awaitable[object]]) -> None:
         async with trio.open_nursery() as nursery:
             for name in names:
                 nursery.start_soon(step, name)
@@ -288,13 +335,15 @@ class Conductor:
 
     def _heard(self, child: Child, fields: dict[str, Any]) -> None:
         if fields.get("say") == "report":
-            if not self.facts.finals:  # the verdict ignores later expiries
+            if not self.facts.deployed:
                 self._take_report(child.name, fields)
         elif fields.get("say") == "status":
             self.view.relay = fields["counts"]
 
     def _take_report(self, name: str, fields: dict[str, Any]) -> None:
         self._figures[name].report(time.monotonic(), fields)
+        if self.facts.finals:  # the ledger is compared with these, so it ignores what comes later
+            return
         ledger = self.facts.ledger
         ledger.wrote(name, fields["wrote"])
         ledger.saw(fields["saw"])

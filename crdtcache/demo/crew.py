@@ -19,6 +19,7 @@ from typing import IO, Any
 import trio
 
 from crdtcache.demo.lines import pack_line, split_lines, unpack_line
+from crdtcache.process.system import apart_from_terminal
 
 __all__ = ["Child", "ChildGone", "Crew"]
 
@@ -142,6 +143,12 @@ class Crew:
         child.process.kill()
         await child.ended.wait()
 
+    async def stop(self, name: str) -> None:
+        """End one child as `close` does."""
+        child = self.children[name]
+        await self._end(child)
+        await child.ended.wait()
+
     async def close(self) -> None:
         """End every child: close its stdin, then send SIGKILL if it has not exited a moment later."""
         with trio.CancelScope(shield=True):
@@ -185,5 +192,5 @@ async def _spawn(arguments: list[str], errors: IO[bytes]) -> trio.Process:
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=errors,
-        start_new_session=True,
+        **apart_from_terminal(),
     )

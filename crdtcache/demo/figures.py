@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from crdtcache.demo.regions import World
+from crdtcache.demo.regions import Geography
 from crdtcache.demo.verdict import percentile
 
 __all__ = ["Delivery", "Latencies", "Outage", "ServiceFigures", "Totals", "totals"]
@@ -41,7 +41,7 @@ class Delivery(NamedTuple):
 class Latencies:
     """Samples for each pair of regions. An outage that lasts has `ended` = inf."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Geography) -> None:
         self._world = world
         self._regions = {service.name: service.region for service in world.services}
         self._samples: dict[tuple[str, str], list[float]] = defaultdict(list)

@@ -11,12 +11,12 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-__all__ = ["Ledger", "Loss", "Op", "honours", "stamp_ms"]
+__all__ = ["Ledger", "Loss", "LedgerOp", "honours", "stamp_ms"]
 
 _COUNTER_BITS = 16
 
 
-class Op(NamedTuple):
+class LedgerOp(NamedTuple):
     """A write (`kind` "set") or a delete ("deleted") of one key."""
 
     version: str
@@ -28,7 +28,7 @@ class Loss(NamedTuple):
 
     node: str
     key: str
-    owed: Op
+    owed: LedgerOp
     shown: str | None
 
 
@@ -50,8 +50,8 @@ class Ledger:
     def __init__(self, side_of: Callable[[str], bool]) -> None:
         self.side_of = side_of
         self.cut_ms: int | None = None  # Unix ms when the region was cut off, None while it is connected
-        self.left: dict[str, Op] = {}  # key -> greatest operation that another process has seen
-        self.own: dict[str, dict[str, Op]] = defaultdict(dict)  # node -> key -> its own greatest
+        self.left: dict[str, LedgerOp] = {}  # key -> greatest operation that another process has seen
+        self.own: dict[str, dict[str, LedgerOp]] = defaultdict(dict)  # node -> key -> its own greatest
         self.writes_left: set[str] = set()
         self.deletes_left: set[str] = set()
         self.sides: dict[str, set[bool]] = defaultdict(set)  # key -> sides that wrote it while apart
@@ -65,7 +65,7 @@ class Ledger:
             if self.cut_ms is not None and stamp_ms(op.version) > self.cut_ms:
                 self._meanwhile(node, key, op)
 
-    def _meanwhile(self, node: str, key: str, op: Op) -> None:
+    def _meanwhile(self, node: str, key: str, op: LedgerOp) -> None:
         if op.kind == "set":
             self.sides[key].add(self.side_of(node))
         else:
@@ -82,7 +82,7 @@ class Ledger:
             _raise(self.left, key, op)
             (self.writes_left if op.kind == "set" else self.deletes_left).add(op.version)
 
-    def owed(self, alive: Iterable[str]) -> dict[str, Op]:
+    def owed(self, alive: Iterable[str]) -> dict[str, LedgerOp]:
         """Key -> the greatest operation that a second process has seen, or that its writer in `alive` still has."""
         owed = dict(self.left)
         for node in alive:
@@ -113,14 +113,14 @@ class Ledger:
         ]
 
 
-def _parse(row: Sequence[object]) -> tuple[str, Op]:
+def _parse(row: Sequence[object]) -> tuple[str, LedgerOp]:
     key, kind, version = row
     if kind not in {"set", "deleted"}:
         raise ValueError(f"not an operation: {row!r}")
-    return str(key), Op(str(version), str(kind))
+    return str(key), LedgerOp(str(version), str(kind))
 
 
-def _raise(ops: dict[str, Op], key: str, op: Op) -> None:
+def _raise(ops: dict[str, LedgerOp], key: str, op: LedgerOp) -> None:
     held = ops.get(key)
     if held is None or op > held:
         ops[key] = op

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from crdtcache.errors import ConfigError
 
-__all__ = ["DEFAULT_REGIONS", "MAX_SERVICES", "Service", "World"]
+__all__ = ["DEFAULT_REGIONS", "MAX_SERVICES", "Service", "Geography"]
 
 DEFAULT_REGIONS = ("eu", "us", "ap")
 MAX_SERVICES = 24
@@ -39,7 +39,7 @@ class Service(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class World:
+class Geography:
     """`nodes` services in each of `regions`; `seed` determines the delays that the built-in table does not have."""
 
     regions: tuple[str, ...] = DEFAULT_REGIONS

@@ -24,9 +24,9 @@ from crdtcache.demo.board import Board
 from crdtcache.demo.conductor import Conductor
 from crdtcache.demo.crew import ChildGone
 from crdtcache.demo.figures import totals
-from crdtcache.demo.regions import World
+from crdtcache.demo.regions import Geography
 from crdtcache.demo.script import MIN_SECONDS
-from crdtcache.demo.verdict import Check, decide
+from crdtcache.demo.verdict import Finding, decide
 from crdtcache.errors import ConfigError
 
 __all__ = ["Options", "document", "run"]
@@ -38,7 +38,7 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 class Options:
     """The options of the command line."""
 
-    world: World
+    world: Geography
     seconds: float
     json: bool = False
     keep_logs: bool = False
@@ -106,7 +106,7 @@ async def _until_done_or_signalled(conductor: Conductor) -> int | None:
     return caught
 
 
-def document(options: Options, conductor: Conductor, checks: list[Check]) -> dict[str, Any]:
+def document(options: Options, conductor: Conductor, checks: list[Finding]) -> dict[str, Any]:
     """The run as one JSON document: the verdict, each check with its figures, and the measurements."""
     view = conductor.view
     total = totals(view.services)

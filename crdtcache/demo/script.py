@@ -25,9 +25,9 @@ DEFAULT_SECONDS = 55.0
 MIN_SECONDS = 15.0
 """The shortest run that can be asked for, in seconds."""
 
-PHASES = ("start", "work", "cut", "heal", "kill", "back", "quiet")
+PHASES = ("start", "work", "cut", "heal", "kill", "back", "quiet", "fill", "deploy")
 
-_SHARES = (0.32, 0.26, 0.15, 0.05, 0.15, 0.07)
+_SHARES = (0.24, 0.2, 0.11, 0.04, 0.11, 0.05, 0.11, 0.14)
 
 
 class Slots(NamedTuple):
@@ -39,11 +39,13 @@ class Slots(NamedTuple):
     kill: float
     back: float
     quiet: float
+    fill: float
+    deploy: float
 
 
 def slots(left: float) -> Slots:
     """Divide the `left` seconds. The last second is kept for the end: final states, closing, exit."""
-    left = max(left - 1.0, 6.0)
+    left = max(left - 1.0, 8.0)
     return Slots(*(share * left for share in _SHARES))
 
 

@@ -1,7 +1,8 @@
 """One service of the demo: a process with a `Node` that does real work.
 
 Requests ask for the analysis of a standard library module, which `@cache.cached(ttl=...)` keeps. The service also
-writes and deletes reviews of modules, and writes probes whose delivery the other services time.
+writes and deletes reviews of modules, and writes probes whose delivery the other services time. At the end, a
+crawler overfills its cache (`crawl`).
 
 Decision: the analysis runs in a worker thread, because the requests and the node share one event loop. The interpreter
 switches threads every half millisecond, so the analysis delays neither of them much.
@@ -15,18 +16,20 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import trio
 
 from crdtcache import Node
 from crdtcache.demo.analysis import analyse, standard_modules
+from crdtcache.demo.crawl import MAX_BYTES, MAXSIZE, PAGE, Crawl
 from crdtcache.demo.ledger import honours
 from crdtcache.demo.lines import commands, run_child, say
 from crdtcache.demo.traffic import Zipf, review_pools
 from crdtcache.demo.witness import PROBE, Witness
 
-__all__ = ["Settings", "main"]
+__all__ = ["ServiceSettings", "main"]
 
 _REPORT_EVERY = 0.5  # seconds
 _POLL_EVERY = 0.01  # seconds between looks at what is still missing
@@ -35,7 +38,7 @@ _ANALYSIS = "analysis:"
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class ServiceSettings:
     """The conductor's settings for one service; rates are per second."""
 
     name: str
@@ -53,9 +56,9 @@ class Settings:
 class _Service:
     """The node, its traffic, and the answers to the conductor."""
 
-    def __init__(self, settings: Settings, cache: Node[str, Any]) -> None:
+    def __init__(self, settings: ServiceSettings, cache: Node[str, Any]) -> None:
         self.counts = {"requests": 0, "hits": 0, "shared": 0, "saved_us": 0, "worked_us": 0}
-        self.witness = Witness(lambda key: key.startswith(_ANALYSIS))
+        self.witness = Witness(lambda key: key.startswith((_ANALYSIS, PAGE)))
         self._settings = settings
         self._cache = cache
         self._rng = random.Random(f"{settings.seed}/{settings.name}")
@@ -63,6 +66,7 @@ class _Service:
         self._zipf = Zipf(list(self._modules), settings.seed)
         self._pools = review_pools(list(self._modules), settings.seed)
         self._me = f"{settings.name}@{time.time_ns():x}"  # differs after a restart
+        self.crawl = Crawl(cache, self._me)
         self._written = 0
         self._worked = 0
         self._missing: dict[str, list[str]] = {}
@@ -155,9 +159,11 @@ class _Service:
 
     def report(self) -> dict[str, Any]:
         """The figures of now, and the events since the last report."""
+        stats = self._cache.stats()
+        dropped = {name: stats[name] for name in ("evicted", "forgotten")}
         return {
             "say": "report",
-            "counts": {**self.counts, "overwritten": self.witness.overwritten},
+            "counts": {**self.counts, **self.crawl.counts, **dropped, "overwritten": self.witness.overwritten},
             "keys": len(self._cache),
             "peers": self._met(),
             "digest": f"{self._cache.digest():016x}",
@@ -187,9 +193,12 @@ class _Orders:
             case "meet":
                 self._later(number, service.until_met, order["peers"])
             case "work":
-                self._traffic, self._idle = trio.CancelScope(), trio.Event()
-                self._nursery.start_soon(self._work, self._traffic, self._idle)
-                say({"id": number})
+                self._begin(number, service.traffic)
+            case "log in":
+                self._later(number, partial(service.crawl.log_in, writes=order["writes"]))
+            case "crawl":
+                service.crawl.read()
+                self._begin(number, partial(service.crawl.run, order["rate"]))
             case "pause":
                 self._traffic.cancel()
                 await self._idle.wait()  # the last writes are done
@@ -213,10 +222,17 @@ class _Orders:
 
         self._nursery.start_soon(run)
 
-    async def _work(self, scope: trio.CancelScope, idle: trio.Event) -> None:
-        with scope:
-            await self._service.traffic()
-        idle.set()
+    def _begin(self, number: int, traffic: Callable[[], Awaitable[None]]) -> None:
+        """Run `traffic` until the order "pause"."""
+        self._traffic, self._idle = scope, idle = trio.CancelScope(), trio.Event()
+
+        async def run() -> None:
+            with scope:
+                await traffic()
+            idle.set()
+
+        self._nursery.start_soon(run)
+        say({"id": number})
 
 
 async def _run() -> None:
@@ -224,7 +240,7 @@ async def _run() -> None:
     start = await anext(arriving, None)
     if start is None:
         return  # the run was over before it began
-    settings = Settings(**start["settings"])
+    settings = ServiceSettings(**start["settings"])
     cache: Node[str, Any] = Node(
         settings.peers,
         cluster=settings.cluster,
@@ -232,6 +248,8 @@ async def _run() -> None:
         name=settings.name,
         listen="127.0.0.1:0",
         advertise=settings.advertise,
+        maxsize=MAXSIZE,
+        max_bytes=MAX_BYTES,
     )
     service = _Service(settings, cache)
     async with cache, trio.open_nursery() as nursery:

@@ -16,12 +16,12 @@ from typing import Any, NamedTuple
 
 from crdtcache.demo.ledger import Ledger, Loss
 
-__all__ = ["Check", "Facts", "decide", "percentile"]
+__all__ = ["Finding", "Facts", "decide", "percentile"]
 
 _FIRST = 20  # how many pieces of evidence a check carries
 
 
-class Check(NamedTuple):
+class Finding(NamedTuple):
     """One line of the verdict; `figures` are for machines."""
 
     name: str
@@ -48,6 +48,8 @@ class Facts:
     deaths: list[str] = field(default_factory=list)  # processes that ended unexpectedly
     finals: dict[str, dict[str, str]] = field(default_factory=dict)  # node -> key -> visible version
     digests: dict[str, str] = field(default_factory=dict)
+    filled: dict[str, dict[str, int]] = field(default_factory=dict)  # node -> its counts when the cache was overfull
+    deployed: dict[str, dict[str, int]] = field(default_factory=dict)  # the same after the deploy, with its new process
 
 
 def percentile(numbers: Iterable[float], share: float) -> float | None:
@@ -58,7 +60,7 @@ def percentile(numbers: Iterable[float], share: float) -> float | None:
     return ranked[max(1, math.ceil(share * len(ranked))) - 1]
 
 
-def decide(facts: Facts) -> list[Check]:
+def decide(facts: Facts) -> list[Finding]:
     """All checks, in the order of the script. The demo has succeeded if every one is ok."""
     losses = facts.ledger.losses(facts.finals)
     return [
@@ -69,33 +71,35 @@ def decide(facts: Facts) -> list[Check]:
         _rejoined(facts),
         _lost(facts, losses),
         _digests(facts),
+        _full(facts),
+        _deployed(facts),
         *_deaths(facts),
     ]
 
 
-def _cut(facts: Facts) -> Check:
+def _cut(facts: Facts) -> Finding:
     text = f"{facts.leaks or 'no'} writes crossed the cut before it healed"
-    return Check("cut", facts.leaks == 0, text, {"leaks": facts.leaks})
+    return Finding("cut", facts.leaks == 0, text, {"leaks": facts.leaks})
 
 
-def _converged(facts: Facts) -> Check:
+def _converged(facts: Facts) -> Finding:
     slowest = _slowest(facts.converged_s, facts.nodes)
     ok = slowest is not None and facts.owed_at_heal > 0
     text = f"all {facts.owed_at_heal} keys of both sides right in every process: {_after(slowest, 'the heal')}"
-    return Check("converge", ok, text, {"seconds": slowest, "keys": facts.owed_at_heal})
+    return Finding("converge", ok, text, {"seconds": slowest, "keys": facts.owed_at_heal})
 
 
-def _conflicts(facts: Facts) -> Check:
+def _conflicts(facts: Facts) -> Finding:
     keys = facts.ledger.conflicts()
     split = [key for key in keys if len({shown.get(key) for shown in facts.finals.values()}) != 1]
     resolved = len(keys) - len(split)
     ok = bool(keys) and not split and facts.overwritten > 0
     text = f"{resolved} of {len(keys)} keys written on both sides show one winner, {facts.overwritten} losers reported"
     figures = {"keys": len(keys), "resolved": resolved, "overwritten": facts.overwritten, "split": split[:_FIRST]}
-    return Check("conflicts", ok, text, figures)
+    return Finding("conflicts", ok, text, figures)
 
 
-def _deletes(facts: Facts, losses: list[Loss]) -> Check:
+def _deletes(facts: Facts, losses: list[Loss]) -> Finding:
     owed = facts.ledger.owed(facts.finals)
     deleted = sorted(key for key, op in owed.items() if op.kind == "deleted")
     of_cut = [key for key in deleted if key in facts.ledger.cut_deletes]
@@ -111,39 +115,64 @@ def _deletes(facts: Facts, losses: list[Loss]) -> Check:
         "back": back[:_FIRST],
         "resurrections": facts.resurrections[:_FIRST],
     }
-    return Check("deletes", ok, text, figures)
+    return Finding("deletes", ok, text, figures)
 
 
-def _rejoined(facts: Facts) -> Check:
+def _rejoined(facts: Facts) -> Finding:
     seconds, keys, node = facts.rejoined_s, facts.rejoined_keys, facts.victim
     ok = seconds is not None and keys > 0
     text = f"{node}, killed and launched empty, had all {keys} keys: {_after(seconds, 'its launch')}"
-    return Check("rejoin", ok, text, {"seconds": seconds, "keys": keys, "node": node})
+    return Finding("rejoin", ok, text, {"seconds": seconds, "keys": keys, "node": node})
 
 
-def _lost(facts: Facts, losses: list[Loss]) -> Check:
+def _lost(facts: Facts, losses: list[Loss]) -> Finding:
     lost = [loss for loss in losses if loss.owed.kind == "set"]
     left = len(facts.ledger.writes_left)
     text = f"{len(lost)} of {left} writes that had left their process were lost"
     first = [f"{each.node} shows {each.shown} for {each.key}, owed {each.owed.version}" for each in lost[:_FIRST]]
     figures = {"writes": left, "lost": len(lost), "first": first}
-    return Check("lost", not lost and left > 0 and _complete(facts), text, figures)
+    return Finding("lost", not lost and left > 0 and _complete(facts), text, figures)
 
 
-def _digests(facts: Facts) -> Check:
+def _digests(facts: Facts) -> Finding:
     seconds, different = facts.settled_s, sorted(set(facts.digests.values()))
     ok = len(different) == 1 and _complete(facts) and seconds is not None
     shown = f"digest {different[0]}" if len(different) == 1 else f"{len(different)} different digests"
     text = f"{len(facts.digests)} processes, {shown}: {_after(seconds, 'writing stopped')}"
     figures = {"digests": facts.digests, "seconds": seconds, "differing": _differing(facts)}
-    return Check("digests", ok, text, figures)
+    return Finding("digests", ok, text, figures)
 
 
-def _deaths(facts: Facts) -> list[Check]:
+def _full(facts: Facts) -> Finding:
+    names = ("pages", "evicted", "forgotten", "session_reads", "session_misses")
+    total = {name: sum(counts[name] for counts in facts.filled.values()) for name in names}
+    overfull = [node for node, counts in facts.filled.items() if counts["forgotten"] and counts["session_reads"]]
+    ok = bool(overfull) and set(overfull) == set(facts.nodes) and not total["session_misses"]
+    text = f"{_hot(total)} while {total['pages']} pages overfilled {len(overfull)} processes"
+    return Finding("full", ok, text, total)
+
+
+def _deployed(facts: Facts) -> Finding:
+    since = {
+        node: {name: count - facts.filled[node][name] for name, count in counts.items()}
+        for node, counts in facts.deployed.items()
+    }
+    total = {name: sum(counts[name] for counts in since.values()) for name in ("session_reads", "session_misses")}
+    readers = [node for node, counts in since.items() if counts["session_reads"]]
+    ok = bool(readers) and set(readers) == set(facts.nodes) and not total["session_misses"]
+    return Finding("deploy", ok, f"{_hot(total)} while {len(since)} processes were replaced", total)
+
+
+def _hot(total: Mapping[str, int]) -> str:
+    reads, misses = total["session_reads"], total["session_misses"]
+    return f"hot keys {'were lost' if misses else 'stayed'}: {misses} of {reads} reads missed"
+
+
+def _deaths(facts: Facts) -> list[Finding]:
     if not facts.deaths:
         return []
     text = f"ended unexpectedly: {', '.join(facts.deaths)}"
-    return [Check("processes", False, text, {"deaths": facts.deaths})]
+    return [Finding("processes", False, text, {"deaths": facts.deaths})]
 
 
 def _differing(facts: Facts) -> list[str]:

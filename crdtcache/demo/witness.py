@@ -31,8 +31,8 @@ class Seen(Protocol):
 class Witness:
     """Collects the events of one node; `take()` returns the new ones as JSON fields.
 
-    `is_result(key)`: whether the key holds the result of a cached function. Such writes are not listed: of two results,
-    the one stays whose function began later, and an event does not say when that was.
+    `is_result(key)`: whether the key holds the result of a cached function, or a page. Such writes are not listed: of
+    two results, the one stays whose function began later, and an event does not say when that was. Pages get evicted.
     `now_ns` is the monotonic clock, which all processes of one machine share.
     """
 

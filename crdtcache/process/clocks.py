@@ -17,6 +17,7 @@ from typing import Protocol
 from crdtcache.core.clock import Reading
 from crdtcache.core.members.correction import Correction
 from crdtcache.process.forks import notice, same_process
+from crdtcache.process.system import suspended_ns
 
 __all__ = ["CorrectedClock", "SystemClock", "TimeSource"]
 
@@ -40,23 +41,15 @@ class SystemClock:
 
     def __init__(self) -> None:
         self._apart_ns = time.time_ns() - time.monotonic_ns()
-        self._before_ns = self._suspended_ns = _suspended_ns()
+        self._before_ns = self._suspended_ns = suspended_ns()
 
     def reading(self) -> Reading:
         """One look at both clocks: Unix ms, and monotonic ns."""
         wall_ns, mono_ns = time.time_ns(), time.monotonic_ns()
         if abs(wall_ns - mono_ns - self._apart_ns) > _JUMP_NS:
-            self._suspended_ns = max(self._suspended_ns, _suspended_ns())
+            self._suspended_ns = max(self._suspended_ns, suspended_ns())
             self._apart_ns = wall_ns - mono_ns  # last, because other threads then rely on the line above
         return Reading(wall_ns // 1_000_000, mono_ns + self._suspended_ns - self._before_ns)
-
-
-def _suspended_ns() -> int:
-    """For how long this machine was suspended since it booted. It may be too small by the time between two lines."""
-    if not hasattr(time, "CLOCK_BOOTTIME"):
-        return 0
-    with_suspensions = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-    return with_suspensions - time.clock_gettime_ns(time.CLOCK_MONOTONIC)
 
 
 class CorrectedClock:

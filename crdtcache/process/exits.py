@@ -1,31 +1,81 @@
-"""Calls at the normal end of a process, also of one that `multiprocessing` has forked.
+"""Calls at the end of a process, also if it ends by `os._exit`.
 
-Such a child ends without the functions of `atexit`, and would take its last writes along. So would uvicorn.
+Forked workers end that way: those of RQ, Celery, `socketserver` and `multiprocessing`. They skip the functions of
+`atexit`, and would take their last writes along. So would uvicorn.
+
+Decision: the calls come after all functions of `atexit`, because these may write to a node, or even start one. `atexit`
+calls the oldest function last and none that is registered meanwhile, so it has no place for that. But it then releases
+all of them, while the interpreter is still whole. The calls are made when that frees `_End`.
+
+Decision: `os._exit` is wrapped, because Python has no hook for it. It is wrapped in every process that has a node: RQ
+imports a job after the fork, so this module cannot tell a fork. The wrapper exits at once in a process that has started
+nothing, in the middle of a change, and outside the main thread, where the caller is a watchdog.
 """
 
 from __future__ import annotations
 
+import _thread
 import atexit
+import logging
+import operator
+import os
 import signal
 import sys
 import threading
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-__all__ = ["at_exit", "await_end", "despite_signals", "not_at_exit"]
+from crdtcache.process.system import now
+
+__all__ = ["at_exit", "await_end", "despite_signals", "needed_at_exit", "not_at_exit"]
 
 _LAST_S: Final = 1.0
-_calls: Final[dict[Callable[[], object], None]] = {}  # for uvicorn; the last one is made first, as by `atexit`
+_EXIT_S: Final = 10.0  # the longest that `os._exit` waits for the calls; nearly always some ms
+_calls: Final[dict[Callable[[], object], int]] = {}  # with the pid that asked for each; the last one is made first
+_locks: Final[weakref.WeakSet[Any]] = weakref.WeakSet()  # that the calls need
 _hooked: Final[list[object]] = []
 _finalizers: Final[dict[Callable[[], object], Any]] = {}  # of `multiprocessing`, by the call
+_ends: Final[weakref.WeakSet[_End]] = weakref.WeakSet()  # the one that `atexit` holds
+
+
+class _End:
+    """Makes the calls when `atexit` releases it at the end of the process."""
+
+    def __init__(self) -> None:
+        self._called = False
+
+    def __call__(self) -> None:
+        self._called = True
+        if sys.implementation.name != "cpython":  # others do not free an object at once
+            _make_calls()
+
+    def __del__(self) -> None:
+        # It is not called if it was registered during the exit. A child of `multiprocessing` releases it at its start.
+        if self._called or not threading.main_thread().is_alive():
+            _make_calls()
+
+
+def _make_calls() -> None:
+    while _calls:
+        try:
+            call, _ = _calls.popitem()
+        except KeyError:  # another thread has taken it back
+            return
+        try:
+            call()
+        except Exception:
+            logging.getLogger("crdtcache").exception("a node could not be closed at the end of the process")
 
 
 def at_exit(call: Callable[[], object]) -> None:
     """Make this call at the end of the process, perhaps twice."""
-    atexit.register(call)
-    _calls[call] = None
+    _calls[call] = os.getpid()
+    if not _ends:
+        _ends.add(atexit.register(_End()))  # type: ignore[arg-type]
+    _hook_into_os()
     _hook_into_uvicorn()
     # A child of `multiprocessing` has imported it. In another process, a thread may be importing it just now.
     multiprocessing: Any = sys.modules.get("multiprocessing")
@@ -38,6 +88,61 @@ def at_exit(call: Callable[[], object]) -> None:
         from multiprocessing.util import register_after_fork
 
         register_after_fork(at_exit, lambda _: _finalize(call))
+
+
+def needed_at_exit(lock: object) -> None:
+    """The calls need this RLock. So `os._exit` skips them if its caller holds it, as a signal handler may."""
+    _locks.add(lock)
+    _hook_into_os()  # before the start: `os._exit(main())` looks the function up before `main` runs
+
+
+def _hook_into_os() -> None:
+    if os in _hooked:
+        return
+    _hooked.append(os)
+    exit_now = os._exit
+
+    def _exit(status: int) -> None:
+        """Close the nodes of crdtcache, and exit without any other cleanup."""
+        try:
+            operator.index(status)  # a wrong argument closes nothing
+            if _can_make_calls():
+                _make_calls_within(_EXIT_S)
+        finally:
+            exit_now(status)
+
+    _exit.__module__, _exit.__qualname__ = "os", "_exit"  # for pickle, as in `pool.submit(os._exit, 1)`
+    os._exit = _exit  # type: ignore[assignment]
+
+
+def _can_make_calls() -> bool:
+    """Whether this process has asked for a call, and the calling thread may wait for it."""
+    if os.getpid() not in list(_calls.values()) or threading.get_ident() != threading.main_thread().ident:
+        return False
+    return not any(lock._is_owned() for lock in list(_locks))  # noqa: SLF001
+
+
+def _make_calls_within(seconds: float) -> None:
+    """Make the calls in another thread, because the caller may hold any lock of the program, such as that of a log."""
+    end, busy, started, done = now() + seconds, _thread.allocate_lock(), False, False
+
+    def make() -> None:
+        nonlocal done
+        try:
+            _make_calls()
+        finally:
+            done = True
+            busy.release()
+
+    busy.acquire()
+    while not done and now() < end:
+        try:
+            if not started:
+                started = True
+                _thread.start_new_thread(make, ())
+            busy.acquire(timeout=max(0.0, end - now()))
+        except (SystemExit, KeyboardInterrupt):  # Celery sends SIGTERM to a child that has announced its end
+            continue
 
 
 def _hook_into_uvicorn() -> None:
@@ -54,8 +159,7 @@ def _hook_into_uvicorn() -> None:
     async def shut_down(self: Any, sockets: Any = None) -> None:
         await shutdown(self, sockets)
         if signal.SIGTERM in getattr(self, "_captured_signals", ()):
-            for call in reversed(list(_calls)):
-                call()
+            _make_calls()
 
     server.shutdown = shut_down
 
@@ -92,7 +196,6 @@ def despite_signals(close: Callable[[], None], ended: threading.Event, seconds: 
 
 def not_at_exit(call: Callable[[], object]) -> None:
     """Take `at_exit` back. Does nothing if the call was not to be made."""
-    atexit.unregister(call)
     _calls.pop(call, None)
     finalizer = _finalizers.pop(call, None)
     if finalizer is not None:

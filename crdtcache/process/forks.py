@@ -25,6 +25,8 @@ from collections.abc import Callable, MutableSequence
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
+from crdtcache.process.system import close_here
+
 __all__ = ["abandon", "close_in_children", "free", "notice", "same_process", "unforked", "watch_forks"]
 
 
@@ -98,9 +100,7 @@ def notice() -> None:
         _pid[0] = os.getpid()
         free(unforked)
         for sock in list(_sockets):
-            number = sock.detach()
-            if number >= 0:
-                os.close(number)
+            close_here(sock)
         for node in list(_nodes):
             node.after_fork()
         same_process[0] = 1

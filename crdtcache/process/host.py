@@ -6,6 +6,7 @@ import os
 import sys
 
 from crdtcache.errors import ConfigError
+from crdtcache.process.system import missing_poller
 
 __all__ = ["check_host"]
 
@@ -21,12 +22,10 @@ def check_host() -> None:
 
 def _check_select() -> None:
     """Raises `ConfigError` if another library has removed the system's way to wait for sockets."""
-    import select
-
-    if sys.platform == "linux" and not hasattr(select, "epoll"):
+    if name := missing_poller():
         raise ConfigError(
-            "select.epoll is gone, as after gevent.monkey.patch_all(): a node cannot wait for sockets in this process. "
-            f"{_WAY_OUT}"
+            f"select.{name} is gone, as after gevent.monkey.patch_all(): a node cannot wait for sockets in this "
+            f"process. {_WAY_OUT}"
         )
 
 

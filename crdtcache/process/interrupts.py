@@ -21,15 +21,15 @@ log = logging.getLogger("crdtcache")
 class Postponed:
     """The postponed calls, in order. `owned`: returns whether the calling thread holds the lock already."""
 
-    __slots__ = ("_calls", "_catching_up", "owned")
+    __slots__ = ("_catching_up", "calls", "owned")
 
     def __init__(self, owned: Callable[[], bool]) -> None:
         self.owned = owned
-        self._calls: deque[Callable[[], object]] = deque()
+        self.calls: deque[Callable[[], object]] = deque()
         self._catching_up = False
 
     def __bool__(self) -> bool:
-        return bool(self._calls)
+        return bool(self.calls)
 
     def renew(self) -> None:
         """In a forked child: forget the thread that made the calls. The calls themselves are still to be made."""
@@ -37,7 +37,7 @@ class Postponed:
 
     def add(self, call: Callable[[], object]) -> None:
         """Postpone `call`."""
-        self._calls.append(call)
+        self.calls.append(call)
 
     def catch_up(self) -> None:
         """Make all postponed calls, unless this call interrupts one of them. Their errors are logged."""
@@ -45,8 +45,8 @@ class Postponed:
             return  # each call ends here; one loop makes them all
         self._catching_up = True
         try:
-            while self._calls and not self.owned():
-                call = self._calls.popleft()
+            while self.calls and not self.owned():
+                call = self.calls.popleft()
                 try:
                     call()
                 except Exception:

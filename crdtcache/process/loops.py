@@ -23,16 +23,14 @@ T = TypeVar("T")
 def event_loop() -> str | None:
     """The name of the event loop that the caller runs in, "trio" or "asyncio"; None in a plain thread."""
     trio = sys.modules.get("trio")
-    if trio is not None:
-        with contextlib.suppress(AttributeError):  # another thread is just importing it
-            if trio.lowlevel.in_trio_run():
-                return "trio"
-    asyncio = sys.modules.get("asyncio")  # a program in its loop has imported it; importing takes 30 ms
-    if asyncio is not None:
-        with contextlib.suppress(RuntimeError, AttributeError):
-            asyncio.get_running_loop()
-            return "asyncio"
-    return None
+    try:  # `suppress` would take longer than the rest, and each miss of a cached function comes here
+        if trio is not None and trio.lowlevel.in_trio_run():
+            return "trio"
+    except AttributeError:  # another thread is just importing it
+        pass
+    # A program in its loop has imported it; importing takes 30 ms. `get_running_loop` would raise in a plain thread.
+    running = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
+    return "asyncio" if running is not None and running() is not None else None
 
 
 def refuse_loop(blocking: str, twin: str) -> None:

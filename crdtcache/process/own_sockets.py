@@ -9,14 +9,79 @@ import os
 import socket
 import stat
 import tempfile
+import time
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
-__all__ = ["check_own", "directory", "is_stale", "other_users"]
+from crdtcache.process.system import unix_user
+
+__all__ = [
+    "LOOK_S",
+    "check_own",
+    "directory",
+    "is_stale",
+    "listen_at",
+    "other_users",
+    "own_directory",
+    "remove_if_left",
+]
+
+LOOK_S: Final = 3.0
+"""Between two looks whether a file of a running node is still in the folder."""
 
 
 def directory() -> Path:
-    """The directory with the control sockets of this user: `crdtcache-UID` in TMPDIR, by default /tmp."""
-    return Path(tempfile.gettempdir()) / f"crdtcache-{os.getuid()}"
+    """The directory with the control sockets of this user: `crdtcache-UID` in TMPDIR, by default /tmp.
+
+    Raises `Unsupported`, an OSError, on a system without Unix sockets.
+    """
+    return Path(tempfile.gettempdir()) / f"crdtcache-{unix_user()}"
+
+
+def own_directory() -> Path:
+    """As `directory`, which it makes if it is missing. Raises OSError, as `check_own` does."""
+    place = directory()
+    place.mkdir(mode=0o700, exist_ok=True)
+    check_own(place)
+    return place
+
+
+def listen_at(path: Path) -> socket.socket:
+    """A socket that listens at `path` for this user alone, in the place of any earlier one. Raises OSError.
+
+    It is never renamed: systemd-tmpfiles spares a socket in use only under the name that it was bound to.
+    """
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        path.unlink(missing_ok=True)
+        listener.bind(str(path))
+        path.chmod(0o600)
+        listener.listen(1_024)
+    except BaseException:
+        listener.close()
+        raise
+    return listener
+
+
+def remove_if_left(path: Path, *, refused: bool) -> None:
+    """Remove the control socket at `path` if its process was killed. `refused`: it has just refused a connection.
+
+    A socket also refuses connections between `bind` and `listen`. So a new one stays while its process exists.
+    """
+    with suppress(FileNotFoundError):
+        old = refused and time.time() - path.stat().st_mtime > LOOK_S
+        if (old or not _exists(path.name.partition("-")[0])) and is_stale(path):
+            path.unlink()
+
+
+def _exists(pid: str) -> bool:
+    """Whether a process of this user has this id. One of another container is not seen."""
+    try:
+        os.kill(int(pid), 0)
+    except (OSError, ValueError, OverflowError):
+        return False
+    return True
 
 
 def other_users() -> list[str]:
@@ -40,7 +105,7 @@ def check_own(place: Path) -> None:
     found = place.lstat()
     if stat.S_ISLNK(found.st_mode):
         what = "is a symbolic link"
-    elif found.st_uid != os.getuid():
+    elif found.st_uid != unix_user():
         what = f"belongs to another user ({found.st_uid})"
     elif found.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         what = f"can be written by others (mode {stat.S_IMODE(found.st_mode):o})"
@@ -50,7 +115,7 @@ def check_own(place: Path) -> None:
 
 
 def is_stale(path: Path) -> bool:
-    """Whether the process of the socket at `path` has ended without removing it."""
+    """Whether no process listens at the socket at `path`."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
         try:

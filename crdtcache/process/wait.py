@@ -1,7 +1,8 @@
 """The one way to wait for the cluster: look at what the replica knows, ever more rarely, until it is enough.
 
 A wait adds at most a quarter to the time that the network takes. Writes that have no waiter pay nothing for it, and a
-wait that ends early leaves nothing behind.
+wait that ends early leaves nothing behind. A wait for an answer of a peer also looks as soon as a frame has come
+(`Waiters`), so on a fast network it adds only the hand-over between two threads.
 
 Decision: one thread wakes the tasks of all loops, not a `threading.Timer` for each look. `Thread.start` waits until the
 new thread runs, and the event loop would stand still meanwhile: 3 ms for each task, on a busy machine.
@@ -17,25 +18,22 @@ import contextlib
 import heapq
 import itertools
 import os
-import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
-from typing import Final
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Final, TypeVar
 
 from crdtcache.process.loops import sleeper
+from crdtcache.process.system import now
 
-__all__ = ["await_until", "now", "wait_until"]
+__all__ = ["Waiters", "await_until", "now", "wait_until"]
+
+T = TypeVar("T")
 
 _SHORTEST_S, _LONGEST_S = 0.0002, 0.01  # between two looks
+_RINGS: Final = 16  # looks that a frame may bring forward; on a busy link, more of them would only cost time
+_RUNG_S: Final = 0.002  # the longest time between two of those looks
 _LINGER_S: Final = 1.0  # the alarm thread ends if there was no task to wake for so long
-
-
-def now() -> float:
-    """Monotonic seconds that go on while a test has frozen the functions of `time`."""
-    if sys.platform == "win32":  # it has no other monotonic clock
-        return time.monotonic()
-    return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 def _pauses(timeout: float, longest_s: float) -> Iterator[float]:
@@ -115,12 +113,88 @@ async def await_until(done: Callable[[], bool], timeout: float, longest_s: float
         pause = next(pauses, None)
         if pause is None:
             return False
-        # Not the loop's own `sleep`, which never ends while a test has frozen the loop's clock.
-        wake, asleep = sleeper()
-        try:
-            _alarm().add(pause, wake)
-        except (RuntimeError, MemoryError):  # the system gives no thread: look again at the loop's next turn
-            time.sleep(_SHORTEST_S)  # noqa: ASYNC251 - so that it takes no whole core
-            wake()
-        await asleep()
+        await _nap(pause, *sleeper())
     return True
+
+
+async def _nap(pause: float, wake: Callable[[], None], asleep: Callable[[], Awaitable[object]]) -> None:
+    """Sleep until `wake` is called, at the latest after `pause`.
+
+    Not the loop's own `sleep`, which never ends while a test has frozen the loop's clock.
+    """
+    try:
+        _alarm().add(pause, wake)
+    except (RuntimeError, MemoryError):  # the system gives no thread: look again at the loop's next turn
+        time.sleep(_SHORTEST_S)  # noqa: ASYNC251 - so that it takes no whole core
+        wake()
+    await asleep()
+
+
+class Waiters:
+    """The callers of one node that wait for answers of its peers. The driver calls `ring` after each read.
+
+    A waiter registers before it looks, so no frame is missed. There is no lock, which a fork or a signal handler could
+    find taken. `holding`: the threads inside `hold`. `unsent`: the driver has left a write of theirs unsent.
+    """
+
+    __slots__ = ("_wakes", "holding", "unsent")
+
+    def __init__(self) -> None:
+        self._wakes: dict[Callable[[], None], None] = {}
+        self.holding: set[int] = set()
+        self.unsent = False
+
+    def ring(self) -> None:
+        """Wake each waiter once."""
+        while self._wakes:
+            with contextlib.suppress(KeyError):  # the last one has just left
+                self._wakes.popitem()[0]()
+
+    def once(self, wake: Callable[[], None]) -> None:
+        """Call `wake` at the next `ring`."""
+        self._wakes[wake] = None
+
+    def hold(self, write: Callable[[], T]) -> T:
+        """Call `write`, and leave its changes unsent, so that they share a frame with the request for receipts.
+
+        Afterwards the caller must wake the driver if `unsent`, also after an exception.
+        """
+        thread = threading.get_ident()
+        try:
+            self.holding.add(thread)
+            return write()
+        finally:
+            self.holding.discard(thread)
+
+    def wait_until(self, done: Callable[[], bool], timeout: float) -> bool:
+        """As the function `wait_until`; `done` is also called when a frame has come."""
+        end = now() + timeout
+        for _ in range(_RINGS):
+            bell = threading.Lock()
+            bell.acquire()
+            self._wakes[bell.release] = None
+            try:
+                if done():
+                    return True
+                if (left := end - now()) <= 0:
+                    return False
+                bell.acquire(timeout=min(left, _RUNG_S))
+            finally:
+                self._wakes.pop(bell.release, None)
+        return wait_until(done, end - now())
+
+    async def await_until(self, done: Callable[[], bool], timeout: float) -> bool:  # noqa: ASYNC109
+        """As `wait_until`, in trio or asyncio."""
+        end = now() + timeout
+        for _ in range(_RINGS):
+            wake, asleep = sleeper()
+            self._wakes[wake] = None
+            try:
+                if done():
+                    return True
+                if (left := end - now()) <= 0:
+                    return False
+                await _nap(min(left, _RUNG_S), wake, asleep)
+            finally:
+                self._wakes.pop(wake, None)
+        return await await_until(done, end - now())

@@ -21,6 +21,10 @@ class Wakeable(Protocol):
         """There may be something to send."""
         ...
 
+    def flush(self) -> None:
+        """As `wake`, for a caller that is about to wait for the answer. If possible, its own thread sends."""
+        ...
+
     def soon(self, call: Callable[[], object]) -> None:
         """Make this call in the driver's own thread, between two steps. Safe in a finalizer."""
         ...
@@ -32,7 +36,7 @@ class Waiter:
     asleep = True
 
     def __init__(self, wake: Callable[[], None]) -> None:
-        self.wake = wake
+        self.wake = self.flush = wake
 
     def soon(self, call: Callable[[], object]) -> None:
         """Do nothing: the next change makes the postponed calls."""

@@ -31,6 +31,7 @@ import trio
 from crdtcache import Node, Tuning
 from crdtcache.config.units import Seconds, moment_ms, seconds, span_ms
 from crdtcache.core.clock import Reading
+from crdtcache.node import parts_of
 from crdtcache.process.loops import refuse_loop
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.testing.proxy import Relay
@@ -130,7 +131,10 @@ class LocalCluster(Sequence[Node[Any, Any]]):
             raise RuntimeError("a LocalCluster has its nodes from its `with` on: with LocalCluster(2) as cluster: ...")
 
     def _meet(self) -> None:
-        if not wait_until(lambda: all(len(node.peers) >= len(self) - 1 for node in self), _MEET_S):
+        def met(node: Node[Any, Any]) -> bool:
+            return len(node.peers) >= len(self) - 1 and node.status()["ready"] is True
+
+        if not wait_until(lambda: all(map(met, self)), _MEET_S):
             raise TimeoutError(f"the nodes have not met within {_MEET_S:g} s: {self}")
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:
@@ -218,8 +222,8 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         if len({node.digest() for node in running}) > 1:
             return False
         # A digest does not tell whether a large value is still on its way, or the delete of a counter.
-        last = [node._replica.written for node in running]  # noqa: SLF001 - only tests ask this
-        return all(node._has_seen(version) for node in running for version in last)  # noqa: SLF001
+        last = [parts_of(node).state.written() for node in running]
+        return all(parts_of(node).roles.cluster.seen(each, 0).result() for node in running for each in last)
 
     @overload
     def __getitem__(self, number: int) -> Node[Any, Any]: ...

@@ -13,8 +13,6 @@ what is in flight, resets established connections and resets new ones once their
 from __future__ import annotations
 
 import socket
-import struct
-import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -24,12 +22,12 @@ import trio
 
 from crdtcache.network.handshake import GREETING_BYTES, MAGIC, OPENING_BYTES, NotAPeer, unpack
 from crdtcache.network.link import HEADER
+from crdtcache.process.system import RESET_ON_CLOSE
 
 __all__ = ["Relay", "named_in", "reset"]
 
 _GREETING_SECONDS = 3.0
 _QUEUE = 1_024  # chunks in flight per direction; a full queue stops the reading, and TCP tells the sender
-_LINGER = struct.pack("hh" if sys.platform == "win32" else "ii", 1, 0)  # close() then sends a reset
 _Queue: TypeAlias = "trio.MemorySendChannel[tuple[float, bytes]]"
 _Delay: TypeAlias = "Callable[[], float]"
 _GONE = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
@@ -47,7 +45,7 @@ def named_in(greeting: bytes, field: str) -> str | None:
 def reset(stream: trio.SocketStream) -> None:
     """Close `stream` so that the other end gets a reset, not an orderly end."""
     with suppress(OSError):
-        stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER)
+        stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
     stream.socket.close()
 
 

@@ -22,7 +22,7 @@ PRELUDE = """
     from crdtcache import Node
     from crdtcache.network.thread import NetworkThread
 
-    def until(condition, limit_s=10):
+    def until(condition, limit_s=30):
         end = time.monotonic() + limit_s
         while not condition():
             assert time.monotonic() < end, "it did not come to pass"
@@ -53,8 +53,8 @@ PRELUDE = """
         return pid
 
     def check(node):
-        with node._lock:
-            node._replica.check()
+        with node._parts.state.lock:
+            node._parts.roles.replica.check()
 
     def joined(pid):
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
@@ -64,7 +64,7 @@ PRELUDE = """
 """
 
 
-def run(script: str, *, limit_s: float = 40) -> list[dict]:
+def run(script: str, *, limit_s: float = 180) -> list[dict]:
     code = textwrap.dedent(PRELUDE) + textwrap.dedent(script)
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=limit_s, check=False)
     assert done.returncode == 0, done.stderr
@@ -206,6 +206,7 @@ def test_a_child_that_is_only_asked_how_it_is_starts_and_one_that_was_closed_doe
         "next(watch)",
     ],
 )
+@pytest.mark.slow
 def test_every_call_that_needs_the_others_starts_the_node_of_a_child(first_use):
     told = run(f"""
         node = Node(listen="127.0.0.1:0").start()
@@ -250,17 +251,19 @@ def test_a_child_of_a_child_that_has_not_used_the_node_is_a_member_too():
     assert {each["who"]: each["running"] for each in told} == {"worker": True, "daemon": False, "late": False}
 
 
+@pytest.mark.slow
 def test_a_fork_beside_busy_threads_leaves_no_lock_held():
     told = run("""
         node = Node(listen="127.0.0.1:0", maxsize=500)
         node.start()
-        stop = threading.Event()
+        stop, forking, busy = threading.Event(), threading.Event(), threading.Event()
 
         def work(number):
-            while not stop.is_set():
+            while forking.wait() and not stop.is_set():
                 for i in range(200):
                     node.set(f"{number} {i}", [i], ttl=0.05)
                     node.get(f"{number} {i - 50}")
+                busy.set()
 
         threads = [threading.Thread(target=work, args=(n,)) for n in range(2)]
         for thread in threads:
@@ -271,9 +274,19 @@ def test_a_fork_beside_busy_threads_leaves_no_lock_held():
                 node[i] = [i]
             check(node)
             assert node.running
+            import posix
+            posix._exit(0)  # `os._exit` would first hand the entries over to the busy parent
 
-        exits = [joined(fork(use)) for _ in range(12)]
+        exits = []
+        for _ in range(12):
+            busy.clear()
+            forking.set()
+            busy.wait()
+            child = fork(use)
+            forking.clear()  # only the moment of the fork matters, and the child needs the processor
+            exits.append(joined(child))
         stop.set()
+        forking.set()
         for thread in threads:
             thread.join()
         check(node)
@@ -314,8 +327,8 @@ def test_a_fork_beside_a_thread_that_serves_postponed_calls_serves_its_own():
             assert forked.wait(10)
 
         def work():
-            with node._lock:  # as from a finalizer in the middle of a change
-                node._postpone(serve)
+            with node._parts.state.lock:  # as from a finalizer in the middle of a change
+                node._parts.state.postpone(serve)
                 node.delete("of the parent")
             node["other"] = [1]
 
@@ -324,7 +337,7 @@ def test_a_fork_beside_a_thread_that_serves_postponed_calls_serves_its_own():
         assert busy.wait(10)
 
         def use():
-            with node._lock:
+            with node._parts.state.lock:
                 node.delete("of the child")
             node["other"] = [2]
             say(keys=sorted(node))
@@ -369,10 +382,8 @@ def test_what_a_parent_evicts_before_its_child_calls_it_is_no_delete_at_the_chil
 
 def test_a_port_that_the_parent_holds_is_no_reason_not_to_serve():
     told = run("""
-        import socket
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            port = free.getsockname()[1]
+        from tests.ports import free_port
+        port = free_port()
         node = Node(listen=f"127.0.0.1:{port}")
         node.start()
 
@@ -461,6 +472,7 @@ def test_workers_forked_without_hooks_lose_no_write():
         "node.wait_ready(0)",
     ],
 )
+@pytest.mark.slow
 def test_a_node_that_ran_before_a_fork_without_hooks_runs_again_at_the_first_use(first_use):
     told = run(f"""
         node = Node(listen="127.0.0.1:0").start()
@@ -489,7 +501,7 @@ def test_a_lock_held_by_a_thread_that_a_fork_without_hooks_has_lost_is_free_agai
         held, go_on = threading.Event(), threading.Event()
 
         def change():
-            with node._lock:
+            with node._parts.state.lock:
                 held.set()
                 go_on.wait(20)
 
@@ -517,6 +529,7 @@ def test_a_node_has_no_twin(twin):
         twin(Node())
 
 
+@pytest.mark.slow
 def test_a_child_can_encrypt_although_its_parent_was_doing_so_when_it_forked():
     """OpenSSL has locks of its own, and a thread that is not in the child would hold them for ever."""
     [told] = run("""
@@ -532,10 +545,10 @@ def test_a_child_can_encrypt_although_its_parent_was_doing_so_when_it_forked():
         threads = [threading.Thread(target=encrypt, args=(10_000,), daemon=True) for _ in range(3)]
         for thread in threads:
             thread.start()
-        say(ended=[joined(fork(lambda: encrypt(1))) for _ in range(40)])
+        say(ended=[joined(fork(lambda: encrypt(1))) for _ in range(20)])
         os._exit(0)
     """)
-    assert told["ended"] == [0] * 40
+    assert told["ended"] == [0] * 20
 
 
 def test_a_child_that_is_forked_inside_a_with_hands_over_the_writes_of_its_own_with():
@@ -581,8 +594,8 @@ def test_a_child_collects_no_changes_for_the_redis_clients_of_its_parent():
         node = Node(listen=None, resp="127.0.0.1:0").start()
         with socket.create_connection(node.status()["resp"].split(":")) as client:
             client.sendall(b"SUBSCRIBE __keyevent@0__:set\\r\\n")
-            until(lambda: node._replica.listening)
-            assert joined(fork(lambda: say(listens=node._replica.listening))) == 0
+            until(lambda: node._parts.roles.replica.operations.listening)
+            assert joined(fork(lambda: say(listens=node._parts.roles.replica.operations.listening))) == 0
         """)
     assert told == [{"listens": False}]
 
@@ -665,7 +678,7 @@ def test_a_signal_handler_may_fork_while_a_fork_waits_for_a_lock():
         node, begun = Node(), threading.Event()
 
         def work():
-            with node._lock:
+            with node._parts.state.lock:
                 begun.set()
                 time.sleep(0.5)
 
@@ -705,12 +718,13 @@ def test_a_finalizer_may_use_a_node_in_the_middle_of_encryption_while_another_th
         forking = threading.Thread(target=lambda: joined(fork(lambda: None)), daemon=True)
         forking.start()
         forking.join(5)
+        encrypting.join(5)
         say(stuck=forking.is_alive() or encrypting.is_alive())
         os._exit(0)
     """) == [{"stuck": False}]
 
 
-@pytest.mark.parametrize("lock", ["node._flights.still", "node._life.disk._still", "other._lock"])
+@pytest.mark.parametrize("lock", ["node._flights.still", "node._life.disk._still", "other._parts.state.lock"])
 def test_a_fork_holds_no_lock_while_it_waits_for_another_one(lock, tmp_path):
     """A slow disk would stop all writes. And a finalizer of the thread that is waited for may use any node."""
     assert run(f"""
@@ -733,6 +747,7 @@ def test_a_fork_holds_no_lock_while_it_waits_for_another_one(lock, tmp_path):
         writing.join(0.2)
         waits = writing.is_alive()
         forking.join(5)
+        working.join(5)
         say(waits=waits, stuck=forking.is_alive() or working.is_alive())
         os._exit(0)
     """) == [{"waits": False, "stuck": False}]

@@ -81,8 +81,8 @@ def test_each_forked_worker_of_a_service_can_be_asked(run):
         until(lambda: run("keys") == (0, "user:1", ""))  # once all are connected
         assert run("status")[1].count("web") >= 4
         service.stdin.close()
-    until(lambda: nodes() == [])  # they end without a goodbye, and the sockets that they leave are removed
-    assert list(directory().iterdir()) == []
+    # They end without a goodbye, and the sockets that they leave are removed.
+    until(lambda: nodes() == [] and list(directory().iterdir()) == [])
 
 
 def test_one_of_several_connected_workers_answers_for_all(run):
@@ -261,7 +261,7 @@ def test_changes_can_be_watched_until_the_node_ends():
     environment = {**os.environ, "TMPDIR": tempfile.gettempdir()}
     with Node(listen=None) as node:
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment) as watching:
-            until(lambda: node._listening)
+            until(lambda: node._parts.state.listening)
             node["other"] = 1
             node["user:42"] = ["Ada"]
             del node["user:42"]
@@ -270,9 +270,9 @@ def test_changes_can_be_watched_until_the_node_ends():
             assert changes[1]["kind"] == "deleted"
             watching.send_signal(signal.SIGINT)
             assert watching.wait() == 130
-        until(lambda: not node._listening)  # the node does not go on telling nobody
+        until(lambda: not node._parts.state.listening)  # the node does not go on telling nobody
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment) as watching:
-            until(lambda: node._listening)
+            until(lambda: node._parts.state.listening)
             node.close()
             assert watching.wait() == 1
             assert b"the node has ended" in watching.stderr.read()
@@ -299,11 +299,11 @@ def test_a_watcher_that_goes_is_no_error(caplog):
     with Node(listen="127.0.0.1:0") as node:
         [path] = directory().glob("*.sock")
         for _ in range(20):
-            until(lambda: not node._listening)
+            until(lambda: not node._parts.state.listening)
             with socket.socket(socket.AF_UNIX) as watcher:
                 watcher.connect(str(path))
                 watcher.sendall(b'{"do": "watch"}\n')
-                until(lambda: node._listening)
+                until(lambda: node._parts.state.listening)
                 node.update(dict.fromkeys(range(100), 1))
                 watcher.recv(1)
     assert [record for record in caplog.records if record.levelname == "ERROR"] == []

@@ -9,13 +9,16 @@ import pytest
 
 from crdtcache import __version__
 from crdtcache.cli.commands import main
+from crdtcache.native import describe
+
+VERSION = f"crdtcache {__version__} ({describe()})"
 
 
 def test_version(capsys):
     with pytest.raises(SystemExit) as end:
         main(["--version"])
     assert end.value.code == 0
-    assert capsys.readouterr().out == f"crdtcache {__version__}\n"
+    assert capsys.readouterr().out == f"{VERSION}\n"
 
 
 @pytest.mark.parametrize(
@@ -72,8 +75,8 @@ def test_the_module_runs_too_and_loads_no_trio_for_it():
             print("trio" in sys.modules)
     """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
-    assert done.stdout.splitlines() == [f"crdtcache {__version__}", "False"]
+    assert done.stdout.splitlines() == [VERSION, "False"]
     done = subprocess.run(
         [sys.executable, "-m", "crdtcache", "--version"], capture_output=True, text=True, check=True, timeout=60
     )
-    assert done.stdout == f"crdtcache {__version__}\n"
+    assert done.stdout == f"{VERSION}\n"

@@ -18,6 +18,7 @@ def version(ms: int, node: str) -> str:
 
 
 WINNER = version(2_500, "ap-1")
+FILLED = {"pages": 900, "evicted": 2_000, "forgotten": 1_000, "session_reads": 500, "session_misses": 0}
 
 
 def story() -> Facts:
@@ -43,6 +44,8 @@ def story() -> Facts:
         overwritten=1,
         finals={node: dict(shown) for node in NODES},
         digests=dict.fromkeys(NODES, "00c0ffee"),
+        filled={node: dict(FILLED) for node in NODES},
+        deployed={node: FILLED | {"session_reads": 900} for node in NODES},
     )
 
 
@@ -61,6 +64,8 @@ def test_a_run_without_fault_holds():
         "rejoin",
         "lost",
         "digests",
+        "full",
+        "deploy",
     ]
 
 
@@ -125,6 +130,22 @@ def delete_nothing_during_the_cut(facts):
     facts.ledger.cut_deletes.clear()
 
 
+def evict_a_hot_key(facts):
+    facts.filled["eu-1"]["session_misses"] = facts.deployed["eu-1"]["session_misses"] = 1
+
+
+def never_overflow(facts):
+    facts.filled["us-1"]["forgotten"] = 0
+
+
+def lose_a_hot_key_in_the_deploy(facts):
+    facts.deployed["ap-1"]["session_misses"] = 1
+
+
+def read_nothing_after_the_deploy(facts):
+    facts.deployed["ap-1"] = dict(FILLED)
+
+
 def lose_a_process(facts):
     facts.deaths.append("eu-1")
 
@@ -147,6 +168,10 @@ def lose_a_process(facts):
         (tell_no_loser, {"conflicts"}),
         (have_no_conflict, {"conflicts"}),
         (delete_nothing_during_the_cut, {"deletes"}),
+        (evict_a_hot_key, {"full"}),
+        (never_overflow, {"full"}),
+        (lose_a_hot_key_in_the_deploy, {"deploy"}),
+        (read_nothing_after_the_deploy, {"deploy"}),
         (lose_a_process, {"processes"}),
     ],
 )

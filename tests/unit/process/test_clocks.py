@@ -16,7 +16,7 @@ def test_entries_that_expired_while_the_machine_was_suspended_are_gone_at_once(m
     hour_ns, boot, wall = 3_600_000_000_000, time.clock_gettime_ns, time.time_ns
     with Node(listen="127.0.0.1:0") as peer, Node([peer.status()["address"]], listen="127.0.0.1:0") as node:
         assert node.wait_ready()
-        while not node._replica.correction.holds:
+        while not node._parts.roles.replica.correction.holds:
             time.sleep(0.01)
         node.set("brief", 1, ttl=60)
         node["lasting"] = 1
@@ -31,16 +31,16 @@ def test_entries_that_expired_while_the_machine_was_suspended_are_gone_at_once(m
 
 def test_no_thread_sees_a_suspension_before_its_time_is_added(monkeypatch):
     """To a thread that read the clocks at that moment, the clock had been set by hours, and then back again."""
-    hour_ns, wall, suspended = 3_600_000_000_000, time.time_ns, clocks._suspended_ns
+    hour_ns, wall, suspended = 3_600_000_000_000, time.time_ns, clocks.suspended_ns
     clock, seen = clocks.SystemClock(), []
 
     def look() -> int:
-        monkeypatch.setattr(clocks, "_suspended_ns", lambda: suspended() + hour_ns)
+        monkeypatch.setattr(clocks, "suspended_ns", lambda: suspended() + hour_ns)
         seen.append(clock.reading())  # in another thread
         return suspended() + hour_ns
 
     before = clock.reading()
-    monkeypatch.setattr(clocks, "_suspended_ns", look)
+    monkeypatch.setattr(clocks, "suspended_ns", look)
     monkeypatch.setattr(time, "time_ns", lambda: wall() + hour_ns)
     clock.reading()
     assert seen[0].mono_ns - before.mono_ns >= hour_ns

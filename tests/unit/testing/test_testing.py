@@ -120,7 +120,7 @@ def test_its_clock_goes_on_and_can_be_moved():
         other.on("expired", call=lambda event: expired.append(event.key))
         one["a"] = 1
         assert cluster.converged()
-        assert 3_590 < other.ttl("a") < 3_600
+        assert 3_590 < other.ttl("a") <= 3_600
         cluster.clock.tick("61m")
         assert "a" not in one
         assert "a" not in other
@@ -158,10 +158,13 @@ def test_inside_an_event_loop(run):
 
 
 def test_nothing_of_it_is_left_behind():
-    before = threading.active_count()
+    def threads():  # trio keeps idle workers for the whole process
+        return {thread for thread in threading.enumerate() if "trio" not in thread.name.lower()}
+
+    before = threads()
     with LocalCluster(2):
-        assert threading.active_count() > before
-    assert threading.active_count() <= before  # threads of other tests may end meanwhile
+        assert threads() - before
+    eventually(lambda: threads() <= before)
 
 
 @pytest.mark.parametrize("wrong", [{"n": 0}, {"regions": []}, {"regions": "eu"}])
@@ -197,7 +200,7 @@ def test_a_fake_clock_stands_still_until_it_is_told():
         clock.tick(-1)
 
 
-def eventually(true, seconds=5.0):
+def eventually(true, seconds=30.0):
     end = time.monotonic() + seconds
     while not true():
         assert time.monotonic() < end

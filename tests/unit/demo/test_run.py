@@ -8,11 +8,12 @@ import pty
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def environment():
@@ -53,14 +54,16 @@ def test_a_short_run_holds(tmp_path):
     document = json.loads(done.stdout)
     assert document["ok"] is True
     checks = document["checks"]
-    assert list(checks) == ["cut", "converge", "conflicts", "deletes", "rejoin", "lost", "digests"]
+    assert list(checks) == ["cut", "converge", "conflicts", "deletes", "rejoin", "lost", "digests", "full", "deploy"]
     assert all(check["ok"] for check in checks.values())
     assert checks["lost"]["lost"] == 0
     assert checks["lost"]["writes"] > 200
     assert checks["conflicts"]["keys"] >= 24
     assert checks["deletes"]["of_cut"] >= 24
     assert len(document["services"]) == 6
-    assert len({each["digest"] for each in document["services"]}) == 1
+    assert len(set(checks["digests"]["digests"].values())) == 1
+    assert checks["full"]["evicted"] > 6 * 1_200
+    assert done.stderr.count("hot keys stayed: 0 of") == 2
     assert document["traffic"]["hits"] > 0
     assert document["traffic"]["shared"] > 0
     assert document["traffic"]["saved_ms"] > 0
@@ -88,7 +91,7 @@ def test_ctrl_c_gives_the_terminal_back_and_leaves_no_process(tmp_path):
         while b"[WORK]" not in shown:
             shown += os.read(ours, 65_536)
         children = descendants(demo.pid)
-        assert len(children) == 3
+        assert len(children) >= 3  # two services and the network; a short-lived child may be among them
         demo.send_signal(signal.SIGINT)
         while True:
             try:
@@ -98,14 +101,17 @@ def test_ctrl_c_gives_the_terminal_back_and_leaves_no_process(tmp_path):
             if not chunk:
                 break
             shown += chunk
-        assert demo.wait(10) == 130
+        assert demo.wait(60) == 130
     finally:
         demo.kill()
         demo.wait()
         os.close(ours)
     assert shown.count(b"\x1b[?25l") == shown.count(b"\x1b[?25h") == 1
     assert b"Traceback" not in shown
-    assert not [pid for pid in children if alive(pid)]
+    deadline = time.monotonic() + 30
+    while left := [pid for pid in children if alive(pid)]:
+        assert time.monotonic() < deadline, left
+        time.sleep(0.05)
     assert not list(tmp_path.iterdir())
 
 

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from crdtcache.demo.analysis import analyse, measure, standard_modules
-from crdtcache.demo.regions import World
+from crdtcache.demo.regions import Geography
 from crdtcache.demo.script import MIN_SECONDS, slots
 from crdtcache.demo.traffic import Zipf, plan_writes, review_pools
 from crdtcache.errors import ConfigError
@@ -110,16 +110,16 @@ def test_the_two_sides_of_the_cut_write_the_same_keys_and_delete_different_ones(
 
 
 def test_delays_are_directed_and_repeatable():
-    world = World(("eu", "us", "sa"), 1, seed=7)
+    world = Geography(("eu", "us", "sa"), 1, seed=7)
     assert world.one_way_ms("eu", "us") == 40
     assert world.one_way_ms("us", "eu") == 44
     assert world.one_way_ms("eu", "eu") == 0
     assert 20 <= world.one_way_ms("eu", "sa") <= 110
-    assert world.one_way_ms("eu", "sa") == World(("sa", "eu"), 2, seed=7).one_way_ms("eu", "sa")
+    assert world.one_way_ms("eu", "sa") == Geography(("sa", "eu"), 2, seed=7).one_way_ms("eu", "sa")
 
 
 def test_the_world_names_its_services_and_who_is_hit():
-    world = World(("eu", "us", "ap"), 2)
+    world = Geography(("eu", "us", "ap"), 2)
     assert [each.name for each in world.services] == ["eu-1", "eu-2", "us-1", "us-2", "ap-1", "ap-2"]
     assert (world.cut_region, world.victim) == ("ap", "us-2")
 
@@ -138,7 +138,7 @@ def test_the_world_names_its_services_and_who_is_hit():
 )
 def test_a_world_that_cannot_be_is_refused(regions, nodes, message):
     with pytest.raises(ConfigError, match=message):
-        World(regions, nodes)
+        Geography(regions, nodes)
 
 
 def test_the_schedule_fits_into_what_is_left():

@@ -7,12 +7,12 @@ import re
 
 import pytest
 
-from crdtcache.demo.board import Board, View, matrix_lines, render, verdict_lines
+from crdtcache.demo.board import Board, BoardData, matrix_lines, render, verdict_lines
 from crdtcache.demo.figures import Latencies, ServiceFigures, totals
-from crdtcache.demo.regions import World
-from crdtcache.demo.verdict import Check
+from crdtcache.demo.regions import Geography
+from crdtcache.demo.verdict import Finding
 
-WORLD = World(("eu", "us"), 1)
+WORLD = Geography(("eu", "us"), 1)
 ANSI = re.compile(r"\x1b\[[?0-9;]*[A-Za-z]")
 
 
@@ -21,7 +21,7 @@ def report(requests, **counts):
     return {"keys": 7, "peers": 1, "digest": "00000000c0ffee00", "counts": {"requests": requests, **fields}}
 
 
-def view() -> View:
+def view() -> BoardData:
     eu, us = ServiceFigures("eu-1", "eu", pid=4711), ServiceFigures("us-1", "us", pid=4712, state="cut off")
     eu.report(10.0, report(100, hits=50))
     eu.report(12.0, report(180, hits=90, shared=45, saved_us=12_345_000))
@@ -30,7 +30,7 @@ def view() -> View:
     for ms in (41.0, 42.0, 50.0):
         latencies.add("eu-1", "us-1", 1.0, ms)
     news = [f"{n}.0 s  something happened" for n in range(20)]
-    return View(12.0, 55.0, "cut", [eu, us], latencies.table(), {"open": 2, "reset": 3}, news)
+    return BoardData(12.0, 55.0, "cut", [eu, us], latencies.table(), {"open": 2, "reset": 3}, news)
 
 
 def test_the_block_shows_everything_in_columns():
@@ -123,7 +123,7 @@ def test_equal_digests_of_some_are_not_those_of_all():
 def test_a_file_gets_plain_lines(tmp_path):
     with (tmp_path / "out").open("w+") as out:
         board = Board.on(out)
-        board.end(view(), [Check("cut", True, "nothing crossed", {})])
+        board.end(view(), [Finding("cut", True, "nothing crossed", {})])
         board.close()
         out.seek(0)
         text = out.read()
@@ -133,7 +133,7 @@ def test_a_file_gets_plain_lines(tmp_path):
 
 
 def test_the_verdict_says_what_does_not_hold():
-    lines = verdict_lines([Check("cut", True, "fine", {}), Check("lost", False, "2 lost", {})])
+    lines = verdict_lines([Finding("cut", True, "fine", {}), Finding("lost", False, "2 lost", {})])
     assert lines[-1].strip() == "does not hold: lost"
     assert re.search(r"ok +cut +fine", lines[1])
     assert re.search(r"FAILED +lost +2 lost", lines[2])
@@ -154,7 +154,7 @@ def test_rates_are_recent_and_counts_survive_a_restart():
 
 
 def test_what_was_written_during_an_outage_counts_as_late():
-    world = World(("eu", "us", "ap"), 2)
+    world = Geography(("eu", "us", "ap"), 2)
     latencies = Latencies(world)
     latencies.begin("ap", 10.0)
     latencies.add("ap-1", "eu-1", 9.0, 90.0)  # arrived before

@@ -1,0 +1,218 @@
+"""Everything in which Linux, macOS and Windows differ. No other module asks which system it runs on.
+
+Decision: ask for the feature, not for the name of the system. So a test can stand in for another system by hiding the
+feature, and the BSDs need no case of their own.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import selectors
+import socket
+import struct
+import sys
+import time
+from contextlib import suppress
+from typing import Any, Final
+
+__all__ = [
+    "DURABLE_COMMITS",
+    "POSIX",
+    "RESET_ON_CLOSE",
+    "UNLOCKED_SQLITE",
+    "Selector",
+    "Unsupported",
+    "apart_from_terminal",
+    "bind_alone",
+    "close_here",
+    "confine",
+    "lock_for_file",
+    "lock_for_process",
+    "missing_poller",
+    "now",
+    "open_files",
+    "other_user",
+    "suspended_ns",
+    "unix_user",
+]
+
+try:
+    import fcntl
+    import resource
+except ImportError:  # Windows
+    fcntl = resource = None  # type: ignore[assignment]
+
+POSIX: Final = hasattr(os, "fork")
+"""Whether the process can fork, and sockets are file descriptors."""
+
+
+class Unsupported(OSError):
+    """Fault: none: this operating system lacks a feature. State: nothing was done. Do: see the message."""
+
+
+# ---- clocks ---------------------------------------------------------------------------------------------------------
+
+
+def suspended_ns() -> int:
+    """For how long `time.monotonic` has stood still while the machine slept, plus a constant.
+
+    It may be too small by the time between two lines. On Windows that clock does not stand still.
+    """
+    clocks = vars(time)
+    for goes_on, stops in (("CLOCK_BOOTTIME", "CLOCK_MONOTONIC"), ("CLOCK_MONOTONIC_RAW", "CLOCK_UPTIME_RAW")):
+        if goes_on in clocks and stops in clocks:  # the first pair is that of Linux, the second that of macOS
+            return time.clock_gettime_ns(clocks[goes_on]) - time.clock_gettime_ns(clocks[stops])
+    return 0
+
+
+def now() -> float:
+    """Monotonic seconds that go on while a test has frozen the functions of `time`, except on Windows."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else time.monotonic()
+
+
+# ---- files ----------------------------------------------------------------------------------------------------------
+
+DURABLE_COMMITS: Final = ("PRAGMA synchronous = FULL", "PRAGMA fullfsync = ON")
+"""After these, a commit of SQLite survives a power failure. On macOS, `fsync` leaves the data in the drive's cache."""
+
+UNLOCKED_SQLITE: Final = "&vfs=unix-none" if POSIX else ""
+"""The part of a URI that turns off SQLite's own locks, which a forked child could not use."""
+
+
+def lock_for_file(file: int) -> None:
+    """Lock `file` until all its descriptors are closed. Raises BlockingIOError if it is locked, even from here."""
+    if fcntl is not None:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return
+    with suppress(ImportError):  # a system without any locks; SQLite then refuses a second writer
+        import msvcrt
+
+        windows: Any = msvcrt
+        try:
+            windows.locking(file, windows.LK_NBLCK, 1)
+        except OSError as error:
+            if error.errno not in (errno.EACCES, 0):  # Wine sets no number
+                raise
+            raise BlockingIOError(errno.EAGAIN, "another process has locked the file") from None
+
+
+def lock_for_process(file: int) -> None:
+    """Lock `file` for this process, and not for its forks. Raises BlockingIOError if another process has locked it.
+
+    Does nothing on Windows, where SQLite's own locks are in use.
+    """
+    if fcntl is not None:
+        fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def open_files() -> int:
+    """How many files and sockets this process may open."""
+    if resource is None:
+        return 8_192  # Windows has no such limit
+    soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return 1 << 20 if soft == resource.RLIM_INFINITY else soft
+
+
+# ---- sockets --------------------------------------------------------------------------------------------------------
+
+RESET_ON_CLOSE: Final = struct.pack("hh" if hasattr(socket, "SIO_KEEPALIVE_VALS") else "ii", 1, 0)
+"""The value of SO_LINGER with which `close` sends a reset. The numbers of Winsock are short."""
+
+_credentials = struct.Struct("3i")  # process, user, group
+
+
+def unix_user() -> int:
+    """The user who owns the Unix sockets of this process. Raises `Unsupported` on a system without them."""
+    if not hasattr(socket, "AF_UNIX") or not hasattr(os, "getuid"):
+        raise Unsupported(
+            "this needs Unix sockets, which Python does not have on Windows; it works in WSL, and the http= and resp= "
+            "ports of a node work everywhere"
+        )
+    return os.getuid()
+
+
+def other_user(connection: socket.socket) -> bool:
+    """Whether the other end of a Unix socket belongs to another user. False if the system does not tell."""
+    option = getattr(socket, "SO_PEERCRED", None)
+    if option is None:  # only the mode of the directory and of the socket protect it
+        return False
+    _, user, _ = _credentials.unpack(connection.getsockopt(socket.SOL_SOCKET, option, _credentials.size))
+    return bool(user != os.geteuid())
+
+
+def bind_alone(sock: socket.socket) -> None:
+    """Call it before `bind`: no other socket can then take the port, and one that was closed just now is free.
+
+    On Windows, SO_REUSEADDR would let two processes listen at one port.
+    """
+    sock.setsockopt(socket.SOL_SOCKET, getattr(socket, "SO_EXCLUSIVEADDRUSE", socket.SO_REUSEADDR), 1)
+
+
+def close_here(sock: Any) -> None:
+    """Close a socket of the standard library or of trio in this process only, whatever other objects hold it."""
+    number = sock.detach()
+    if number >= 0:
+        socket.close(number)  # `os.close` takes no socket on Windows
+
+
+def missing_poller() -> str:
+    """The name of the function of `select` that trio needs on this system, if a library has removed it; else ""."""
+    name = "epoll" if sys.platform == "linux" else "kqueue"
+    return name if POSIX and not (hasattr(select, "epoll") or hasattr(select, "kqueue")) else ""
+
+
+class Selector(selectors.DefaultSelector):
+    """A selector for which a task of trio can wait."""
+
+    @property
+    def most_sockets(self) -> int:
+        """How many sockets it takes. Windows has only `select`, which takes 512."""
+        return 1 << 20 if hasattr(self, "fileno") else 500
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        """The sockets that are ready. Without any socket it returns at once, because Windows would raise."""
+        return super().select(timeout) if self.get_map() else []
+
+    async def wait(self) -> None:
+        """Return when `select` has a result, or earlier."""
+        import trio
+
+        if hasattr(self, "fileno"):  # epoll and kqueue are readable themselves
+            await trio.lowlevel.wait_readable(self.fileno())
+            return
+
+        async def watch(ready: Any, sock: Any) -> None:
+            with suppress(OSError, ValueError, trio.ClosedResourceError):  # it was closed meanwhile
+                await ready(sock)
+            nursery.cancel_scope.cancel()
+
+        waits = {selectors.EVENT_READ: trio.lowlevel.wait_readable, selectors.EVENT_WRITE: trio.lowlevel.wait_writable}
+        async with trio.open_nursery() as nursery:
+            for key in self.get_map().values():
+                for event, ready in waits.items():
+                    if key.events & event:
+                        nursery.start_soon(watch, ready, key.fileobj)
+            await trio.sleep(0.1)  # another task may change what is registered
+            nursery.cancel_scope.cancel()
+
+
+# ---- processes ------------------------------------------------------------------------------------------------------
+
+
+def apart_from_terminal() -> dict[str, Any]:
+    """The arguments of `subprocess.Popen` for a child that Ctrl-C in the terminal does not reach."""
+    import subprocess
+
+    group = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", None)
+    return {"start_new_session": True} if group is None else {"creationflags": group}
+
+
+def confine(memory_bytes: int) -> None:
+    """From now on this process gets no new file, socket or child, and has limited memory, as far as the system can."""
+    if resource is not None:
+        closed = dict.fromkeys((resource.RLIMIT_NOFILE, resource.RLIMIT_NPROC, resource.RLIMIT_CORE), 0)
+        for kind, most in {**closed, resource.RLIMIT_AS: memory_bytes}.items():
+            with suppress(ValueError, OSError):  # the limit is lower already, or macOS does not have it
+                resource.setrlimit(kind, (most, most))
