@@ -1,4 +1,4 @@
-"""The command line: list, run, sweep, explore, replay, shrink, why, canaries, doctor, bench, traffic.
+"""The command line: list, run, sweep, explore, replay, shrink, why, canaries, doctor, bench, traffic, hosts, week.
 
 Exit codes: 0 all is well; 1 a violation; 3 a replay that diverged; 64 a mistake in the call.
 """
@@ -21,20 +21,22 @@ from time import monotonic
 from typing import TextIO
 
 from crdtcache.tuning import Tuning
-from sim import bench, bugs
-from sim.coverage import counted, rough, table
-from sim.doctor import doctor
-from sim.engine import SECOND
-from sim.explore import PREFIXES, explore_all
-from sim.plan import Plan, PlanError, read_plan
-from sim.record import Recording, record
-from sim.report import page
+from sim import bugs
+from sim.engine.plan import Plan, PlanError, read_plan
+from sim.engine.runs import Result, run
+from sim.engine.timeline import SECOND
+from sim.reports.record import Recording, record
+from sim.reports.report import page
+from sim.reports.why import why
 from sim.scenarios import SCENARIOS, find, load
-from sim.shrink import shrink
-from sim.sweep import Outcome, diverged, draw, kept, sweep
-from sim.traffic import lines as traffic
-from sim.why import why
-from sim.world import Result, run
+from sim.scenarios.week import Span
+from sim.search.coverage import counted, rough, table
+from sim.search.doctor import doctor
+from sim.search.explore import PREFIXES, explore_all
+from sim.search.shrink import shrink
+from sim.search.sweep import Outcome, diverged, draw, kept, sweep
+from sim.studies import bench, hosts, week
+from sim.studies.traffic import lines as traffic
 
 FAILURES = Path("sim-failures")
 
@@ -64,7 +66,7 @@ def parser() -> argparse.ArgumentParser:  # noqa: PLR0915 one for each thing tha
 
     command("list", "the scenarios, one sentence each", _list)
     sub = command("run", "one scenario with one seed", _run)
-    sub.add_argument("name", help="of a scenario, or a .toml file of yours (see sim/userfile.py)")
+    sub.add_argument("name", help="of a scenario, or a .toml file of yours (see sim/engine/userfile.py)")
     sub.add_argument("--nodes", type=int)
     sub.add_argument("--seed", type=int, default=0)
     sub.add_argument("--set", action="append", default=[], metavar="NAME=NUMBER", help="a field of the tuning")
@@ -81,7 +83,9 @@ def parser() -> argparse.ArgumentParser:  # noqa: PLR0915 one for each thing tha
     sub.add_argument("--executor", metavar="MODULE:CALLABLE", help="returns a concurrent.futures.Executor")
     sub.add_argument("--into", type=Path, metavar="FILE", help="keep each outcome here, and go on where it ends")
     sub = command("explore", "every order of events after a prefix, on three replicas", _explore)
-    sub.epilog = "example: python -m sim explore returner   (sim/explore.py says what is searched and what must hold)"
+    sub.epilog = (
+        "example: python -m sim explore returner   (sim/search/explore.py says what is searched and what must hold)"
+    )
     sub.add_argument("names", nargs="*", metavar="prefix", help=f"{', '.join(PREFIXES)}, or a file; default: all")
     sub.add_argument("--most", type=int, default=1_000_000, help="states, after which a search ends")
     sub.add_argument("--jobs", type=int, default=1, help="prefixes that are searched at the same time")
@@ -112,6 +116,14 @@ def parser() -> argparse.ArgumentParser:  # noqa: PLR0915 one for each thing tha
     sub.add_argument("--seeds", type=int, default=10)
     what = "copies per write, time to the last node, idle bytes; and what the dead change"
     command("traffic", what, _traffic).add_argument("--nodes", type=int, default=30)
+    sub = command("hosts", "many processes on each host: convergence, and idle bytes", _hosts)
+    sub.add_argument("--hosts", type=int, default=10)
+    sub.add_argument("--processes", type=int, default=10, help="on each host")
+    sub = command("week", "a long life with the default tuning: full caches, deploys, churn and a split", _week)
+    sub.add_argument("--days", type=int, default=7)
+    sub.add_argument("--seeds", type=int, default=1)
+    sub.add_argument("--first", type=int, default=0)
+    sub.add_argument("--slower", type=int, default=1, metavar="FACTOR", help="of heartbeats: not the default tuning")
     command("bench", "events per second", _bench).add_argument("--quick", action="store_true")
     return parser
 
@@ -355,6 +367,25 @@ def _traffic(options: argparse.Namespace) -> int:
     for line in traffic(options.nodes):
         _say(line)
     return 0
+
+
+def _hosts(options: argparse.Namespace) -> int:
+    for line in hosts.lines(options.hosts, options.processes):
+        _say(line)
+    return 0
+
+
+def _week(options: argparse.Namespace) -> int:
+    if min(options.days, options.seeds, options.slower) < 1:
+        raise PlanError("--days, --seeds and --slower must be at least 1")
+    span, failed = Span(days=options.days, slower=options.slower), False
+    for seed in range(options.first, options.first + options.seeds):
+        bar = _Bar(100)
+        result = week.live(seed, span, bar.show)
+        bar.clear()
+        _say(week.line(result))
+        failed = failed or result.violation is not None
+    return int(failed)
 
 
 def _bench(options: argparse.Namespace) -> int:

@@ -15,11 +15,11 @@ from importlib import import_module
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from sim.engine.runs import run
 from sim.scenarios import find
-from sim.shrink import shrink
-from sim.world import run
+from sim.search.shrink import shrink
 
-__all__ = ["BUGS", "Bug", "Found", "hunt", "planted"]
+__all__ = ["BUGS", "Bug", "Detection", "hunt", "planted"]
 
 
 _NOTHING = object()
@@ -76,7 +76,7 @@ def planted(name: str) -> Iterator[None]:
                 setattr(owner, attribute, value)
 
 
-class Found(NamedTuple):
+class Detection(NamedTuple):
     """How a planted bug was found: the number of the run, the check, and the size of the small plan (0: not shrunk)."""
 
     scenario: str
@@ -90,7 +90,7 @@ class Found(NamedTuple):
         return f"{self.invariant:4} in run {self.runs:3} ({self.scenario}, seed {self.seed}{small})"
 
 
-def hunt(name: str, *, first: int = 0, seeds: int = 300, small: bool = False) -> Found | None:
+def hunt(name: str, *, first: int = 0, seeds: int = 300, small: bool = False) -> Detection | None:
     """Run seeds with the bug planted, in all its scenarios in turn, until a check finds it."""
     scenarios = BUGS[name].scenarios
     with planted(name):
@@ -99,7 +99,7 @@ def hunt(name: str, *, first: int = 0, seeds: int = 300, small: bool = False) ->
             result = run(find(scenario).draw(seed, None))
             if result.violation is not None:
                 items = shrink(result, runs=400, seconds=90).plan.size() if small else 0
-                return Found(scenario, seed, runs, result.violation.invariant, items)
+                return Detection(scenario, seed, runs, result.violation.invariant, items)
     return None
 
 
@@ -111,3 +111,6 @@ import_module("sim.bugs.found")
 import_module("sim.bugs.membership")
 import_module("sim.bugs.partial")
 import_module("sim.bugs.large_values")
+import_module("sim.bugs.readiness")
+import_module("sim.bugs.full")
+import_module("sim.bugs.followers")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.exchange import tombstone_gc
 from crdtcache.core.exchange.session import Session
 from crdtcache.core.exchange.sessions import Sessions
-from crdtcache.core.exchange.state import State
-from crdtcache.core.map import removal
+from crdtcache.core.exchange.state import ReplicaState
 from sim.bugs import Patch, bug
 
 
@@ -36,9 +36,9 @@ def c3_peer_not_asked() -> list[Patch]:
 @bug("collected-amid-a-session")
 def collected_during_a_session() -> list[Patch]:
     """Collection: a delete is forgotten between the first message of a session and the offer of the dead entries."""
-    watermark = State.__dict__["watermark"]
+    watermark = tombstone_gc.watermark
 
-    def broken(self: State, now_ns: int) -> int:
+    def broken(self: ReplicaState, now_ns: int) -> int:
         sessions = [(link, link.session) for link in self.links.values()]
         for link, _ in sessions:
             link.session = None
@@ -47,15 +47,10 @@ def collected_during_a_session() -> list[Patch]:
             link.session = session
         return found
 
-    return [Patch(State, "watermark", broken)]
+    return [Patch(tombstone_gc, "watermark", broken)]
 
 
 @bug("dies-with-its-knowledge")
 def writer_not_heard_out() -> list[Patch]:
     """Collection: a delete is forgotten although its writer died before it could tell what the delete had seen."""
-    collect = removal.collect
-
-    def broken(held: Any, reading: Reading, watermark: int, _: Any, count: int) -> int:
-        return collect(held, reading, watermark, lambda _: NEVER, count)
-
-    return [Patch(removal, "collect", broken)]
+    return [Patch(tombstone_gc, "_heard_out", lambda *_: NEVER)]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from crdtcache.core import entry as entries
 from crdtcache.core.entry import STATE, TOUCH, Entry, Key
-from crdtcache.core.map import counters
-from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map import counter_value, counters, lwwmap
+from crdtcache.core.map.counter_value import Tally
 from sim.bugs import Patch, bug
 
 
@@ -26,7 +26,17 @@ def i18_removal_by_the_last_increment() -> list[Patch]:
     def broken(entry: Entry, mark: tuple[int, int]) -> bool:
         return entry[:2] <= mark
 
-    return [Patch(counters, "cleared", broken)]
+    return [Patch(counters, "cleared", broken), Patch(counter_value, "cleared", broken)]
+
+
+@bug("touched-counters")
+def i18_an_increment_takes_back_a_touch() -> list[Patch]:
+    """I18: the next version of a register keeps the lease that its writer knew, although it was touched."""
+
+    def broken(entry: Entry, _other: Entry) -> Entry:
+        return entry
+
+    return [Patch(counters, "with_later_lease", broken), Patch(lwwmap, "with_later_lease", broken)]
 
 
 @bug("late-touch")
@@ -42,10 +52,10 @@ def i7_late_touch_tells_the_end() -> list[Patch]:
 @bug("windows")
 def i18_an_expiry_ends_the_whole_counter() -> list[Patch]:
     """I18: with one part of a counter, all parts end that were begun before. Another side may have begun anew."""
-    since = counters.last_removal
+    since = Tally.last_removal
 
-    def broken(held: LWWMap, key: Key) -> tuple[int, int]:
-        last = since(held, key)
-        return max(last, counters.last_expiry(held, key, last, 0))
+    def broken(self: Tally) -> tuple[int, int]:
+        last = since(self)
+        return max(last, self.last_expiry(last, 0))
 
-    return [Patch(counters, "last_removal", broken)]
+    return [Patch(Tally, "last_removal", broken)]

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.entry import VALUE
-from crdtcache.core.map import checkpoint, evicted
+from crdtcache.core.map import checkpoint, eviction
+from crdtcache.core.map.lapses import Lapses
 from crdtcache.core.map.lwwmap import LWWMap
 from sim.bugs import Patch, bug
 
@@ -25,19 +26,19 @@ def context_without_its_entries() -> list[Patch]:
 def d2_an_old_disk_ends_touched_entries() -> list[Patch]:
     """D2: expired entries of a disk die as soon as a member is heard, although others have touched them since."""
 
-    def broken(held: LWWMap, reading: Any) -> int:  # noqa: ARG001
+    def broken(self: Lapses, reading: Any) -> int:  # noqa: ARG001
         return 0
 
-    return [Patch(LWWMap, "doubted_until_ms", broken)]
+    return [Patch(Lapses, "doubted_until_ms", broken)]
 
 
 @bug("evicted-to-disk")
 def evicted_value_of_an_earlier_version() -> list[Patch]:
     """D4: a value comes back from the disk although its key was written again since it was evicted."""
-    take_back = evicted.take_back
+    take_back = eviction.take_back
 
     def broken(held: LWWMap, key: Any, saved: Any, reading: Any) -> bool:
-        entry = held.store.entries.get(key)
+        entry = held.table.entries.get(key)
         return entry is not None and take_back(held, key, (*entry[:VALUE], saved[VALUE]), reading)
 
-    return [Patch(evicted, "take_back", broken)]
+    return [Patch(eviction, "take_back", broken)]

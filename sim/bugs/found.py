@@ -7,14 +7,15 @@ from typing import Any
 from crdtcache.core import clock
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Value, cleared
-from crdtcache.core.exchange import outbox
+from crdtcache.core.exchange import outbox, tombstone_gc
 from crdtcache.core.exchange.gaps import Gaps
 from crdtcache.core.exchange.refill import Refill
-from crdtcache.core.exchange.state import State
-from crdtcache.core.map import loads, lwwmap, slices
+from crdtcache.core.exchange.state import ReplicaState
+from crdtcache.core.map import lwwmap, slices
+from crdtcache.core.map.clears import Clears
+from crdtcache.core.map.loads import LoadOrder
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
-from crdtcache.core.map.spaces import Spaces
-from crdtcache.core.messages import Item
+from crdtcache.core.wire.messages import Item
 from sim.bugs import Patch, bug
 
 _MS = 1_000_000
@@ -40,7 +41,7 @@ def gap_kept_for_ever() -> list[Patch]:
 def left_alone_by_own_clock() -> list[Patch]:
     """D2: a replica that has had peers, and has none in use, lets entries die by its own clock alone."""
 
-    def broken(self: State, reading: Reading) -> int | None:
+    def broken(self: ReplicaState, reading: Reading) -> int | None:
         members = self.members
         clocks = [
             m.clock_ms + (reading.mono_ns - m.heard_ns) // _MS for m in members.in_use(reading.mono_ns) if m.clock_ms
@@ -49,7 +50,7 @@ def left_alone_by_own_clock() -> list[Patch]:
             return min(clocks)
         return None if self.seeded and not any(m.clock_ms for m in members.known.values()) else reading.wall_ms
 
-    return [Patch(State, "slowest_ms", broken)]
+    return [Patch(ReplicaState, "slowest_ms", broken)]
 
 
 @bug("full-logs")
@@ -71,7 +72,7 @@ def gone_below_a_clear() -> list[Patch]:
     def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> Verdict:
         verdict = offer(self, key, entry, *args, **kw)
         below = verdict is Verdict.BEATEN and entry[STATE] != DEAD and cleared(entry, self.context.clear_mark)
-        return Verdict.GONE if below and key not in self.store.entries else verdict
+        return Verdict.GONE if below and key not in self.table.entries else verdict
 
     return [Patch(LWWMap, "offer", broken)]
 
@@ -79,12 +80,12 @@ def gone_below_a_clear() -> list[Patch]:
 @bug("born-apart")
 def collected_before_anybody_was_met() -> list[Patch]:
     """Collection: a process that has met no peer yet forgets its deletes, because nothing holds its watermark back."""
-    watermark = State.__dict__["watermark"]
+    watermark = tombstone_gc.watermark
 
-    def broken(self: State, now_ns: int) -> Any:
+    def broken(self: ReplicaState, now_ns: int) -> Any:
         return watermark(self, now_ns) if self.members.known else self.map.clock.last
 
-    return [Patch(State, "watermark", broken)]
+    return [Patch(tombstone_gc, "watermark", broken)]
 
 
 @bug("two-returners")
@@ -100,7 +101,7 @@ def older_write_in_a_slice() -> list[Patch]:
 
 
 def _as_held(held: LWWMap, item: Item) -> Item:
-    entry = held.store.entries.get(item.key)
+    entry = held.table.entries.get(item.key)
     return item._replace(entry=entry) if entry is not None and entry[:2] < item.entry[:2] else item
 
 
@@ -113,33 +114,33 @@ def i17_no_time_between_two_stamps() -> list[Patch]:
 @bug("slow-loads")
 def loads_ordered_by_their_end() -> list[Patch]:
     """Order: a loaded value is as new as the time when it was stored, not the time when its load began."""
-    put_loaded = loads.put_loaded
+    put_loaded = LoadOrder.put
 
     def broken(
-        held: LWWMap, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading, **more: bool
+        self: LoadOrder, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading, **more: bool
     ) -> int:
-        if loads.latest(held, key) > as_of:
+        if self.latest(key) > as_of:
             return 0  # a change that is known here is still seen
-        return put_loaded(held, key, value, expires_at, reading.wall_ms << COUNTER_BITS, reading, **more)
+        return put_loaded(self, key, value, expires_at, reading.wall_ms << COUNTER_BITS, reading, **more)
 
-    return [Patch(loads, "put_loaded", broken)]
+    return [Patch(LoadOrder, "put", broken)]
 
 
 @bug("cleared-namespace")
 def spaces_that_miss_what_comes_later() -> list[Patch]:
     """Spaces: the clear of a namespace removes the keys that are held, but not older ones that arrive later."""
 
-    def broken(self: Spaces, key: Key) -> tuple[int, int]:  # noqa: ARG001
+    def broken(self: Clears, key: Key) -> tuple[int, int]:  # noqa: ARG001
         return (0, 0)
 
-    return [Patch(Spaces, "mark_of", broken)]
+    return [Patch(Clears, "space_mark", broken)]
 
 
-@bug("evicted-to-disk")
+@bug("counting")
 def values_not_refilled() -> list[Patch]:
     """E9: a node has room, and never asks for a value that did not come with its write."""
 
     def broken(self: Refill, now_ns: int) -> None:  # noqa: ARG001
-        self._held.lacking.clear()
+        self._held.journal.lacking.clear()
 
     return [Patch(Refill, "look", broken)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crdtcache.core.exchange.links import Link
+from crdtcache.core.exchange.link import Link
 from crdtcache.core.exchange.transfer import Transfer
 from sim.bugs import Patch, bug
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core.codec import encode
 from crdtcache.core.members.claims import Claim, Suspicion
 from crdtcache.core.members.detector import Detector
 from crdtcache.core.members.members import Member
-from crdtcache.core.messages import Heard, Probe
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Heard, Probe
 from sim.bugs import Patch, bug
 
 

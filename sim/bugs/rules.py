@@ -10,17 +10,18 @@ from typing import Any
 
 from crdtcache.core.clock import Clock, Guard, Reading
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key, cleared
-from crdtcache.core.exchange import inbox, outbox, pruning
-from crdtcache.core.exchange.links import Link
+from crdtcache.core.exchange import inbox, outbox, pruning, tombstone_gc
+from crdtcache.core.exchange.link import FrameTimes, Link
 from crdtcache.core.exchange.outbox import Outbox
 from crdtcache.core.exchange.sessions import Sessions
-from crdtcache.core.exchange.state import State
+from crdtcache.core.exchange.state import ReplicaState
 from crdtcache.core.map import slices
 from crdtcache.core.map.context import Context
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
-from crdtcache.core.messages import Item, Ready, Row
 from crdtcache.core.replica import Replica
+from crdtcache.core.upkeep import Upkeep
+from crdtcache.core.wire.messages import Item, Ready, Row
 from sim.bugs import Patch, bug
 
 offer = LWWMap.offer
@@ -31,7 +32,7 @@ def o3_off() -> list[Patch]:
     """O3: an entry that is covered but not held is stored again instead of answered GONE."""
 
     def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> Verdict:
-        if self.store.entries.get(key) is None and entry[STATE] != DEAD and not cleared(entry, self.context.clear_mark):
+        if self.table.entries.get(key) is None and entry[STATE] != DEAD and not cleared(entry, self.context.clear_mark):
             return _offer_uncovered(self, key, entry, *args, **kw)
         return offer(self, key, entry, *args, **kw)
 
@@ -43,7 +44,7 @@ def o3_only_when_absent() -> list[Patch]:
     """O3 applies only if the key is absent. A covered live entry beats an older one that is held."""
 
     def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> Verdict:
-        held = self.store.entries.get(key)
+        held = self.table.entries.get(key)
         if held is not None and held[:2] < entry[:2] and entry[STATE] != DEAD:
             return _offer_uncovered(self, key, entry, *args, **kw)
         return offer(self, key, entry, *args, **kw)
@@ -145,10 +146,10 @@ def c4_without_last() -> list[Patch]:
 def d2_own_clock_only() -> list[Patch]:
     """D2: an entry dies as soon as the own clock has passed its expiry, whatever the slowest clock says."""
 
-    def broken(self: State, reading: Reading) -> int:  # noqa: ARG001
+    def broken(self: ReplicaState, reading: Reading) -> int:  # noqa: ARG001
         return reading.wall_ms
 
-    return [Patch(State, "slowest_ms", broken)]
+    return [Patch(ReplicaState, "slowest_ms", broken)]
 
 
 @bug("touch-meets-set")
@@ -174,7 +175,7 @@ def absent_item_left_out() -> list[Patch]:
         part = make_slice(held, *args)
         if part is None:
             return None
-        kept: list[Item] = [item for item in part.items if item.key in held.store.entries]
+        kept: list[Item] = [item for item in part.items if item.key in held.table.entries]
         return part._replace(items=kept)
 
     return [Patch(outbox, "make_slice", broken)]
@@ -184,10 +185,10 @@ def absent_item_left_out() -> list[Patch]:
 def watermark_ignored() -> list[Patch]:
     """Collection: tombstones are forgotten by age alone, even if some members have not been heard."""
 
-    def broken(self: State, now_ns: int) -> int:  # noqa: ARG001
+    def broken(self: ReplicaState, now_ns: int) -> int:  # noqa: ARG001
         return (1 << 64) - 1
 
-    return [Patch(State, "watermark", broken)]
+    return [Patch(tombstone_gc, "watermark", broken)]
 
 
 @bug("write-at-an-announced-row")
@@ -267,7 +268,7 @@ def relayed_behind_a_gap() -> list[Patch]:
         part = make_slice(held, origin, *args)
         if part is None or origin == held.origin:
             return part
-        versions = (entry[:2] for entry in held.store.entries.values())
+        versions = (entry[:2] for entry in held.table.entries.values())
         return part._replace(hi=max([part.hi, *(stamp for stamp, writer in versions if writer == origin)]))
 
     return [Patch(outbox, "make_slice", broken)]
@@ -280,7 +281,9 @@ def receipt_when_sent() -> list[Patch]:
 
     def broken(self: Outbox, target: Link, reading: Reading) -> bytes | None:
         frame = poll(self, target, reading)
-        target.rows.update((origin, max(upto, target.rows.get(origin, 0))) for origin, upto in target.cursors.items())
+        target.rows.update(
+            (origin, max(upto, target.rows.get(origin, 0))) for origin, upto in target.feed.cursors.items()
+        )
         return frame
 
     return [Patch(Outbox, "poll", broken)]
@@ -289,13 +292,13 @@ def receipt_when_sent() -> list[Patch]:
 @bug("stalled-link")
 def stall_rule_off() -> list[Patch]:
     """Links: a process that stood still closes links although it has not read their frames yet."""
-    return [Patch(Replica, "_expected_ns", property(lambda _: 0, lambda *_: None))]
+    return [Patch(Upkeep, "_expected_ns", property(lambda _: 0, lambda *_: None))]
 
 
 @bug("stalled-link")
 def frame_age_off() -> list[Patch]:
     """Links: a frame is accepted however old it is."""
-    return [Patch(Link, "age_ms", property(lambda _: None, lambda *_: None))]
+    return [Patch(FrameTimes, "age_ms", property(lambda _: None, lambda *_: None))]
 
 
 @bug("cache-pressure")
@@ -303,10 +306,10 @@ def e1_eviction_forgets() -> list[Patch]:
     """E1: an evicted entry is forgotten, and leaves the digest."""
 
     def evict(self: LWWMap, key: Key, reading: Reading) -> bool:
-        held = self.store.entries.get(key)
+        held = self.table.entries.get(key)
         if held is None or held[STATE] != 0:
             return False
-        self.evicted += 1
+        self.journal.evicted += 1
         self.replace(key, None, held, reading, remote=False, silent=True)
         return True
 
@@ -346,7 +349,7 @@ def pruned_before_all_was_taken() -> list[Patch]:
 def pruned_without_agreement() -> list[Patch]:
     """Pruning: a replica prunes an old row even if its connected peers have another one."""
 
-    def broken(held: LWWMap, used: Any, links: Any, wall_ms: int) -> list[int]:  # noqa: ARG001
+    def broken(held: LWWMap, used: Any, links: Any, wall_ms: int, **_: bool) -> list[int]:  # noqa: ARG001
         old = (wall_ms - held.tuning.forget_ms) << 16
         return [o for o, now in held.context.frontier.items() if now < old and o not in used and o != held.origin]
 
@@ -359,9 +362,9 @@ def busy_off() -> list[Patch]:
     on_open = Sessions.on_open
 
     def broken(self: Any, link: Any, message: Any, reading: Reading) -> None:
-        clearing, self._held.clearing = self._held.clearing, []
+        clearing, self._held.clears.pending = self._held.clears.pending, []
         on_open(self, link, message, reading)
-        self._held.clearing = clearing
+        self._held.clears.pending = clearing
 
     def goes_on(self: Any) -> None:  # noqa: ARG001
         return None

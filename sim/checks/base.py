@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from sim.engine import SECOND
+from sim.engine.timeline import SECOND
 
 if TYPE_CHECKING:
     from crdtcache.core.clock import Reading
     from crdtcache.core.entry import Entry, Key
     from crdtcache.core.outcome import Change
     from crdtcache.tuning import Tuning
-    from sim.adapter import Node
-    from sim.network import Network
-    from sim.oracle import Oracle, Write
-    from sim.plan import Plan
+    from sim.checks.oracle import Oracle, Write
+    from sim.engine.adapter import SimNode
+    from sim.engine.network import Network
+    from sim.engine.plan import Plan
 
 __all__ = ["Check", "Violation", "Watched", "latest_ms", "outlives", "text_of"]
 
@@ -48,7 +48,7 @@ class Violation(Exception):
 class Watched(Protocol):
     """The world, as the checks see it."""
 
-    nodes: Sequence[Node]
+    nodes: Sequence[SimNode]
     network: Network
     oracle: Oracle
     plan: Plan
@@ -79,9 +79,6 @@ class Watched(Protocol):
     def untold(self, write: Write) -> bool:
         """Whether its writer had met no other node and was short of memory. It may have forgotten the write."""
 
-    def shed(self, write: Write) -> bool:
-        """Whether its writer was partial at some time. It may have forgotten the write before others had it."""
-
     def unsettled(self) -> str:
         """Why the core has not settled; "" if it has."""
 
@@ -98,22 +95,25 @@ class Check:
         """The violation to raise."""
         return Violation(self.name, text, now=self.world.now, node=node, key=key)
 
-    def wrote(self, node: Node, write: Write) -> None:
+    def wrote(self, node: SimNode, write: Write) -> None:
         """A put or delete."""
 
-    def read(self, node: Node, key: Key, entry: Entry | None, reading: Reading, /) -> None:
+    def read(self, node: SimNode, key: Key, entry: Entry | None, reading: Reading, /) -> None:
         """A get, and what it found."""
 
-    def changed(self, node: Node, change: Change) -> None:
+    def used(self, node: SimNode, key: Key, *, found: bool) -> None:
+        """A read that counts as a use, and whether the value was in memory."""
+
+    def changed(self, node: SimNode, change: Change) -> None:
         """An event of a replica."""
 
-    def took(self, node: Node, age: int) -> None:
+    def took(self, node: SimNode, age: int) -> None:
         """A frame was processed. It was `age` ns older than the youngest that its link has brought."""
 
-    def gave_up(self, node: Node, unread: int) -> None:
+    def gave_up(self, node: SimNode, unread: int) -> None:
         """A link was closed as silent. Its oldest frame has waited for `unread` ns until the process reads it."""
 
-    def judged(self, node: Node, origin: int, reason: str, unread: int) -> None:
+    def judged(self, node: SimNode, origin: int, reason: str, unread: int) -> None:
         """A member was declared gone. If this process did it, a frame has waited for `unread` ns to be read."""
 
     def sample(self) -> None:
@@ -127,7 +127,7 @@ class Check:
 
 
 def latest_ms(world: Watched) -> int:
-    """The latest time on any clock. All nodes may follow a wrong one, a day ahead (seed 960000616)."""
+    """The latest time on any clock. All nodes may follow a wrong one, a day ahead."""
     clocks = [node.most() for node in world.nodes if node.replica is not None]
     return max([world.unix_ms + world.skew_ms, *clocks])
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from ast import literal_eval
 
 from crdtcache.core.clock import COUNTER_BITS
-from crdtcache.core.entry import ORIGIN, STAMP, VALUE
+from crdtcache.core.entry import AS_OF, COUNT, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
 from crdtcache.core.replica import Replica
-from sim.adapter import Node
 from sim.checks.base import Check, Watched, latest_ms, outlives
-from sim.engine import MS
-from sim.oracle import Write
+from sim.checks.oracle import Write
+from sim.engine.adapter import SimNode
+from sim.engine.timeline import MS
 
-__all__ = ["Counted"]
+__all__ = ["Counted", "KeptLease"]
 
 
 class Counted(Check):
@@ -31,7 +31,7 @@ class Counted(Check):
         super().__init__(world)
         self._increments: dict[str, list[Write]] = {}
 
-    def wrote(self, node: Node, write: Write) -> None:  # noqa: ARG002
+    def wrote(self, node: SimNode, write: Write) -> None:  # noqa: ARG002
         """Remember an increment."""
         if write.kind == "incr":
             _, counter, register = literal_eval(write.key)
@@ -44,12 +44,12 @@ class Counted(Check):
         if world.oracle.set_back or not world.strict:
             return
         running = [node for node in world.nodes if node.replica is not None and node.index in world.core]
-        replicas = [node.replica for node in running if node.replica is not None and not node.replica.partial]
+        replicas = [node.full for node in running if node.full is not None]
         waived = world.oracle.waived
         now_ms = latest_ms(world)
         for key, increments in self._increments.items():
-            # A delete may be held beyond a gap in the writes of its process (kitchen-sink seed 3300776).
-            held = [replica.store.entries.get(key, ())[:2] for replica in replicas]
+            # A delete may be held beyond a gap in the writes of its process.
+            held = [replica.table.entries.get(key, ())[:2] for replica in replicas]
             removals = world.oracle.removals.get(key, ())
             known = [write for write in removals if write.version in held or _known(replicas, write.version)]
             clears = [version for version, _, _ in world.oracle.clears]
@@ -69,11 +69,9 @@ class Counted(Check):
             lapsed = {each.key for each in left if each.may_lapse_by(now_ms)}
             ends = lapsed | {each.key for each in left if not each.may_lapse} if lapsed else lapsed
             least = sum(not each.cleared_by(ended) and each.key not in pruned | ends for each in left)
-            if any(world.shed(each) for each in increments) or not replicas:
-                continue
             for node in running:
-                entry = node.replica.entry(key, node.reading()) if node.replica is not None else None
-                if entry is None and node.replica is not None and node.replica.partial:
+                entry = node.replica.operations.entry(key, node.reading()) if node.replica is not None else None
+                if entry is None and node.full is None:
                     continue
                 shown = 0 if entry is None else entry[VALUE]
                 if not isinstance(shown, int) or not least <= shown <= most:
@@ -89,11 +87,33 @@ class Counted(Check):
         """Whether any replica has the increment. A register that was written later has it, too."""
         stamp, origin = increment.version
         for replica in replicas:
-            entry = replica.map.store.entries.get(literal_eval(increment.key))
+            entry = replica.map.table.entries.get(literal_eval(increment.key))
             if entry is not None and entry[ORIGIN] == origin and entry[STAMP] >= stamp:
                 return True
-        # A prune mark also covers writes that no node had heard of (kitchen-sink seed 15).
+        # A prune mark also covers writes that no node had heard of.
         return increment.version not in self.world.oracle.waived and _known(replicas, increment.version)
+
+
+class KeptLease(Check):
+    """I18: no increment takes back a touch. While a process holds a register, its lease there only gets later."""
+
+    name = "I18"
+
+    def __init__(self, world: Watched) -> None:
+        super().__init__(world)
+        self._held: dict[tuple[int, Key], Entry] = {}
+
+    def sample(self) -> None:
+        """Compare each register of each process with the last sample."""
+        before, self._held = self._held, {}
+        for node in self.world.nodes:
+            if node.full is None or self.world.oracle.set_back:
+                continue
+            for key in [key for registers in node.full.map.counters.registers.values() for key in registers]:
+                entry = self._held[node.full.origin, key] = node.full.table.entries[key]
+                was = before.get((node.full.origin, key), entry)
+                if was[STATE] == entry[STATE] == COUNT and was[AS_OF] == entry[AS_OF] and entry[TOUCH] < was[TOUCH]:
+                    raise self.fail("a register has lost the lease of a touch", node=node.index, key=key)
 
 
 def _known(replicas: list[Replica], version: tuple[int, int]) -> bool:

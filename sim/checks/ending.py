@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import pairwise, takewhile
+from itertools import takewhile
 
 from crdtcache.core.entry import LIVE, STATE, VALUE, Key, order_of
 from crdtcache.core.replica import Replica
-from sim.adapter import Node
 from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text_of
-from sim.checks.counters import Counted
+from sim.checks.counters import Counted, KeptLease
+from sim.checks.followers import FOLLOWERS
+from sim.checks.forgotten import NoOlderWrite
+from sim.checks.oracle import Write
 from sim.checks.refilled import Refilled
 from sim.checks.safety import shown
 from sim.checks.touches import Touched
-from sim.engine import MS, SECOND
-from sim.oracle import Write
+from sim.checks.useful import Flat, KeptInUse, Outgrown
+from sim.engine.adapter import SimNode
+from sim.engine.timeline import MS, SECOND
 
 __all__ = ["ENDING", "Arrived", "Bounded", "Converges", "Digests", "NothingLost", "Quiet", "equal_maps"]
 
 Shown = dict[Key, tuple[int, ...]]
+
+_LISTED_BYTES = 50  # of one entry in a session
 
 
 def shown_map(replica: Replica) -> Shown:
@@ -26,14 +31,11 @@ def shown_map(replica: Replica) -> Shown:
     return {key: entry[:STATE] for key, entry in shown(replica)}
 
 
-def equal_maps(nodes: Sequence[Node]) -> bool:
-    """Whether all running nodes show the same map. A partial one may lack keys, but shows no others."""
-    replicas = [node.replica for node in nodes if node.replica is not None]
-    full = [shown_map(replica) for replica in replicas if not replica.partial]
-    parts = [shown_map(replica) for replica in replicas if replica.partial]
-    if full:
-        return all(other == full[0] for other in full[1:]) and all(part.items() <= full[0].items() for part in parts)
-    return all(a[key] == b[key] for a, b in pairwise(parts) for key in a.keys() & b.keys())
+def equal_maps(nodes: Sequence[SimNode]) -> bool:
+    """Whether all running nodes show the same map. A partial member of 0.2.0 may lack keys, but shows no others."""
+    full = [shown_map(node.full) for node in nodes if node.full is not None]
+    parts = [shown_map(node.replica) for node in nodes if node.replica is not None and node.full is None]
+    return all(other == full[0] for other in full[1:]) and all(part.items() <= full[0].items() for part in parts)
 
 
 class Converges(Check):
@@ -51,12 +53,17 @@ class Converges(Check):
         sessions = 2 * tuning.session_idle_ms + (2 * tuning.busy_ms + tuning.compare_ms + 1_000) * max(2, count)
         parked = min(tuning.reject_ms, 2 * self.world.skew_ms + tuning.max_drift_ms)
         latency = round(20 * max(max(row) for row in plan.matrix_ms))
-        return links + contexts + sessions + parked + latency + 2_000
+        # A session lists at most `session_bytes`, so some plans need one for every few keys.
+        keys = max((len(node.replica.table.entries) for node in self.world.nodes if node.replica), default=0)
+        limited = _LISTED_BYTES * keys // tuning.session_bytes * (tuning.busy_ms + latency // 2)
+        # Rounds may follow the last session, and their entries live for twice `session_idle_ms`.
+        rounds = 4 * tuning.session_idle_ms if any(machine.max_bytes for machine in plan.machines) else 0
+        return links + contexts + sessions + limited + rounds + parked + latency + 2_000
 
     def failure(self) -> Violation:
         """The violation: two nodes and a key on which they differ."""
         nodes = [self.world.nodes[i] for i in self.world.core if self.world.nodes[i].replica is not None]
-        nodes.sort(key=lambda node: node.replica is not None and node.replica.partial)
+        nodes.sort(key=lambda node: node.full is None)
         first = nodes[0]
         assert first.replica is not None
         mine = shown_map(first.replica)
@@ -65,7 +72,7 @@ class Converges(Check):
                 continue
             theirs = shown_map(node.replica)
             for key in sorted(mine.keys() | theirs.keys(), key=str):
-                if mine.get(key) != theirs.get(key) and (key in theirs or not node.replica.partial):
+                if mine.get(key) != theirs.get(key) and (key in theirs or node.full is not None):
                     a, b = mine.get(key), theirs.get(key)
                     return self.fail(
                         f"not converged {self.bound_ms()} ms after the calm: n{first.index} shows "
@@ -103,13 +110,13 @@ class Digests(Check):
             self._check(node)
 
     def _compare(self) -> None:
-        maps: dict[int, tuple[Node, Shown]] = {}
-        digests: list[tuple[Node, int, Shown]] = []
+        maps: dict[int, tuple[SimNode, Shown]] = {}
+        digests: list[tuple[SimNode, int, Shown]] = []
         for node in self.world.nodes:
-            replica = node.replica
-            if replica is None or replica.map.clearing or replica.map.absent.doubtful:
+            replica = node.full
+            if replica is None or replica.map.clears.pending:
                 continue
-            digest, visible = replica.digest(), shown_map(replica)
+            digest, visible = replica.report.digest(), shown_map(replica)
             if digest in maps and maps[digest][1] != visible:
                 raise self.fail(f"n{maps[digest][0].index} has the same digest and another map", node=node.index)
             for other, its_digest, its_map in digests:
@@ -118,7 +125,7 @@ class Digests(Check):
             maps[digest] = node, visible
             digests.append((node, digest, visible))
 
-    def _check(self, node: Node) -> None:
+    def _check(self, node: SimNode) -> None:
         if node.replica is not None:
             try:
                 node.replica.check()
@@ -134,7 +141,6 @@ class NothingLost(Check):
       - A removal had not seen the write, and a node was away for longer than members are waited for.
       - The write lost to a concurrent one by a fast clock, which was stamped again later (`Oracle.stamp_again`).
       - The writer was pruned before any node had heard of the write (`pruning`).
-      - The writer was partial, and had no room for all the writes that no other node had.
     """
 
     name = "I4"
@@ -142,11 +148,11 @@ class NothingLost(Check):
     def final(self) -> None:
         """Compare each key of the converged map with the list of all writes."""
         world = self.world
-        node = next((world.nodes[i] for i in world.core if is_full(world.nodes[i])), None)
+        node = next((world.nodes[i] for i in world.core if world.nodes[i].full), None)
         if node is None or node.replica is None:
-            return  # all nodes have left, or may forget
+            return  # all nodes have left
         held = {str(key): entry for key, entry in shown(node.replica)}
-        replicas = [n.replica for n in world.nodes if n.replica and is_full(n) and n.index in world.core]
+        replicas = [n.full for n in world.nodes if n.full and n.index in world.core]
         mark = max([v for v, _, _ in world.oracle.clears if _knows(replicas, v)], default=(0, 0))
         for key, writes in world.oracle.writes.items():
             entry = held.get(key)
@@ -157,10 +163,10 @@ class NothingLost(Check):
                 if not w.cleared_by(mark)
                 and (w.version not in world.oracle.waived or w.version == shows)
                 and (self._holds_on(w) or _covered(replicas, w.version))
-                and not ((world.untold(w) or world.shed(w)) and not any(_holds(r, w.version) for r in replicas))
+                and not (world.untold(w) and not any(_holds(r, w.version) for r in replicas))
             ]
             if shows in world.oracle.again:
-                continue  # a disk had the former stamp, or a frame that was on its way (seeds 1160100006, 990002030)
+                continue  # a disk had the former stamp, or a frame that was on its way
             if not alive:
                 if entry is not None:
                     raise self.fail(f"shows {text_of(entry[:2])}, which was never written or is cleared", key=key)
@@ -175,11 +181,11 @@ class NothingLost(Check):
             elif best.removal and outlives(world, shows, best):
                 continue
             elif any(w > best and w.removal and world.untold(w) and outlives(world, shows, w) for w in writes):
-                continue  # other nodes had this delete before its writer forgot it (seed 910000797)
-            elif any(
-                w.may_lapse_by(latest_ms(self.world)) for w in [best, *filter(world.shed, writes)] if not w < best
-            ):
-                continue  # it expired and was collected, also by its writer; an older one came later (seed 1350100509)
+                continue  # other nodes had this delete before its writer forgot it
+            elif any(w > best and w.version in world.oracle.given_away for w in writes):
+                continue  # a later write had replaced it, and was forgotten; I22 judges what may come after that
+            elif best.may_lapse_by(latest_ms(self.world)):
+                continue  # it expired and was collected; an older one came later
             else:
                 raise self.fail(
                     f"shows {_text(shows)}, but {best.kind} {text_of(best.version)} of n{best.node} is newer", key=key
@@ -207,9 +213,9 @@ class NothingLost(Check):
             return
         raise self.fail(f"absent, but put {text_of(best.version)} of n{best.node} was never removed", key=key)
 
-    def _value(self, node: Node, key: str, best: Write) -> None:
+    def _value(self, node: SimNode, key: str, best: Write) -> None:
         assert node.replica is not None
-        entry = node.replica.store.entries[key]
+        entry = node.replica.table.entries[key]
         left = [lease for lease in best.leases if self._runs(lease[1])]
         if left and entry[2:5] < max(left):
             raise self.fail(f"the lease {entry[2:5]} is not the greatest, {max(left)}", node=node.index, key=key)
@@ -233,33 +239,37 @@ class Bounded(Check):
 
     def sample(self) -> None:
         """Check sizes. Some of them may exceed their limit until the next housekeeping."""
-        processes = sum(node.processes for node in self.world.nodes)
+        processes = sum(node.processes for node in self.world.nodes) + len(self.world.oracle.relayed)
         for node in self.world.nodes:
             replica = node.replica
             if replica is None:
                 continue
             if len(replica.members.known) > processes or len(replica.map.context.frontier) > processes:
                 raise self.fail(f"{len(replica.members.known)} members of {processes} processes", node=node.index)
-            limit = replica.store.maxsize
+            limit = replica.table.budget.maxsize
             fresh = self.world.now - node.limited_at < 1 * SECOND or node.paused or node.service_ns
-            if limit is not None and not fresh and replica.store.live > limit + 64:
-                raise self.fail(f"{replica.store.live} live values, the limit is {limit}", node=node.index)
-            most = replica.store.max_bytes
-            # A partial replica may also hold one own write that others lack.
-            room = (500 + self.world.tuning.inline_bytes) * replica.partial
-            crowded = most is not None and replica.store.bytes > most + room
-            crowded = crowded and not (replica.partial and replica.map.clearing)  # until the clear ends (seed 3700526)
-            if crowded and not fresh and (replica.store.live > 64 or replica.partial):
-                raise self.fail(f"{replica.store.bytes} bytes, the limit is {most}", node=node.index)
+            if limit is not None and not fresh and replica.table.budget.live > limit + 64:
+                raise self.fail(f"{replica.table.budget.live} live values, the limit is {limit}", node=node.index)
+            most = replica.table.budget.max_bytes
+            if (
+                replica.table.budget.crowded()
+                and not fresh
+                and replica.table.budget.live > 64
+                and not replica.report.outgrown()
+            ):
+                raise self.fail(f"{replica.table.budget.bytes} bytes, the limit is {most}", node=node.index)
             if not fresh:
                 self._dead(node, replica)
 
-    def _dead(self, node: Node, replica: Replica) -> None:
+    def _dead(self, node: SimNode, replica: Replica) -> None:
         """Old tombstones must be gone, except a share of the index that may wait for a watermark."""
         tuning, held = self._tuning, replica.map
         long_ago = node.reading().mono_ns - (tuning.min_dead_age_ms + 2_000) * MS
-        share = tuning.dead_share * max(len(held.store.entries), 1_000)
-        for what, queue, most in (("expired", held.lapsed, 0.0), ("deleted", held.deleted, share)):
+        share = tuning.dead_share * max(len(held.table.entries), 1_000)
+        for what, queue, most in (
+            ("expired", held.tombstones.lapsed, 0.0),
+            ("deleted", held.tombstones.deleted, share),
+        ):
             # Only those in order count. A tombstone without room for its dots waits again, behind younger ones.
             old = [key for key, _ in takewhile(lambda waiting: waiting[1] < long_ago, queue.items())]
             who = node.index, what
@@ -269,7 +279,7 @@ class Bounded(Check):
             (self._late.add if late else self._late.discard)(who)
 
     def _has_room(self, replica: Replica, key: Key) -> bool:
-        entry, context = replica.store.entries[key], replica.map.context
+        entry, context = replica.table.entries[key], replica.map.context
         removed = entry[VALUE] if entry[VALUE].__class__ is tuple else entry[:2]
         return context.has_room(*entry[:2]) and context.has_room(*removed)
 
@@ -279,12 +289,9 @@ class Quiet(Check):
 
     These exceptions are allowed once each, even at the very end:
       - Nodes collect a tombstone at different times. In between, a comparison may offer it again.
-      - An entry expires that late, at a different time on each clock. A session may then be running (seed 10001673).
+      - An entry expires that late, at a different time on each clock. A session may then be running.
       - A clock is corrected. Its node tells again the writes that it had stamped ahead of time.
-      - Rows are pruned. A dot of a later tombstone makes a writer known again, and its writes are pulled
-        (seed 1002454).
-      - A partial node tells of the last write of an ended process. It is asked for what it holds, once on each link
-        (seed 1230000162: six such processes, three new links).
+      - Rows are pruned. A dot of a later tombstone makes a writer known again, and its writes are pulled.
     """
 
     name = "I14"
@@ -302,37 +309,37 @@ class Quiet(Check):
         self._rows = self._rows_now()
         for node in self.world.nodes:
             if node.replica is not None:
-                stats = node.replica.stats()
+                stats = node.replica.report.stats()
                 self._before.update(((node.index, name), stats[name]) for name in self.quiet)
                 self._dead[node.index] = _dead(node.replica)
-                self._digests[node.index] = node.replica.digest()
+                self._digests[node.index] = node.replica.report.digest()
 
     def final(self) -> None:
         """No counter may have moved since all nodes agreed."""
         left = [_dead(node.replica) for node in self.world.nodes if node.replica is not None]
         same = self._rows_now() == self._rows
-        partial = sum(node.replica.partial for node in self.world.nodes if node.replica is not None)
-        asked = partial * len(self.world.nodes) * max(len(rows) for _, rows in self._rows) if self._rows else 0
         for node in self.world.nodes:
             if node.replica is None or node.index not in self.world.core:
                 continue
             collected = len(self._dead.get(node.index, set()) - left[0].intersection(*left))
-            expired = node.replica.digest() != self._digests.get(node.index)
-            if not (node.replica.caught_up() or collected or expired):
+            expired = node.replica.report.digest() != self._digests.get(node.index)
+            # A node adopts the prune mark of a peer in a session. Followers leave rows to prune until the very end.
+            prunes = not same and isinstance(node.replica, Replica)  # 0.2.0 does not tell its gaps
+            adopts = prunes and not any(map(node.replica.report.expected, self.world.oracle.last))
+            if not (node.replica.report.caught_up() or collected or expired or adopts):
                 raise self.fail(
                     "a gap is still wanted, or a session still runs, after the quiet phase", node=node.index
                 )
-            stats = node.replica.stats()
+            stats = node.replica.report.stats()
             for name in self.quiet:
                 more = stats[name] - self._before.get((node.index, name), 0)
-                allowed = asked if name in ("pulls", "too_old") else partial
-                if same and more > allowed + (collected if name in ("entries_sent", "sessions") else 0):
+                if same and more > (collected if name in ("entries_sent", "sessions") else 0):
                     raise self.fail(f"{more} {name} in the quiet phase, when all had agreed", node=node.index)
 
     def _rows_now(self) -> list[tuple[tuple[int, int], set[int]]]:
         """For each node, its origin and prune mark, and the origins of its rows.
 
-        The mark shows a row that came back and was pruned again (seed 3700449).
+        The mark shows a row that came back and was pruned again.
         """
         running = [node.replica for node in self.world.nodes if node.replica is not None]
         return [((r.origin, r.map.context.prune_mark), set(r.map.context.frontier)) for r in running]
@@ -349,19 +356,29 @@ class Arrived(Check):
         running = {i: replica for i, replica in replicas.items() if replica is not None}
         for index, replica in running.items():
             for key in replica.map.large.awaited:
-                version = replica.store.entries[key][:2] if replica.map.large.is_awaited(key) else None
+                version = replica.table.entries[key][:2] if replica.map.large.is_awaited(key) else None
                 for other in running.values():
-                    entry = other.store.entries.get(key)
+                    entry = other.table.entries.get(key)
                     if entry is not None and entry[:2] == version and entry[STATE] == LIVE:
                         raise self.fail("a value is on its way for ever", node=index, key=key)
 
 
-ENDING: tuple[type[Check], ...] = (Digests, NothingLost, Counted, Bounded, Quiet, Arrived, Refilled, Touched)
-
-
-def is_full(node: Node) -> bool:
-    """Whether a process runs there that holds all keys."""
-    return node.replica is not None and not node.replica.partial
+ENDING: tuple[type[Check], ...] = (
+    Digests,
+    NothingLost,
+    Counted,
+    KeptLease,
+    Bounded,
+    Quiet,
+    Arrived,
+    Refilled,
+    Touched,
+    KeptInUse,
+    Flat,
+    Outgrown,
+    NoOlderWrite,
+    *FOLLOWERS,
+)
 
 
 def _covered(replicas: list[Replica], version: tuple[int, int]) -> bool:
@@ -375,12 +392,14 @@ def _knows(replicas: list[Replica], clear: tuple[int, int]) -> bool:
 
 
 def _holds(replica: Replica, version: tuple[int, int]) -> bool:
-    return any(entry[:2] == version for entry in replica.store.entries.values())
+    return any(entry[:2] == version for entry in replica.table.entries.values())
 
 
 def _dead(replica: Replica) -> set[tuple[int, int]]:
-    entries = replica.store.entries
-    return {entries[key][:2] for queue in (replica.map.lapsed, replica.map.deleted) for key in queue}
+    entries = replica.table.entries
+    return {
+        entries[key][:2] for queue in (replica.map.tombstones.lapsed, replica.map.tombstones.deleted) for key in queue
+    }
 
 
 def _text(version: tuple[int, ...] | None) -> str:

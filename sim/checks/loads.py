@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crdtcache.core.entry import DEAD, STATE, cleared
-from sim.adapter import Node
 from sim.checks.base import Check, Watched, misled, text_of
-from sim.engine import MS
-from sim.oracle import Write
+from sim.checks.oracle import Write
+from sim.engine.adapter import SimNode
+from sim.engine.released import hidden
+from sim.engine.timeline import MS
 
 __all__ = ["FreshLoads"]
 
@@ -18,8 +19,8 @@ class FreshLoads(Check):
 
     A replica that covers the change does not show the value. Exceptions: the change had already lost to a write that
     was there when the load began (its clock was behind), it has expired, or clocks are wrong. A load longer than
-    `load_ms` counts as begun that long ago (seed 910000861). If its node was away for longer than members are
-    waited for, a delete may be forgotten before the node hears of it (seed 990002023).
+    `load_ms` counts as begun that long ago. If its node was away for longer than members are
+    waited for, a delete may be forgotten before the node hears of it.
     """
 
     name = "I17"
@@ -33,7 +34,7 @@ class FreshLoads(Check):
         # Two clocks may differ by twice the greatest error; the rule holds up to `max_drift`.
         self._too_far_apart = 2 * world.skew_ms > world.tuning.max_drift_ms
 
-    def wrote(self, node: Node, write: Write) -> None:  # noqa: ARG002
+    def wrote(self, node: SimNode, write: Write) -> None:  # noqa: ARG002
         """Remember the loads."""
         longest = self.world.tuning.load_ms() * MS
         if write.began < write.at:
@@ -49,14 +50,12 @@ class FreshLoads(Check):
         for key, loads in self._loads.items():
             by_version = {load.version: load for load in loads}
             for node in world.nodes:
-                entry = node.replica.store.entries.get(key) if node.replica is not None else None
+                entry = node.replica.table.entries.get(key) if node.replica is not None else None
                 load = by_version.get(entry[:2]) if entry is not None else None
                 if load is None or entry is None or node.replica is None or entry[STATE] == DEAD:
                     continue
                 context = node.replica.map.context
-                if key in node.replica.map.absent.doubtful:
-                    continue  # it is hidden there, and only waits to be sent
-                if cleared(entry, node.replica.map.mark_of(key)):
+                if key in hidden(node.replica) or cleared(entry, node.replica.map.clears.mark_of(key)):
                     continue
                 for write in reversed(world.oracle.writes[key]):
                     if write.kind in ("load", "claim") or write.at <= load.began or not context.covers(*write.version):

@@ -15,9 +15,9 @@ from collections import deque
 from typing import NamedTuple
 
 from crdtcache.core.replica import Replica
-from sim.adapter import Node
 from sim.checks.base import Check, Watched
-from sim.oracle import Write
+from sim.checks.oracle import Write
+from sim.engine.adapter import SimNode
 
 __all__ = ["Prunes"]
 
@@ -45,8 +45,8 @@ class Prunes(Check):
                 self._pruned(node, before, now)
         self._past.append(states)
 
-    def wrote(self, node: Node, write: Write) -> None:
-        """A clock that is far behind stamps a write below a prune mark (kitchen-sink seed 70000034)."""
+    def wrote(self, node: SimNode, write: Write) -> None:
+        """A clock that is far behind stamps a write below a prune mark."""
         stamp, origin = write.version
         contexts = [other.replica.map.context for other in self.world.nodes if other.replica and other is not node]
         if any(origin not in context.frontier and stamp <= context.prune_mark for context in contexts):
@@ -56,7 +56,7 @@ class Prunes(Check):
         """Sample once more, before the checks at the end of the run."""
         self.sample()
 
-    def _pruned(self, node: Node, before: _State, now: _State) -> None:
+    def _pruned(self, node: SimNode, before: _State, now: _State) -> None:
         linked = before.linked & now.linked
         if missing := [origin for origin in linked if origin in before.frontier and origin not in now.frontier]:
             raise self.fail(f"pruned the row of {missing[0]:016x}, which is connected", node=node.index)
@@ -76,18 +76,14 @@ class _State(NamedTuple):
     frontier: dict[int, int]
     linked: set[int]
     held: set[tuple[int, int]]
-    partial: bool = False
 
     def has_heard(self, version: tuple[int, int]) -> bool:
-        """Whether the replica knows of that write, by a row or by an entry.
-
-        The rows of a partial one do not help: it has forgotten the write (kitchen-sink seed 1290000046).
-        """
-        return (not self.partial and self.frontier.get(version[1], 0) >= version[0]) or version in self.held
+        """Whether the replica knows of that write, by a row or by an entry."""
+        return self.frontier.get(version[1], 0) >= version[0] or version in self.held
 
     @classmethod
     def of(cls, replica: Replica) -> _State:
         linked = {member.row.origin for member in replica.members.known.values() if member.link is not None}
-        held = {entry[:2] for entry in replica.store.entries.values()}
+        held = {entry[:2] for entry in replica.table.entries.values()}
         context = replica.map.context
-        return cls(context.prune_mark, dict(context.frontier), linked, held, replica.partial)
+        return cls(context.prune_mark, dict(context.frontier), linked, held)

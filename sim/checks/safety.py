@@ -1,7 +1,4 @@
-"""The checks at every instant, during all faults: I3 to I7, I10, I13, I17 and I19, and the checks of `upkeep`.
-
-Above 400 lines because a reader compares the exceptions of these checks with each other.
-"""
+"""The checks at every instant, during all faults: I3 to I7, I10, I13 and I17, and the checks of `upkeep`."""
 
 from __future__ import annotations
 
@@ -21,20 +18,22 @@ from crdtcache.core.entry import (
     cleared,
     order_of,
 )
-from crdtcache.core.map.counters import named
+from crdtcache.core.map.keys import named
 from crdtcache.core.outcome import Change
 from crdtcache.core.replica import Replica
-from sim.adapter import Node
 from sim.checks.base import Check, Watched, misled, text_of
 from sim.checks.loads import FreshLoads
+from sim.checks.losses import is_unrecorded
+from sim.checks.oracle import Write
 from sim.checks.pruning import Prunes
 from sim.checks.upkeep import UPKEEP
-from sim.engine import MS
-from sim.oracle import Write
+from sim.engine.adapter import SimNode
+from sim.engine.released import hidden
+from sim.engine.timeline import MS
 
 __all__ = [
     "SAFETY",
-    "Accounted",
+    "Covered",
     "Acknowledged",
     "Expiry",
     "Monotonic",
@@ -56,12 +55,12 @@ class NoResurrection(Check):
 
     name = "I3"
 
-    def changed(self, node: Node, change: Change) -> None:
+    def changed(self, node: SimNode, change: Change) -> None:
         """Check each entry that becomes visible."""
         if change.kind == "set":
             self._look(node, change.key, change.entry)
 
-    def read(self, node: Node, key: Key, entry: Entry | None, _: Reading) -> None:
+    def read(self, node: SimNode, key: Key, entry: Entry | None, _: Reading) -> None:
         """Check the result of each get."""
         if entry is not None:
             self._look(node, key, entry)
@@ -85,7 +84,7 @@ class NoResurrection(Check):
                 for key, entry in shown(node.replica):
                     self._look(node, key, entry, at_the_end=True)
 
-    def _look(self, node: Node, key: Key, entry: Entry, *, at_the_end: bool = False) -> None:
+    def _look(self, node: SimNode, key: Key, entry: Entry, *, at_the_end: bool = False) -> None:
         removals = self.world.oracle.removals.get(str(key))
         if not removals or node.replica is None or not (self.world.strict or at_the_end):
             return
@@ -96,9 +95,11 @@ class NoResurrection(Check):
             if delete.version in self.world.oracle.waived:
                 continue
             if delete.had_seen(version) and node.replica.map.context.covers(*delete.version):
-                shown_now = node.replica.store.entries.get(key)
+                shown_now = node.replica.table.entries.get(key)
                 if shown_now is None or shown_now[:2] != version or shown_now[STATE] == DEAD:
                     return  # an event from a moment ago, which a later step of the same call has repaired
+                if cleared(shown_now, node.replica.map.clears.mark_of(key)):
+                    return  # the same, by a clear: no lookup finds it, and it is forgotten in steps
                 raise self.fail(
                     f"shows {text_of(version)}, which the delete {text_of(delete.version)} had seen, "
                     "and its context covers that delete",
@@ -107,7 +108,7 @@ class NoResurrection(Check):
                 )
 
 
-class Accounted(Check):
+class Covered(Check):
     """I6: a covered version is held, or beaten by a held entry, or dominated by a removal.
 
     The removal is covered here. Or a node that knew of it answered GONE, or agreed in a session, which ignores
@@ -119,68 +120,61 @@ class Accounted(Check):
     def sample(self) -> None:
         """Check that the greatest covered write of each key is held, unless it was removed."""
         world, waived = self.world, self.world.oracle.waived
-        latest_ms = world.unix_ms + world.skew_ms
         for node in world.nodes:
             replica = node.replica
             if replica is None:
                 continue
-            context, entries = replica.map.context, replica.store.entries
+            context, entries = replica.map.context, replica.table.entries
             for key, writes in world.oracle.writes.items():
                 held = entries.get(key)
                 if held is not None and order_of(held) >= writes[-1].order:
                     continue
-                if replica.partial and (
-                    held is None or held[STATE] in (DEAD, LOADING) or key in replica.map.absent.doubtful
-                ):
-                    continue  # it may miss, but what it shows is the latest that it has heard of
+                if node.full is None and (held is None or held[STATE] in (DEAD, LOADING) or key in hidden(replica)):
+                    continue  # a partial member may miss, but what it shows is the latest that it has heard of
                 covered = next((w for w in reversed(writes) if context.covers(*w.version)), None)
-                if covered is None or covered.removal or covered.cleared_by(replica.map.mark_of(key)):
+                if covered is None or covered.removal or covered.cleared_by(replica.map.clears.mark_of(key)):
                     continue
-                if covered.version in waived or self._shed(covered):
+                if covered.version in waived or (held is not None and order_of(held) >= covered.order):
                     continue
-                if held is not None and order_of(held) >= covered.order:
-                    continue
-                # Two wrong clocks may let it die early anywhere, and so may one that misleads another (see I10).
-                lied = node.index in world.rogues or len(world.rogues) > 1 or misled(world)
-                above = [w for w in writes + world.oracle.former(key) if w.order > covered.order]
-                # An expired entry of its disk may have replaced it, and have made room since (D2, seed 3700252).
-                expired = any(w.may_lapse_by(latest_ms) for w in [covered, *(above if context.uncovered else ())])
-                if expired or (lied and any(w.may_lapse for w in [covered, *above])):
-                    continue
-                if covered.node == node.index and world.untold(covered):
-                    continue
-                removals = [w.version for w in above if w.removal or w.may_lapse or w.version in waived]
-                if removals and (replica.stats()["gone"] or replica.stats()["sessions"]):
-                    continue
-                if any(self._elsewhere(node, version) for version in removals):
-                    continue  # a slice told of it; the key is absent there, and dead here
-                if self._is_old(covered, latest_ms) and any(w.removal and w.had_seen(covered.version) for w in writes):
-                    continue  # a node that was told GONE sent it as dead, and old tombstones are not kept
-                raise self.fail(
-                    f"covers {text_of(covered.version)} but holds "
-                    f"{text_of(held[:2]) if held is not None else 'nothing'}, and nothing has removed it",
-                    node=node.index,
-                    key=key,
-                )
+                if not self._may_be_gone(node, replica, covered, held):
+                    holds = text_of(held[:2]) if held is not None else "nothing"
+                    text = f"covers {text_of(covered.version)} but holds {holds}, and nothing has removed it"
+                    raise self.fail(text, node=node.index, key=key)
+
+    def _may_be_gone(self, node: SimNode, replica: Replica, covered: Write, held: Entry | None) -> bool:
+        """Whether something that the context does not show may have removed a covered write."""
+        world, context = self.world, replica.map.context
+        writes, latest_ms = world.oracle.writes[covered.key], world.unix_ms + world.skew_ms
+        # Two wrong clocks may let it die early anywhere, and so may one that misleads another (see I10).
+        lied = node.index in world.rogues or len(world.rogues) > 1 or misled(world)
+        above = [w for w in writes + world.oracle.former(covered.key) if w.order > covered.order]
+        restored = bool(node.machine.disk) and node.process > 1  # the disk has what the processes before it did
+        # An expired entry of its disk may have replaced it, and have made room since (D2).
+        expired = any(w.may_lapse_by(latest_ms) for w in [covered, *(above if context.uncovered or restored else ())])
+        if expired or (lied and any(w.may_lapse for w in [covered, *above])):
+            return True
+        absent = held is None or any(w.kind == "claim" and w.version == held[:2] for w in writes)
+        succeeded = absent and any(w.version in world.oracle.given_away for w in above)  # then in a round
+        if succeeded or (covered.node == node.index and world.untold(covered)):
+            return True
+        removals = [w.version for w in above if w.removal or w.may_lapse or w.version in world.oracle.waived]
+        if removals and (restored or replica.report.stats()["gone"] or replica.report.stats()["sessions"]):
+            return True
+        if any(self._elsewhere(node, version) for version in removals):
+            return True  # a slice told of it; the key is absent there, and dead here
+        # D2 may have made it forget a follower's delete. Or a node that was told GONE sent it as dead, and old
+        # tombstones are not kept. The version that the delete had removed stays covered.
+        lost = context.uncovered or self._is_old(covered, latest_ms)
+        return lost and any(w.removal and w.had_seen(covered.version) for w in writes)
 
     def _is_old(self, write: Write, now_ms: int) -> bool:
         """Whether a node forgets this write at once when a slice says that it is dead.
 
-        Its own stamp decides. The stamp of the delete may come from a fast clock (kitchen-sink seed 888000068).
+        Its own stamp decides. The stamp of the delete may come from a fast clock.
         """
         return stamp_ms(write.version[0]) + self.world.tuning.min_dead_age_ms <= now_ms
 
-    def _shed(self, write: Write) -> bool:
-        """Whether a write of a partial node is held by no full one, and may be lost (E8)."""
-        if not self.world.shed(write):
-            return False
-        full = [node.replica for node in self.world.nodes if node.replica is not None and not node.replica.partial]
-        if any(replica.store.entries.get(write.key, ())[:2] == write.version for replica in full):
-            return False
-        self.world.oracle.waived.add(write.version)
-        return True
-
-    def _elsewhere(self, node: Node, version: Version) -> bool:
+    def _elsewhere(self, node: SimNode, version: Version) -> bool:
         others = [other.replica for other in self.world.nodes if other is not node and other.replica is not None]
         return any(other.map.context.covers(*version) for other in others)
 
@@ -190,7 +184,7 @@ class Stamps(Check):
 
     The clock and frontiers of an honest replica are never beyond its wall time (the greatest that it read) +
     `max_drift`. Nothing is promised if three clocks were wrong: others had followed one of them, and entries expired by
-    that time. A later increment of such a counter must be newer (seed 1370000206).
+    that time. A later increment of such a counter must be newer.
     """
 
     name = "I7"
@@ -200,9 +194,11 @@ class Stamps(Check):
         self._last: dict[int, int] = {}
         self._drift_ms = world.tuning.max_drift_ms
 
-    def wrote(self, node: Node, write: Write) -> None:
+    def wrote(self, node: SimNode, write: Write) -> None:
         """Check that a new stamp is above the last one, and above every frontier of its origin on any replica."""
         stamp, origin = write.version
+        if write.applied_at and write.version in self.world.oracle.waived:
+            return  # a follower has given it up, and later writes have overtaken it
         if stamp <= self._last.get(origin, 0):
             raise self.fail(f"stamp {stamp:x} is not above {self._last[origin]:x}", node=node.index, key=write.key)
         self._last[origin] = stamp
@@ -256,7 +252,7 @@ class Expiry(Check):
         # For entries that all hold: the least lease that any replica has, since when, and the lease before it.
         self._known: dict[Version, tuple[Lease, int, Lease]] = {}
 
-    def read(self, node: Node, key: Key, entry: Entry | None, reading: Reading) -> None:
+    def read(self, node: SimNode, key: Key, entry: Entry | None, reading: Reading) -> None:
         """Check that the result of a get has not expired."""
         if entry is None or not entry[EXPIRES] or node.index in self.world.rogues:
             return
@@ -276,7 +272,7 @@ class Expiry(Check):
             if node.replica is None:
                 continue
             mark = node.replica.map.context.clear_mark  # covered entries are removed, in steps
-            for key, entry in node.replica.store.entries.items():
+            for key, entry in node.replica.table.entries.items():
                 if entry[STATE] != DEAD or cleared(entry, mark):
                     continue
                 write = world.oracle.by_version.get(entry[:2])
@@ -285,12 +281,7 @@ class Expiry(Check):
                 if write.version in world.oracle.waived:
                     continue
                 known = self._known.get(write.version, ((0, 0), 0, (0, 0)))[2]
-                # A process under a new origin sends its leases again, with new stamps (seed 1240000184).
-                least = max([lease[:2] for lease in write.leases if lease[:2] <= known], default=known)
-                again = entry[TOUCH:EXPIRES] not in [lease[:2] for lease in write.leases]
-                if again and any(lease[2] == entry[EXPIRES] <= now_ms for lease in write.leases):
-                    continue  # it beats a later touch, which that process did not know (seed 1280000249)
-                if any(0 < lease[2] <= now_ms and lease[:2] >= least for lease in write.leases):
+                if any(0 < lease[2] <= now_ms and lease[:2] >= known for lease in write.leases):
                     continue
                 above = [w for w in world.oracle.writes[str(key)] if w.order > write.order]
                 if any(w.removal or w.may_lapse or w.version in world.oracle.waived for w in above):
@@ -306,7 +297,7 @@ class Expiry(Check):
     def _learn(self) -> None:
         """Find the touches that all replicas know, and that no frame in flight can contradict."""
         now = self.world.now
-        held = [node.replica.store.entries for node in self.world.nodes if node.replica is not None]
+        held = [node.replica.table.entries for node in self.world.nodes if node.replica is not None]
         for key, writes in self.world.oracle.writes.items():
             write = writes[-1]
             if len(write.leases) < 2 or not held:
@@ -324,10 +315,10 @@ class Expiry(Check):
 class Monotonic(Check):
     """I13: on one replica, the visible version of a key never goes back to an older one.
 
-    Exceptions: the newer one, or a write that had beaten it, has expired (seed 10003556). Or the newer one was deleted,
+    Exceptions: the newer one, or a write that had beaten it, has expired. Or the newer one was deleted,
     and the older write arrived after the delete was forgotten, which had not seen it. That is possible if the writer of
     the older one was away for longer than `gc_hold`, was known to no other process, or is gone. A wrong clock may let
-    the newer one expire early (seed 950000290).
+    the newer one expire early.
     """
 
     name = "I13"
@@ -336,17 +327,17 @@ class Monotonic(Check):
         super().__init__(world)
         self._newest: dict[tuple[int, int, Key], Order] = {}
 
-    def changed(self, node: Node, change: Change) -> None:
+    def changed(self, node: SimNode, change: Change) -> None:
         """Check each entry that becomes visible."""
         if change.kind == "set":
             self._look(node, change.key, change.entry)
 
-    def read(self, node: Node, key: Key, entry: Entry | None, _: Reading) -> None:
+    def read(self, node: SimNode, key: Key, entry: Entry | None, _: Reading) -> None:
         """Check the result of each get."""
         if entry is not None:
             self._look(node, key, entry)
 
-    def _look(self, node: Node, key: Key, entry: Entry) -> None:
+    def _look(self, node: SimNode, key: Key, entry: Entry) -> None:
         place = (node.index, node.replica.origin if node.replica is not None else 0, key)
         before, order = self._newest.get(place, (0, 0, 0)), order_of(entry)
         if order < before and self.world.strict and not self._excused(key, order, before):
@@ -387,7 +378,7 @@ class Acknowledged(Check):
             for origin, peer in running.items():
                 if peer is node or peer.replica is None:
                     continue
-                known = node.replica.known_of(origin)
+                known = node.replica.receipts.known_of(origin)
                 reach = peer.replica.map.context.reach
                 for writer, stamp in known.items():
                     if stamp > reach(writer):
@@ -409,8 +400,10 @@ class NoThinAir(Check):
         for node in self.world.nodes:
             if node.replica is None:
                 continue
-            for key, entry in node.replica.store.entries.items():
+            for key, entry in node.replica.table.entries.items():
                 write = by_version.get(entry[:2])
+                if write is None and is_unrecorded(key):
+                    continue
                 if write is None or write.key != str(key):
                     raise self.fail(f"holds {text_of(entry[:2])}, which was never written", node=node.index, key=key)
                 if entry[STATE] == LIVE and entry[VALUE] != write.value:
@@ -423,7 +416,7 @@ SAFETY: tuple[type[Check], ...] = (
     NoThinAir,
     FreshLoads,
     Acknowledged,
-    Accounted,
+    Covered,
     Stamps,
     Expiry,
     Monotonic,
@@ -433,6 +426,6 @@ SAFETY: tuple[type[Check], ...] = (
 
 def shown(replica: Replica) -> list[tuple[Key, Entry]]:
     """The visible entries, as the map holds them: all that are not dead and not cleared."""
-    mark_of, hidden = replica.map.mark_of, replica.map.absent.doubtful
-    visible = [(k, e) for k, e in replica.store.entries.items() if e[STATE] != DEAD and not cleared(e, mark_of(k))]
-    return [(key, entry) for key, entry in visible if named(key) not in hidden] if hidden else visible
+    mark_of, unseen = replica.map.clears.mark_of, hidden(replica)
+    visible = [(k, e) for k, e in replica.table.entries.items() if e[STATE] != DEAD and not cleared(e, mark_of(k))]
+    return [(key, entry) for key, entry in visible if named(key) not in unseen] if unseen else visible

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from crdtcache.core.clock import stamp_ms
 from sim.checks.base import Check, latest_ms
-from sim.oracle import Write
+from sim.checks.oracle import Write
 
 __all__ = ["Touched"]
 
@@ -26,14 +26,14 @@ class Touched(Check):
         world = self.world
         if world.oracle.spaces or any(fault.kind != "crash" for fault in world.plan.faults):
             return
-        full = [(node, node.replica) for node in world.nodes if node.replica is not None and not node.replica.partial]
+        full = [(node, node.full) for node in world.nodes if node.full is not None]
         origins = [replica.origin for _, replica in full]
         for key, writes in world.oracle.writes.items():
             write = writes[-1]
             if not self._lives(write, origins) or write.version in world.oracle.waived or world.cleared(write.version):
                 continue
             for node, replica in full:
-                if replica.entry(key, node.reading()) is None:
+                if replica.operations.entry(key, node.reading()) is None:
                     raise self.fail("lacks an entry that was touched in time", node=node.index, key=key)
 
     def _lives(self, write: Write, origins: list[int]) -> bool:

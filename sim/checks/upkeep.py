@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from crdtcache.core.entry import DEAD, STATE, Key
 from crdtcache.core.replica import Replica
-from sim.adapter import Node
 from sim.checks.base import Check, Watched, text_of
+from sim.checks.losses import is_unrecorded
 from sim.checks.verdicts import Verdicts
-from sim.engine import MS
+from sim.engine.adapter import SimNode
+from sim.engine.timeline import MS
 
 __all__ = ["UPKEEP", "FrameAge", "Readable", "Stalled", "StaysForgotten"]
 
@@ -28,7 +29,7 @@ class FrameAge(Check):
         super().__init__(world)
         self._limit_ms = world.tuning.max_frame_age_ms
 
-    def took(self, node: Node, age: int) -> None:
+    def took(self, node: SimNode, age: int) -> None:
         """Check the rule itself. The context refuses nearly everything that an old frame could bring back."""
         limit = self._limit_ms
         if age > limit * MS * 101 // 100 + MS:
@@ -43,7 +44,7 @@ class Readable(Check):
     def sample(self) -> None:
         """Check that no replica has refused a frame. No fault of a run damages one."""
         for node in self.world.nodes:
-            if node.replica is not None and node.replica.stats()["frames_bad"]:
+            if node.replica is not None and node.replica.report.stats()["frames_bad"]:
                 raise self.fail("got a frame that it cannot read", node=node.index)
 
 
@@ -52,16 +53,16 @@ class Stalled(Check):
 
     name = "I12"
 
-    def judged(self, node: Node, origin: int, reason: str, unread: int) -> None:  # noqa: ARG002
+    def judged(self, node: SimNode, origin: int, reason: str, unread: int) -> None:  # noqa: ARG002
         """Check that no frame was waiting to be read: it may refute the claim."""
         self.gave_up(node, unread)
 
-    def gave_up(self, node: Node, unread: int) -> None:
+    def gave_up(self, node: SimNode, unread: int) -> None:
         """Check that no frame has waited for longer than a timer may be late. Otherwise the reader was silent, not the
         peer.
 
         A slow process is some calls behind. The alarm that judges may have been set for another purpose, which is
-        settled by then. So it is not late itself (seed 40002573).
+        settled by then. So it is not late itself.
         """
         if unread > 250 * MS + 5 * node.service_ns:
             raise self.fail(
@@ -72,8 +73,8 @@ class Stalled(Check):
 class StaysForgotten(Check):
     """I14: a tombstone that was forgotten is not stored again. Otherwise it would go round for ever (O4).
 
-    Exceptions: an older entry may have taken its place meanwhile. Then the tombstone has to remove that one. A partial
-    replica hears of a delete again each time that it asks for the key, and passes it on to no other one.
+    Exceptions: an older entry may have taken its place meanwhile. Then the tombstone has to remove that one. The
+    delete of a counter that was dropped early has to remove the registers that came since.
     """
 
     name = "I14"
@@ -81,23 +82,32 @@ class StaysForgotten(Check):
     def __init__(self, world: Watched) -> None:
         super().__init__(world)
         self._dead: dict[tuple[int, int], dict[Key, tuple[int, int]]] = {}
+        self._counters: set[Key] = set()
         self._forgotten: dict[tuple[int, int, Key], tuple[tuple[int, int], int]] = {}
 
     def sample(self) -> None:
         """Find the tombstones that are new, or gone, since the last sample."""
         for node in self.world.nodes:
-            if node.replica is None or node.replica.partial:
+            if node.replica is None or node.full is None:
                 continue
-            place, entries = (node.index, node.replica.origin), node.replica.store.entries
+            place, entries = (node.index, node.replica.origin), node.replica.table.entries
             before, dead = self._dead.get(place, {}), {k: e[:2] for k, e in entries.items() if e[STATE] == DEAD}
+            dead = {key: version for key, version in dead.items() if not is_unrecorded(key)}
             self._dead[place] = dead
+            self._counters.update(node.replica.map.counters.registers)
             for key in before.keys() - entries.keys():
                 if self._nothing_older(node.replica, key, before[key]):
                     self._forgotten[*place, key] = before[key], self.world.now
             for key in dead.keys() - before.keys():
                 version, since = self._forgotten.pop((*place, key), ((0, 0), 0))
-                if version == dead[key] and not any(
-                    w.order < (version[0], *version) and w.at > since for w in self.world.oracle.writes[str(key)]
+                counts = node.replica.map.journal.unsafe_gc and key in self._counters
+                if (
+                    version == dead[key]
+                    and not counts
+                    and not any(
+                        w.order < (version[0], *version) and max(w.at, w.applied_at) > since
+                        for w in self.world.oracle.writes.get(str(key), ())
+                    )
                 ):
                     raise self.fail(
                         f"holds the dead {text_of(dead[key])} again, forgotten since {since // MS} ms",

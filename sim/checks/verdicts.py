@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import math
 
-from sim.adapter import Node
 from sim.checks.base import Check, Watched
-from sim.engine import MS
+from sim.engine.adapter import SimNode
+from sim.engine.timeline import MS
 
 __all__ = ["Verdicts", "bound_ms"]
 
@@ -63,17 +63,17 @@ class Verdicts(Check):
             if node.replica is not None:
                 self._ran[node.replica.origin] = self.world.now
 
-    def judged(self, node: Node, origin: int, reason: str, unread: int) -> None:  # noqa: ARG002
+    def judged(self, node: SimNode, origin: int, reason: str, unread: int) -> None:  # noqa: ARG002
         """Check that a process that was healthy all the time is not declared gone."""
         for other in self.world.nodes:
             if other.replica is not None and other.replica.origin == origin and self._well(other):
                 raise self.fail(f"holds n{other.index} to be gone ({reason}), which is well", node=node.index)
 
-    def _well(self, node: Node) -> bool:
+    def _well(self, node: SimNode) -> bool:
         since, troubles = self.world.now - bound_ms(self.world) * MS, self._troubles.get(node.index, ())
         return all(end < since or start > self.world.now for start, end in troubles)
 
-    def _stood_still(self, node: Node) -> int:
+    def _stood_still(self, node: SimNode) -> int:
         """When its last pause ended; 0 if there was none."""
         pauses = (f.end_ms for f in self.world.plan.faults if f.kind == "pause" and node.index in f.nodes)
         return max(pauses, default=0) * MS

@@ -11,13 +11,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module
 
-from sim.plan import Plan, PlanError
+from sim.engine.plan import Plan, PlanError
 
 __all__ = ["SCENARIOS", "Scenario", "find", "scenario"]
 
 _ROOMS = (
     *("named", "loading", "directed", "returners", "adoption", "membership", "spreading", "disks", "large_values"),
-    *("partial", "swarm"),
+    *("full", "followers", "deploys", "swarm", "upgrades"),
 )
 
 
@@ -37,6 +37,7 @@ def scenario(draw: Callable[[int, int | None], Plan]) -> Callable[[int, int | No
     """Register a function under its name. The first sentence of its docstring says what the scenario shows."""
     name = draw.__name__.replace("_", "-")
     sentence = (inspect.getdoc(draw) or "").partition("\n\n")[0].replace("\n", " ")
+    assert name not in SCENARIOS, f"two scenarios are called {name}"
     SCENARIOS[name] = Scenario(name, sentence, draw)
     return draw
 

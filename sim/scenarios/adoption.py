@@ -5,8 +5,8 @@ Apart from `returners` because here the question is what one session may promise
 
 from __future__ import annotations
 
-from sim import faults
-from sim.plan import Fault, Op, Plan
+from sim.engine import faults
+from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of
 

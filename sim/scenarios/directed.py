@@ -5,8 +5,8 @@ Some were added because a planted bug needed them to be found reliably.
 
 from __future__ import annotations
 
-from sim import faults
-from sim.plan import Fault, Op, Plan
+from sim.engine import faults
+from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from sim.disks import DISKS
-from sim.plan import Fault, Op, Plan
+from sim.engine.disks import DISKS
+from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of
 

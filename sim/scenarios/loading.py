@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from sim import faults, workload
-from sim.plan import Fault, Op, Plan
+from sim.engine import faults, workload
+from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of
 
@@ -77,6 +77,20 @@ def late_touch(seed: int, nodes: int | None) -> Plan:
     # With correction, a clock that had moved would be set back before any check sees it.
     machines = {index: {"stubborn": True} for index in range(count)}
     return make("late-touch", seed, nodes=count, calm_ms=20_000, faults=cuts, ops=ops, count=100, machines=machines)
+
+
+@scenario
+def touched_counters(seed: int, nodes: int | None) -> Plan:
+    """A counter is touched on one side of a cut, while the other side adds to it. The touch holds after the heal."""
+    rng, count = rng_of("touched-counters", seed), nodes or 3
+    cuts, ops = [], []
+    for number in range(4):
+        key, cut_ms = f"c{number}", 2_500 + 2_500 * number + rng.randrange(500)
+        apart, *others = rng.sample(range(count), count)
+        cuts.append(faults.cut(faults.between([apart], others), cut_ms, cut_ms + 800, "one"))
+        ops += [Op((cut_ms - 600 + 300 * i) * 1_000, others[0], "incr", key, ttl_ms=4_000) for i in range(6)]
+        ops.append(Op((cut_ms + rng.randrange(50, 500)) * 1_000, apart, "touch", key, ttl_ms=3_600_000))
+    return make("touched-counters", seed, nodes=count, calm_ms=14_000, faults=cuts, ops=ops, count=50)
 
 
 @scenario

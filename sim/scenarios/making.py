@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from sim import workload
-from sim.machines import Machine
-from sim.plan import Fault, Op, Plan
+from sim.engine import workload
+from sim.engine.machines import Machine
+from sim.engine.plan import Fault, Op, Plan
 
 __all__ = ["SMALL_TUNING", "WORLD", "WORLD_MS", "make", "rng_of"]
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from sim import faults
-from sim.plan import Fault, Plan
+from sim.engine import faults
+from sim.engine.plan import Fault, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of
 

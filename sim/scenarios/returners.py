@@ -5,8 +5,8 @@ They have a file of their own, because they all ask the same question: which ent
 
 from __future__ import annotations
 
-from sim import faults
-from sim.plan import Fault, Op, Plan
+from sim.engine import faults
+from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sim.plan import Op, Plan
+from sim.engine.plan import Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import WORLD, WORLD_MS, make
 

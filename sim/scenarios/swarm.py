@@ -12,19 +12,28 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from sim import faults, workload
-from sim.disks import DISKS
-from sim.machines import Machine
-from sim.plan import Fault, Op, Plan
+from sim.engine import faults, workload
+from sim.engine.disks import DISKS
+from sim.engine.machines import Machine
+from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario
+from sim.scenarios.followers import with_followers
 from sim.scenarios.making import SMALL_TUNING, rng_of
 
-__all__ = ["kitchen_sink"]
+__all__ = ["kitchen_sink", "only_replicas"]
 
 
 @scenario
 def kitchen_sink(seed: int, nodes: int | None) -> Plan:
     """Any mix of faults, with everything that the other scenarios check."""
+    plan, rng = only_replicas(seed, nodes), rng_of("kitchen-sink/followers", seed)
+    if rng.random() < 0.5:
+        return plan
+    return with_followers(rng, plan, share=rng.choice((0.1, 0.3, 0.6)), mishaps=rng.choice((0, 8, 30)), logouts=10)
+
+
+def only_replicas(seed: int, nodes: int | None) -> Plan:
+    """The plan of `kitchen_sink` before it gets followers."""
     rng = random.Random(f"kitchen-sink/{seed}")
     count = nodes or rng.choice((2, 3, 3, 3, 4, 4, 5, 6))
     start, calm = 1_500, rng.randrange(16_000, 26_000)
@@ -81,9 +90,14 @@ def kitchen_sink(seed: int, nodes: int | None) -> Plan:
     disks = rng_of("kitchen-sink/disks", seed)
     if disks.random() < 0.4:
         machines = [replace(m, disk=disks.choice(("", *DISKS))) for m in machines]
-        # Without correction, entries of a lying clock would stay in the future on its disk (seed 5009).
+        # Without correction, entries of a lying clock would stay in the future on its disk.
         lying = [index for fault in drawn if fault.kind == "rogue" for index in fault.nodes]
         machines = [replace(m, disk="") if m.stubborn and m.index in lying else m for m in machines]
+    full = rng_of("kitchen-sink/full", seed)
+    if full.random() < 0.55:  # all nodes have about the same limits, and see four times the keys that they can hold
+        machines = [replace(m, maxsize=m.maxsize or 24, max_bytes=full.choice((32_000, 40_000))) for m in machines]
+        fills = workload.filling(full, nodes=range(count), start_ms=start, end_ms=calm, count=350)
+        ops += [_where_somebody_is(full, op, machines, drawn) for op in fills]
     return Plan(
         scenario="kitchen-sink",
         seed=seed,

@@ -1,0 +1,180 @@
+"""Planted bugs of followers, at least one for each of N1 to N8."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crdtcache.core.exchange.gaps import Gaps
+from crdtcache.core.exchange.handover import Handover
+from crdtcache.core.exchange.relay import FollowerRelay
+from crdtcache.core.map.log import Log
+from crdtcache.follow.attachment import Attachment
+from crdtcache.follow.follower import Follower
+from crdtcache.follow.holders import Holders
+from crdtcache.follow.intake import Intake
+from crdtcache.follow.messages import LISTEN, USED
+from crdtcache.follow.queue import Queue
+from crdtcache.follow.served import Served
+from crdtcache.follow.upstream import Upstream
+from sim.bugs import Patch, bug
+
+
+def _nothing(*_: Any, **__: Any) -> int:
+    return 0
+
+
+@bug("followers")
+def pending_writes_are_not_merged() -> list[Patch]:
+    """N1: the upstream's word replaces a write of the follower that it has not applied yet."""
+
+    def broken(_: Queue, _key: Any, told: Any, _wall_ms: int) -> Any:
+        return told
+
+    return [Patch(Queue, "over", broken)]
+
+
+@bug("followers")
+def registers_change_no_sum() -> list[Patch]:
+    """N1: a follower that holds a counter is not told of the increments of others."""
+    changed = Holders.changed
+
+    def broken(self: Holders, key: Any) -> None:
+        if key.__class__ is not tuple:
+            changed(self, key)
+
+    return [Patch(Holders, "changed", broken)]
+
+
+@bug("followers")
+def relayed_writes_are_not_logged() -> list[Patch]:
+    """N2: the frontier of a follower's origin moves without a record, so slices pass over the write."""
+    write = FollowerRelay.write
+
+    def broken(self: FollowerRelay, record: Any, reading: Any) -> bool:
+        append, Log.append = Log.append, _nothing  # type: ignore[method-assign,assignment]
+        try:
+            return write(self, record, reading)
+        finally:
+            Log.append = append  # type: ignore[method-assign]
+
+    return [Patch(FollowerRelay, "write", broken)]
+
+
+@bug("split-writers")
+def tombstones_wait_for_members_only() -> list[Patch]:
+    """G1: at a heal, a delete is collected before the older writes of the other side's followers have come."""
+
+    def broken(*_: Any) -> list[int]:
+        return []
+
+    return [Patch(Gaps, "origins", broken)]
+
+
+@bug("frozen-writers")
+def late_values_are_stored() -> list[Patch]:
+    """N3: the value of a follower that was frozen undoes a delete that is collected already."""
+
+    def broken(_: FollowerRelay, _key: Any, entry: Any, _reading: Any) -> Any:
+        return entry
+
+    return [Patch(FollowerRelay, "_guarded", broken)]
+
+
+@bug("followers")
+def all_values_count_as_late() -> list[Patch]:
+    """N3: a follower's value for a new key becomes a tombstone, however young it is."""
+    guarded = vars(FollowerRelay)["_guarded"]
+
+    def broken(self: FollowerRelay, key: Any, entry: Any, reading: Any) -> Any:
+        return guarded(self, key, entry, reading._replace(wall_ms=reading.wall_ms + 3_600_000))
+
+    return [Patch(FollowerRelay, "_guarded", broken)]
+
+
+@bug("followers")
+def applied_counts_as_safe() -> list[Patch]:
+    """N4: a follower lets go of a write that only its upstream has."""
+
+    def broken(_: Intake, served: Served, _now_ns: int) -> None:
+        served.unsafe.clear()
+        served.safe = served.applied
+
+    return [Patch(Intake, "note_safe", broken)]
+
+
+@bug("followers")
+def increments_are_sent_again() -> list[Patch]:
+    """N5: the next upstream gets the increments that the last one may have made."""
+
+    def broken(self: Queue) -> None:
+        self.replace(list(self))
+
+    return [Patch(Queue, "rewind", broken)]
+
+
+@bug("followers")
+def leases_never_end() -> list[Patch]:
+    """N6: a follower that was frozen shows what it held before."""
+    return [Patch(Follower, "check_lease", _nothing)]
+
+
+@bug("followers")
+def followers_are_not_waited_for() -> list[Patch]:
+    """N7: a replica confirms a write before its followers have acknowledged it."""
+    return [Patch(Served, "owes", _nothing)]
+
+
+@bug("followers")
+def origins_are_lent_while_in_use() -> list[Patch]:
+    """N8: an origin that was returned once goes to all followers that come after."""
+    welcome = vars(Upstream)["_welcome"]
+
+    def broken(self: Upstream, *given: Any) -> None:
+        lent = list(self._lent)
+        welcome(self, *given)
+        self._lent.extend(lent[-1:])
+
+    return [Patch(Upstream, "_welcome", broken)]
+
+
+@bug("followers")
+def second_stream_is_not_attached() -> list[Patch]:
+    """I15: a follower introduces itself only to its first upstream."""
+    connected = Attachment.connected
+
+    def broken(self: Attachment, reading: Any) -> None:
+        connected(self, reading)
+        if self.peers:
+            self._requests = [(LISTEN, False)]
+
+    return [Patch(Attachment, "connected", broken)]
+
+
+@bug("read-by-followers")
+def hits_of_followers_are_no_use() -> list[Patch]:
+    """I20: the upstream is not told which values a follower reads, and evicts them."""
+    take = vars(Upstream)["_take"]
+
+    def broken(self: Upstream, served: Served, request: Any, reading: Any) -> None:
+        if request[0] != USED:
+            take(self, served, request, reading)
+
+    return [Patch(Upstream, "_take", broken)]
+
+
+@bug("followers")
+def dropped_keys_stay_noted() -> list[Patch]:
+    """I21: an upstream notes each key that a follower has ever held."""
+    drop = Holders.drop
+
+    def broken(self: Holders, served: Served, keys: Any) -> None:
+        if isinstance(keys, list):  # the follower has gone
+            drop(self, served, keys)
+
+    return [Patch(Holders, "drop", broken)]
+
+
+@bug("outgrown-nodes")
+def heirs_are_not_waited_for() -> list[Patch]:
+    """F10: the last large replica leaves before its follower has become one, and takes the cache with it."""
+    return [Patch(Handover, "await_heir", _nothing)]

@@ -1,0 +1,66 @@
+"""Planted bugs of a full cache."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crdtcache.core.exchange.memory import MemoryLimits
+from crdtcache.core.exchange.rounds import Rounds
+from crdtcache.core.map.horizon import Horizon
+from crdtcache.core.table.expiry import Wheel
+from crdtcache.core.table.reference import PythonTable
+from sim.bugs import Patch, bug
+
+
+def _nothing(*_: Any, **__: Any) -> int:
+    return 0
+
+
+@bug("full-cache")
+def values_in_use_are_not_named() -> list[Patch]:
+    """F2: a round forgets old keys although their values are in memory."""
+    return [Patch(Rounds, "_is_at_stake", _nothing)]
+
+
+@bug("full-cache")
+def absent_members_are_not_spared() -> list[Patch]:
+    """F4: a round during a split forgets the values that only the other side uses."""
+
+    def broken(*_: Any) -> int:
+        return 1
+
+    return [Patch(Rounds, "_low", broken)]
+
+
+@bug("full-cache")
+def late_writes_are_taken() -> list[Patch]:
+    """F5: after a heal, an older write takes the place of one that a round has forgotten."""
+    return [Patch(Horizon, "refuses", _nothing)]
+
+
+@bug("full-cache")
+def reads_are_no_use() -> list[Patch]:
+    """V1: a read does not change the order of eviction."""
+
+    def broken(self: PythonTable, key: Any) -> Any:
+        return self.shown(key)
+
+    return [Patch(PythonTable, "promote", broken)]
+
+
+@bug("full-cache")
+def no_round_begins() -> list[Patch]:
+    """F1: the keys of evicted values stay for ever."""
+    return [Patch(Rounds, "_is_full", _nothing)]
+
+
+@bug("full-cache")
+def forgotten_keys_stay_in_the_wheel() -> list[Patch]:
+    """I21: the expiry wheel keeps a key that is forgotten, until it would have expired."""
+    return [Patch(Wheel, "discard", _nothing)]
+
+
+@bug("small-replicas")
+def outgrown_replica_is_silent() -> list[Patch]:
+    """F8: a replica stays beyond its limit, and names no member to follow."""
+    return [Patch(MemoryLimits, "_has_too_many_keys", _nothing)]

@@ -1,0 +1,56 @@
+"""Tells the checks what a full replica gives up on purpose: entries forgotten early, late writes, counters (F3 to F7).
+
+The checks of safety excuse exactly these versions. `checks.useful` judges whether they were the right ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import AS_OF, DEAD, STATE, Entry, Key, Version
+from crdtcache.core.exchange.rounds import is_note
+from crdtcache.core.map.lwwmap import LWWMap
+
+__all__ = ["FILLER", "forgotten", "is_unrecorded", "watch"]
+
+FILLER = "page:"
+"""Keys that begin so only fill the cache. Each is written once."""
+
+
+def is_unrecorded(key: Key) -> bool:
+    """Whether the oracle knows no write of `key`: it fills the cache, or belongs to a round."""
+    return key.startswith(FILLER) if key.__class__ is str else is_note(key)
+
+
+def forgotten(held: LWWMap) -> dict[tuple[int, int], int]:
+    """The versions that `held` has forgotten early since its start or its last clock correction, with their `as_of`."""
+    by_start: dict[int, dict[tuple[int, int], int]] = vars(held.horizon).setdefault("watched", {})
+    return by_start.setdefault(held.horizon.born, {})
+
+
+def watch(
+    held: LWWMap, lost: Callable[[list[tuple[int, int]]], None], deleted: Callable[[Key, Version, Entry | None], None]
+) -> None:
+    """Call `lost` with the versions that `held` drops early or refuses, and `deleted` for each dropped counter."""
+    note, refuses, drop_counter = held.horizon.note, held.horizon.refuses, held.drop_counter
+
+    def noted(places: Sequence[int], entries: Sequence[Entry]) -> None:
+        lost([entry[:2] for entry in entries if entry[STATE] != DEAD])
+        forgotten(held).update((entry[:2], entry[AS_OF]) for entry in entries)
+        note(places, entries)
+
+    def refused(key: Key, entry: Entry) -> bool:
+        late = refuses(key, entry)
+        if late:
+            lost([entry[:2]])
+        return late
+
+    def dropped(key: Key, reading: Reading) -> Version:
+        seen = held.table.entries.get(key)
+        version = drop_counter(key, reading)
+        deleted(key, version, seen)
+        return version
+
+    vars(held.horizon).update(note=noted, refuses=refused)
+    vars(held).update(drop_counter=dropped)

@@ -1,0 +1,61 @@
+"""Whether a run is settled: all nodes have one map and one mesh, and none misses a write that another knows."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from crdtcache.core.entry import STAMP
+from crdtcache.core.exchange.rounds import is_note
+from crdtcache.core.replica import Replica
+from sim.checks.ending import equal_maps
+from sim.engine.adapter import SimNode
+
+__all__ = ["disagree_on_time", "latest_round", "unsettled"]
+
+
+def unsettled(nodes: Sequence[SimNode]) -> str:
+    """Why these running nodes are not settled; "" if they are."""
+    origins = {node.replica.origin: node.index for node in nodes if node.replica is not None}
+    for node in nodes:
+        replica = node.replica
+        assert replica is not None
+        if replica.map.clears.pending:
+            return f"n{node.index} is still clearing"
+        now_ms = node.reading().wall_ms
+        if any(is_note(key) and replica.map.table.expiry_of(key) > now_ms for key in replica.table.entries):
+            return f"n{node.index} holds the entries of a round"
+        doubted_ms = replica.map.lapses.doubted_until_ms(node.reading())
+        if any(0 < replica.map.table.expiry_of(key) <= doubted_ms for key in replica.map.lapses.overdue):
+            return f"n{node.index} has expired entries of an old disk, which wait for touches"
+        up = {m.row.origin for m in replica.members.known.values() if m.link is not None}
+        apart = [origins[o] for o in origins if o not in up | {replica.origin} and replica.members.worth(o)]
+        if apart:
+            return f"n{node.index} has no link to n{apart[0]}"
+        late = [n for n in nodes if not _accounts(replica, n)]
+        if late:
+            return f"n{node.index} has not accounted for all that n{late[0].index} knows of"
+        if not replica.report.caught_up():
+            return f"n{node.index} knows that it is missing something, or a session still runs"
+    return "" if equal_maps(nodes) else "maps differ"
+
+
+def latest_round(nodes: Sequence[SimNode]) -> int:
+    """The greatest stamp of the entries of rounds that these nodes hold; 0 if there are none."""
+    tables = [node.replica.table for node in nodes if node.replica is not None]
+    return max((table.entries[key][STAMP] for table in tables for key in table.entries if is_note(key)), default=0)
+
+
+def disagree_on_time(nodes: Sequence[SimNode], limit_ms: int) -> bool:
+    """Whether two nodes can never agree, because one trusts its own clock and the other one had believed a wrong clock.
+
+    Only the simulator has processes that trust their own clock.
+    """
+    times = [node.reading().wall_ms for node in nodes]
+    return any(node.machine.stubborn for node in nodes) and max(times) - min(times) > limit_ms
+
+
+def _accounts(replica: Replica, node: SimNode) -> bool:
+    """Whether a replica has accounted for all writes of a node, and for all that a full one knows of."""
+    assert node.replica is not None
+    reach, lasts = replica.map.context.reach, node.replica.map.context.last.items()
+    return all(reach(origin) >= last for origin, last in lasts if node.full or origin == node.replica.origin)

@@ -1,0 +1,73 @@
+"""Runs a plan of pods as an orchestrator does: it starts a wave of pods, and stops old ones once these are ready.
+
+Wave 0 is the first start. A worker starts `start_ms` after its wave has begun. Each operation goes to a worker that is
+ready, as a load balancer would send it. A wave with another `cluster` must stay unready until the plan's `calm_ms`.
+
+Decision: a deploy reacts to readiness, so it cannot be a list of faults with fixed times. The run ends with the deploy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from sim.checks.base import Check
+from sim.checks.ending import ENDING
+from sim.checks.readiness import ReadyMeansFilled
+from sim.checks.safety import SAFETY
+from sim.engine.plan import Op, Plan
+from sim.engine.pods import Worker
+from sim.engine.timeline import MS, SECOND, Rank
+from sim.engine.world import PlannedWorld
+
+__all__ = ["Deployment"]
+
+_PROBE = 100 * MS
+_SERVES = 1_500 * MS  # the first wave takes writes for so long before the deploy begins
+
+
+class Deployment(PlannedWorld):
+    """A world of workers. Of `checks`, those for fixed sets of nodes are replaced by `ReadyMeansFilled`."""
+
+    def __init__(self, plan: Plan, checks: Sequence[type[Check]] = ()) -> None:
+        super().__init__(plan, [check for check in checks if check not in (*SAFETY, *ENDING)], node=Worker)
+        self.workers = [node for node in self.nodes if isinstance(node, Worker)]
+        self._check = ReadyMeansFilled(self)
+        for worker in self.workers:
+            worker.on_ready = self._check.became_ready
+
+    def phases(self) -> Iterator[int]:
+        """Yields the instants up to which the engine is to be run. Raises the `Violation`, if there is one."""
+        engine, workers = self.engine, self.workers
+        for op in self.plan.ops:
+            engine.at(op.at_us * 1_000, Rank.OPERATION, self._balance, op)
+        engine.at(SECOND, Rank.SAMPLE, self._mark)
+        for number in sorted({worker.machine.wave for worker in workers}):
+            wave = [worker for worker in workers if worker.machine.wave == number]
+            for worker in wave:
+                engine.at(engine.now + worker.machine.start_ms * MS, Rank.FAULT, worker.enter, workers)
+            began = engine.now
+            while not all(worker.ready for worker in wave):
+                if self._check.has_waited(wave, began):
+                    return
+                yield engine.now + _PROBE
+            self.count("wave ready")
+            if not number:
+                yield engine.now + _SERVES
+                continue
+            old = sorted({worker.machine.pod for worker in workers if not (worker.left or worker.machine.wave)})
+            for pod in old[: len({worker.machine.pod for worker in wave})]:
+                for worker in workers:
+                    if worker.machine.pod == pod:
+                        worker.left = True
+                        worker.hand_over()
+        self.calm_at = engine.now
+        self.converged_ms = 0
+        while self._check.lost_keys():
+            yield engine.now + _PROBE
+            self.converged_ms += _PROBE // MS
+
+    def _balance(self, op: Op) -> None:
+        serving = [worker for worker in self.workers if worker.ready and not worker.left]
+        if serving and not self.calm_at:
+            self._operate(serving[op.node % len(serving)], op)
+            self._check.written[op.key] = self.now

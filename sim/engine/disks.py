@@ -1,0 +1,91 @@
+"""The disk of a simulated machine. It survives the process, but not always with everything that was written.
+
+    good    every checkpoint is there
+    late    the checkpoints of up to a second before the end are lost
+    torn    as late, but some entries of the lost checkpoints are there, and the context may be the latest one
+
+Decision: only checkpoints are modelled, not bytes. The tests of `crdtcache.storage` damage real files, and show that a
+torn one is always noticed. Here `whole` says it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import Entry, Key
+from crdtcache.core.map.checkpoint import Accounted, Checkpoint
+from crdtcache.core.map.eviction import Evicted
+from crdtcache.core.replica import Replica
+from sim.engine.rand import Luck
+from sim.engine.timeline import MS
+
+__all__ = ["DISKS", "READ_NS", "SAVE_NS", "SimDisk"]
+
+DISKS = ("good", "late", "torn")
+SAVE_NS = 300 * MS
+READ_NS = 3 * MS  # until the disk gives back an evicted value
+_LATE_MS = 1_000
+
+
+class SimDisk:
+    """The checkpoints of one machine."""
+
+    def __init__(self, kind: str, index: int, luck: Luck) -> None:
+        self._kind = kind
+        self._index = index
+        self._luck = luck
+        self._entries: dict[Key, Entry] = {}
+        self._accounted: Accounted | None = None
+        self._late: list[tuple[int, Checkpoint]] = []  # those that may still be lost
+        self._evicted = Evicted(1_000_000)
+        self._values: dict[Key, Entry] = {}  # the evicted ones, also of earlier versions
+
+    def save(self, replica: Replica, now: int) -> None:
+        """Write what has changed."""
+        self._late.append((now, replica.persistence.checkpoint()))
+        self._values.update(self._evicted.take())
+        while self._late[0][0] < now - _LATE_MS * MS:
+            self._write(self._late.pop(0)[1])
+
+    def evicted(self, key: Key) -> Entry | None:
+        """The last value of `key` that was evicted."""
+        return self._evicted.get(key) or self._values.get(key)
+
+    def _write(self, saved: Checkpoint) -> None:
+        for key, entry in saved.entries.items():
+            if entry is None:
+                self._entries.pop(key, None)
+            else:
+                self._entries[key] = entry
+        self._accounted = saved.accounted
+
+    def load(self, replica: Replica, reading: Reading, now: int, ask: Callable[[Key, bool], object]) -> None:
+        """Give a new process what is left, and begin to note its changes. `ask`: see `Persistence.keep_evicted`."""
+        whole = self._survive(now)
+        self._evicted.take()  # the process ended before these were written
+        replica.persistence.keep_evicted(self._evicted.add, ask)
+        replica.persistence.track()
+        saved = self._accounted
+        mark, stamp = (saved.clear_mark, saved.stamp) if saved is not None else ((0, 0), 0)
+        replica.persistence.restore(self._entries.items(), reading, mark, stamp)
+        if not replica.persistence.account(saved, whole=whole):
+            self._entries, self._accounted = {}, None  # a new file
+            replica.persistence.track()
+
+    def _survive(self, now: int) -> bool:
+        """Lose what the machine had not yet written when it ended. Returns whether the rest belongs together."""
+        late, self._late = self._late, []
+        lost = self._luck.number(8, self._index, now) % (len(late) + 1) if self._kind != "good" else 0
+        for _, saved in late[: len(late) - lost]:
+            self._write(saved)
+        if self._kind != "torn" or not lost:
+            return True
+        for number, (_, saved) in enumerate(late[len(late) - lost :]):
+            kept = {
+                key: entry
+                for place, (key, entry) in enumerate(saved.entries.items())
+                if self._luck.number(9, self._index, now, number << 20 | place) % 2
+            }
+            self._write(Checkpoint(kept, saved.accounted))
+        return False

@@ -1,0 +1,38 @@
+"""The source of a released version, taken from the git history of this checkout."""
+
+from __future__ import annotations
+
+import io
+import subprocess
+import zipfile
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from sim.engine.plan import PlanError
+
+__all__ = ["RELEASES", "NoHistory", "archive"]
+
+RELEASES: Final = {"0.2.0": "ef077741f76cb0fd68f53d771d7fa0d7ff924452"}
+"""The commit of each release that newer nodes must work with."""
+
+_TOP = Path(__file__).resolve().parents[2]
+
+
+class NoHistory(PlanError):
+    """The commit of a release is not here: this is a source distribution or a shallow clone, or git is missing."""
+
+
+@cache
+def archive(release: str) -> zipfile.ZipFile:
+    """The folder `crdtcache` of `release`. Raises `NoHistory`."""
+    commit = RELEASES[release]
+    command = ["git", "archive", "--format=zip", "-0", commit, "crdtcache"]
+    try:
+        done = subprocess.run(command, cwd=_TOP, capture_output=True, check=True)  # noqa: S603 - all words are ours
+    except (OSError, subprocess.CalledProcessError):
+        raise NoHistory(
+            f"release {release} is taken from git, and commit {commit[:7]} is not here: "
+            "use a full clone (`git fetch --unshallow` completes a shallow one)"
+        ) from None
+    return zipfile.ZipFile(io.BytesIO(done.stdout))

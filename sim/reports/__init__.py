@@ -1,0 +1,1 @@
+"""Explaining a run: recordings, pictures, HTML reports and verdicts."""

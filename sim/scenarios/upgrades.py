@@ -1,0 +1,91 @@
+"""Processes of release 0.2.0 beside those of this checkout. These scenarios need the git history."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from sim.engine import workload
+from sim.engine.disks import DISKS
+from sim.engine.faults import SHAPES, flapping, halves
+from sim.engine.plan import Fault, Plan
+from sim.engine.released import RELEASE
+from sim.engine.releases import archive
+from sim.scenarios import find, scenario
+from sim.scenarios.making import make, rng_of
+
+__all__: list[str] = []
+
+_NEVER_MS = 1 << 40
+
+
+@scenario
+def rolling_upgrade(seed: int, nodes: int | None) -> Plan:
+    """The nodes are upgraded from 0.2.0 one by one, across a partition. Then half of them are rolled back."""
+    archive(RELEASE)
+    rng, count = rng_of("rolling-upgrade", seed), nodes or 4
+    faults, machines = [], {}
+    for index in range(count):
+        upgrade_ms = 3_000 + index * 6_000 // count
+        rollback_ms = upgrade_ms + 7_000 if index % 2 else 0
+        faults += [Fault("crash", at, at + rng.randrange(100, 900), (index,)) for at in (upgrade_ms, rollback_ms) if at]
+        machines[index] = {
+            "upgrade_ms": upgrade_ms,
+            "rollback_ms": rollback_ms,
+            "disk": rng.choice(("", *DISKS)),
+            "maxsize": rng.choice((12, None, None)),
+        }
+    cut_ms = rng.randrange(3_000, 12_000)
+    apart = tuple((a, b) for a in range(count) for b in range(count) if a % 2 != b % 2)
+    faults.append(Fault("cut", cut_ms, cut_ms + rng.randrange(500, 4_000), pairs=apart))
+    return make(
+        "rolling-upgrade",
+        seed,
+        nodes=count,
+        regions=2,
+        calm_ms=17_000,
+        faults=faults,
+        count=600,
+        keys=40,
+        large=0.02,
+        mix={**workload.MIX, "fetch": 10},
+        machines=machines,
+    )
+
+
+@scenario
+def beside_the_release(seed: int, nodes: int | None) -> Plan:
+    """The faults and operations of kitchen-sink, while some nodes run 0.2.0: for good, or until they restart."""
+    archive(RELEASE)
+    rng, plan = rng_of("beside-the-release", seed), find("kitchen-sink").draw(seed, nodes)
+    times = [0, _NEVER_MS, *(rng.choice((0, rng.randrange(plan.calm_ms), _NEVER_MS)) for _ in plan.machines[2:])]
+    rng.shuffle(times)
+    machines = tuple(replace(machine, upgrade_ms=ms) for machine, ms in zip(plan.machines, times, strict=False))
+    return plan.but(scenario="beside-the-release", machines=machines)
+
+
+@scenario
+def partial_members(seed: int, nodes: int | None) -> Plan:
+    """Workers of 0.2.0 hold only some keys beside new replicas, and links are lost. They ask for what they miss."""
+    archive(RELEASE)
+    rng, count = rng_of("partial-members", seed), nodes or 5
+    pairs = SHAPES[rng.choice(list(SHAPES))](count, rng) or halves(count, rng)
+    workers, mix = range(2, count), {**workload.MIX, "fetch": 60}
+    # So few that they stay in the shortest log. Beyond its log, a partial member may lose its writes.
+    ops = workload.operations(rng, nodes=workers, start_ms=1_500, end_ms=14_000, count=30, mix=mix)
+    reads = {"fetch": 2, "evict": 1}
+    ops += workload.operations(rng, nodes=workers, start_ms=1_500, end_ms=14_000, count=600, mix=reads)
+    apart = Fault("cut", 2_000, rng.randrange(3_000, 6_000), pairs=((0, 1), (1, 0)))  # each one is behind the other
+    ops += workload.increments(rng, nodes=range(count), start_ms=1_500, end_ms=14_000, count=rng.choice((0, 10)))
+    return make(
+        "partial-members",
+        seed,
+        nodes=count,
+        regions=rng.choice((1, 1, 3)),
+        calm_ms=14_000,
+        writers=range(2),
+        machines={index: {"partial": True, "upgrade_ms": _NEVER_MS} for index in workers},
+        faults=[apart, *flapping(pairs, 6_000, 12_000, rng.randrange(300, 3_000))],
+        ops=ops,
+        mix=mix,
+        tuning={"log_records": rng.choice((32, 200, 2_000))},
+    )

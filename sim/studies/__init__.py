@@ -1,0 +1,1 @@
+"""Measurements: traffic, growth, eviction, and other protocols under the same plan."""

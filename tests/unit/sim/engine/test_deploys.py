@@ -1,0 +1,29 @@
+"""Rolling deploys in the simulator: the rule of readiness holds, and its planted bugs are found."""
+
+from __future__ import annotations
+
+import pytest
+
+from sim import bugs
+from sim.engine.runs import run
+from sim.scenarios import find
+
+pytestmark = pytest.mark.slow
+
+
+def test_no_worker_is_ready_without_the_keys():
+    """In the last seed, all old workers leave just after one of them has written a large value."""
+    results = [run(find("rolling-deploy").draw(seed, None)) for seed in (*range(12), 386)]
+    assert [str(result.violation) for result in results if result.violation] == []
+    assert {result.plan.machines[-1].cluster for result in results} == {"sim", "wrong"}
+
+
+def test_a_joiner_becomes_ready_although_steady_writes_outrun_the_log():
+    assert run(find("rolling-deploy").draw(837, None)).violation is None
+
+
+@pytest.mark.parametrize("bug", ["r1-any-peer-fills", "r2-one-answer-settles-a-seed", "r4-refusal-ignored"])
+def test_a_broken_rule_is_found(bug):
+    with bugs.planted(bug):
+        found = next(filter(None, (run(find("rolling-deploy").draw(seed, None)).violation for seed in range(20))))
+    assert found.invariant == "R1"

@@ -1,0 +1,20 @@
+"""The verdict on the faults of a run, in words."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from sim.engine.userfile import read_toml
+from sim.reports.record import record
+from sim.reports.verdict import verdict
+
+EXAMPLE = Path(__file__).resolve().parents[4] / "sim/examples/three-regions.toml"
+
+
+def test_the_verdict_depends_on_the_target_and_names_regions():
+    recording = record(read_toml(EXAMPLE, seed=1))
+    good, late = verdict(recording, target_ms=5_000), verdict(recording, target_ms=1)
+    assert (good.good, late.good) == (True, False)
+    assert repr(late).startswith("The target of 1 ms is MISSED.\n")
+    assert len(good.lines) == 4, "faults that overlap are one outage"
+    assert "8 s to 23 s: cut (frankfurt-singapore, singapore-virginia), crash (n1 in virginia)\n" in good.lines[1]

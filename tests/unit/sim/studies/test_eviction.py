@@ -1,0 +1,16 @@
+"""Nodes that have no room for all values."""
+
+from __future__ import annotations
+
+from sim.studies.eviction import crowd, draw, hits
+
+
+def test_a_small_node_keeps_the_versions_of_all_keys_and_agrees():
+    assert crowd(keys=200, room=50) == {"large": (200, 0, True), "small": (50, 150, True)}
+
+
+def test_more_memory_finds_more_and_both_policies_beat_first_in_first_out():
+    few, many = found = hits([10, 50], keys=500, lookups=5_000)
+    assert few.lru < many.lru
+    assert all(one.fifo < one.lru < one.sieve < one.best for one in found)
+    assert "% of the lookups" in str(draw(found))

@@ -1,0 +1,540 @@
+"""Every invariant can fail: a forged state makes it, and the report says where."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from crdtcache.core.clock import Clock
+from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, dead_entry, live_entry
+from crdtcache.core.exchange.pruning import prune
+from crdtcache.core.outcome import Change
+from sim.checks.base import Check, Violation
+from sim.checks.counters import Counted, KeptLease
+from sim.checks.ending import ENDING, Arrived, Bounded, Converges, Digests, NothingLost, Quiet
+from sim.checks.followers import FOLLOWERS
+from sim.checks.forgotten import NoOlderWrite
+from sim.checks.oracle import Oracle, Write
+from sim.checks.pruning import Prunes
+from sim.checks.refilled import Refilled
+from sim.checks.safety import (
+    SAFETY,
+    Acknowledged,
+    Covered,
+    Expiry,
+    FreshLoads,
+    Monotonic,
+    NoResurrection,
+    NoThinAir,
+    Stamps,
+)
+from sim.checks.touches import Touched
+from sim.checks.upkeep import FrameAge, Readable, Stalled, StaysForgotten
+from sim.checks.useful import Flat, KeptInUse, Outgrown
+from sim.checks.verdicts import Verdicts, bound_ms
+from sim.engine.plan import Op
+from sim.engine.runs import run
+from sim.engine.timeline import MS
+from sim.engine.world import PlannedWorld
+from sim.scenarios import find
+from sim.scenarios.making import make
+
+
+@pytest.fixture
+def world() -> PlannedWorld:
+    """Two nodes that share `k` and have both deleted `gone`."""
+    ops = (
+        Op(2_000_000, 0, "put", "k", "v"),
+        Op(2_000_000, 0, "put", "gone", "old"),
+        Op(2_500_000, 1, "delete", "gone"),
+        Op(2_600_000, 0, "put", "brief", "v", 3_000),
+    )
+    world = PlannedWorld(make("test", 0, nodes=2, calm_ms=4_000, count=0, ops=ops))
+    world.prepare()
+    world.engine.run(3_000 * MS)
+    for check in world.checks:
+        check.sample()
+    return world
+
+
+def expect(name: str, call, *arguments) -> None:
+    with pytest.raises(Violation) as caught:
+        call(*arguments)
+    assert caught.value.invariant == name
+    assert name in str(caught.value)
+
+
+def forge(world: PlannedWorld, node: int, key: str, entry) -> None:
+    replica = world.nodes[node].replica
+    held = replica.table.entries.get(key)
+    replica.map.replace(key, entry, held, world.nodes[node].reading(), remote=True)
+
+
+def check(world: PlannedWorld, kind: type[Check]) -> Check:
+    return next(c for c in world.checks if type(c) is kind)
+
+
+def test_a_value_in_use_that_is_lost(world):
+    kept, node = check(world, KeptInUse), world.nodes[0]
+    kept.used(node, "never found", found=False)
+    kept.used(node, "k", found=True)
+    expect("I20", lambda: kept.used(node, "k", found=False))
+
+
+def test_a_replica_beyond_its_limit_that_names_no_member_to_follow(world):
+    check(world, Outgrown).final()
+    world.nodes[0].replica.table.budget.max_bytes = 100
+    expect("F8", check(world, Outgrown).final)
+
+
+def test_an_older_write_in_the_place_of_a_forgotten_one():
+    ops = (Op(2_000_000, 0, "put", "k", "old"), Op(3_100_000, 0, "put", "k", "new"))
+    world = PlannedWorld(make("test", 0, nodes=2, calm_ms=4_000, count=0, ops=ops))
+    world.prepare()
+    world.engine.run(3_000 * MS)
+    held = world.nodes[1].replica.map
+    old = held.table.entries["k"]
+    world.engine.run(3_500 * MS)
+    held.horizon.note([0], [held.table.entries["k"]])
+    check(world, NoOlderWrite).sample()
+    forge(world, 1, "k", old)
+    expect("I22", check(world, NoOlderWrite).sample)
+
+
+def test_a_container_that_grows(world):
+    check(world, Flat).final()
+    world.nodes[0].replica.map.lapses.overdue.update(dict.fromkeys(range(100), 0))
+    expect("I21", check(world, Flat).final)
+
+
+def test_frames_that_are_too_old(world):
+    limit = world.tuning.max_frame_age_ms
+    check(world, FrameAge).took(world.nodes[0], limit * MS)
+    expect("age", check(world, FrameAge).took, world.nodes[0], 2 * limit * MS)
+
+
+def test_a_link_given_up_with_its_frames_unread(world):
+    check(world, Stalled).gave_up(world.nodes[0], 250 * MS)
+    expect("I12", check(world, Stalled).gave_up, world.nodes[0], 251 * MS)
+    world.nodes[0].service_ns = 3 * MS
+    check(world, Stalled).gave_up(world.nodes[0], 265 * MS)
+    expect("I12", check(world, Stalled).gave_up, world.nodes[0], 266 * MS)
+
+
+def test_only_frames_count_as_unread(world):
+    node, connection = world.nodes[0], next(iter(world.nodes[0]._links.values()))
+    node.pause()
+    node.post(node.limit, 100)
+    world.engine.now += 300 * MS
+    assert node._unread() == 0
+    node.post(node.arrived, connection, b"", 0)
+    world.engine.now += 200 * MS
+    assert node._unread() == node._unread(connection) == 200 * MS
+
+
+def test_the_dead_that_come_back(world):
+    dead = world.nodes[0].replica.table.entries["gone"]
+    world.engine.run(9_000 * MS)
+    forge(world, 0, "gone", dead)
+    expect("I14", check(world, StaysForgotten).sample)
+
+
+def test_resurrection(world):
+    seen = world.oracle.removals["gone"][0].seen
+    forge(world, 0, "gone", live_entry(*seen, 0, "old"))
+    expect("I3", check(world, NoResurrection).sample)
+
+
+def test_what_nobody_wrote(world):
+    held = world.nodes[0].replica.table.entries["k"]
+    forge(world, 0, "k", (*held[:VALUE], "w"))
+    expect("I4", check(world, NoThinAir).sample)
+    forge(world, 0, "k", live_entry(1, 2, 0, "v"))
+    expect("I4", check(world, NoThinAir).sample)
+
+
+def test_a_load_that_hides_what_changed_meanwhile(world):
+    watch, node = check(world, FreshLoads), world.nodes[0]
+    loaded = live_entry(world.nodes[0].replica.map.clock.last + 1, 9, 0, "old", as_of=1)
+    began = Write(loaded[:2], "load", "k", "old", 0, 1, at=world.now, seen=None, as_of=1, began=1 * MS)
+    world.oracle.wrote(began)
+    watch.wrote(node, began)
+    watch.sample()  # the newer one is shown
+    forge(world, 0, "k", loaded)
+    expect("I17", check(world, FreshLoads).sample)
+
+
+def test_accounted(world):
+    forge(world, 1, "k", None)
+    expect("I6", check(world, Covered).sample)
+
+
+def test_an_old_write_that_was_told_to_be_dead_is_not_kept(world):
+    """The delete was stamped by a fast clock, and looked younger than it was."""
+    put = world.oracle.winner("k")
+    delete = replace(put, version=(put.version[0] + (60_000 << 16), 1), kind="delete", seen=put.version)
+    world.oracle.wrote(delete)
+    held = world.nodes[1].replica.table.entries["k"]
+    forge(world, 1, "k", None)
+    expect("I6", check(world, Covered).sample)
+    forge(world, 1, "k", held)
+    world.engine.run(world.now + world.tuning.min_dead_age_ms * MS)
+    forge(world, 1, "k", None)
+    check(world, Covered).sample()
+
+
+def test_what_a_peer_is_believed_to_have(world):
+    one, other = (node.replica for node in world.nodes)
+    one.receipts.known_of(other.origin)[one.origin] = 1 + other.map.context.frontier[one.origin]
+    expect("I5", check(world, Acknowledged).sample)
+
+
+def test_stamps_that_repeat(world):
+    write = world.oracle.winner("k")
+    expect("I7", check(world, Stamps).wrote, world.nodes[0], write)
+
+
+def test_a_frontier_beyond_the_drift(world):
+    world.nodes[0].replica.map.context.frontier[5] = (world.unix_ms + 5_000) << 16
+    expect("I7", check(world, Stamps).sample)
+
+
+def test_dead_before_its_time(world):
+    held = world.nodes[0].replica.table.entries["brief"]
+    forge(world, 0, "brief", (*held[:STATE], DEAD, None))
+    expect("I10", check(world, Expiry).sample)
+
+
+def test_dead_without_a_reason(world):
+    held = world.nodes[1].replica.table.entries["k"]
+    forge(world, 1, "k", (*held[:STATE], DEAD, None))
+    expect("I10", check(world, Expiry).sample)
+
+
+def test_dead_by_a_lease_that_everybody_knows_to_be_replaced():
+    ops = (Op(2_000_000, 0, "put", "k", "v", 2_000), Op(2_500_000, 1, "touch", "k", "", 60_000))
+    for seconds, what in ((5, None), (11, "I10")):
+        world = PlannedWorld(make("test", 0, nodes=2, calm_ms=20_000, count=0, ops=ops))
+        world.prepare()
+        world.engine.run(seconds * 1_000 * MS)
+        held = world.nodes[0].replica.table.entries["k"]
+        forge(world, 0, "k", (*held[:STATE], DEAD, None))
+        if what is None:  # a frame that does not know of the touch may still have been on its way
+            check(world, Expiry).sample()
+        else:
+            expect(what, check(world, Expiry).sample)
+
+
+def test_served_after_its_time(world):
+    node = world.nodes[0]
+    entry = live_entry(1, 2, node.reading().wall_ms - 1, "v")
+    expect("I10", check(world, Expiry).read, node, "k", entry, node.reading())
+
+
+def test_reads_that_go_back(world):
+    node, watch = world.nodes[0], check(world, Monotonic)
+    watch.changed(node, Change("set", "k", live_entry(9, 1, 0, "new"), None, remote=True))
+    old = live_entry(8, 1, 0, "old")
+    expect("I13", watch.read, node, "k", old, node.reading())
+    lapsed = replace(world.oracle.winner("k"), version=(10, 2), leases=[(10, 2, world.unix_ms - 1)])
+    world.oracle.wrote(lapsed)
+    watch.read(node, "k", old, node.reading())  # what was shown before had been beaten by what has lapsed since
+
+
+def test_digests_that_lie(world):
+    digest = world.nodes[0].replica.map.table.digest
+    digest.sums[7] += 1
+    expect("I2", check(world, Digests).final)
+
+
+def test_lost_values_and_values_from_nowhere(world):
+    world.engine.run(7_000 * MS)
+    for node in (0, 1):
+        forge(world, node, "k", None)
+    expect("I4", check(world, NothingLost).final)
+    for node in (0, 1):
+        forge(world, node, "k", live_entry(world.nodes[0].replica.map.clock.last, 5, 0, "x"))
+    expect("I4", check(world, NothingLost).final)
+
+
+def test_an_own_delete_that_is_forgotten_is_no_loss(world):
+    world.engine.run(9_000 * MS)
+    assert "gone" not in world.nodes[0].replica.table.entries
+    check(world, NothingLost).final()
+
+
+def test_an_older_value_does_not_come_back_after_a_newer_one_that_expired_unheard(world):
+    world.engine.run(7_000 * MS)
+    oracle, put = world.oracle, world.oracle.winner("k")
+    stamp, origin = put.version
+    for node in (0, 1):
+        forge(world, node, "k", live_entry(*put.version, 0, put.value))
+    newer = replace(put, version=(stamp + 1, origin))
+    expired = replace(put, version=(stamp + 2, 77), process=put.process + 1, leases=[(stamp + 2, 77, 1)])
+    oracle.wrote(newer), oracle.wrote(expired)
+    expect("I4", check(world, NothingLost).final)
+
+
+@pytest.mark.parametrize("held", [False, True])
+def test_a_write_that_a_fast_clock_had_beaten_is_lost_only_where_somebody_still_held_it(world, held):
+    world.engine.run(7_000 * MS)
+    oracle, put = world.oracle, world.oracle.winner("k")
+    stamp, origin = put.version
+    fast, beaten, again = ((stamp + after, origin) for after in (5_000 << 16, 10, 5))
+    oracle.wrote(replace(put, version=fast))
+    oracle.wrote(replace(put, version=beaten))
+    entry = live_entry(*again, 0, "v")
+    oracle.stamp_again(fast, entry, (put.node, put.process), {beaten} if held else ())
+    for node in (0, 1):
+        forge(world, node, "k", entry)
+    if held:
+        expect("I4", check(world, NothingLost).final)
+    else:
+        check(world, NothingLost).final()
+
+
+def test_bounds(world):
+    world.nodes[0].replica.map.context.frontier.update(dict.fromkeys(range(5), 1))
+    expect("I8", check(world, Bounded).sample)
+
+
+def test_a_row_of_somebody_connected_that_is_pruned(world):
+    prunes = check(world, Prunes)
+    prunes._never = False
+    prunes.sample()
+    here, there = (node.replica for node in world.nodes[:2])
+    prune(here.map, [], here.map.clock.last, [])
+    prunes.sample()
+    assert not world.oracle.waived, "all is known here"
+    unheard = (here.map.clock.last + 1, 77)
+    world.oracle.wrote(replace(world.oracle.winner("k"), version=unheard))
+    prune(here.map, [], unheard[0], [])
+    prunes.final()
+    assert world.oracle.waived == {unheard}, "also what was pruned since the last sample"
+    prune(here.map, [there.origin], 1, [])
+    expect("I8", prunes.sample)
+
+
+def test_a_write_below_the_mark_of_another_node_may_be_lost(world):
+    """A clock 30 s behind, where rows are pruned after 8 s."""
+    put, other = world.oracle.winner("k"), world.nodes[1].replica.map.context
+    other.prune_mark = 100
+    for stamp, waived in ((101, set()), (100, {(100, 77)})):
+        check(world, Prunes).wrote(world.nodes[0], replace(put, version=(stamp, 77)))
+        assert world.oracle.waived == waived
+
+
+def test_the_dead_that_stay(world):
+    for queue in ("lapsed", "deleted"):
+        held = world.nodes[0].replica.map
+        getattr(held.tombstones, queue).update(dict.fromkeys(held.table.entries, -(10**12)))
+        with_a_share = queue == "deleted"
+        if with_a_share:
+            held.tombstones.lapsed.clear()
+            check(world, Bounded).sample()
+            check(world, Bounded)._tuning = replace(world.tuning, dead_share=0.001)
+        check(world, Bounded).sample()  # there may have been no room for their dots until now
+        expect("I8", check(world, Bounded).sample)
+
+
+def test_noise_when_all_agree(world):
+    quiet = check(world, Quiet)
+    quiet.converged()
+    world.nodes[0].replica._state.counts["entries_sent"] += 1
+    expect("I14", quiet.final)
+
+
+def test_the_dead_that_are_collected_meanwhile_may_cross_once(world):
+    quiet = check(world, Quiet)
+    quiet.converged()
+    quiet._dead[0].add((1, 2))
+    world.nodes[0].replica._state.counts["entries_sent"] += 1
+    quiet.final()
+    world.nodes[0].replica._state.counts["entries_sent"] += 1
+    expect("I14", quiet.final)
+
+
+def test_a_gap_that_is_wanted_while_rows_are_pruned(world):
+    quiet, (writer, other) = check(world, Quiet), (node.replica for node in world.nodes)
+    quiet.converged()
+    other.map.context.prune_mark = 1
+    other._state.gaps.want(writer.origin, 1 << 62, 0)
+    expect("I14", quiet.final)
+
+
+def test_a_gap_that_is_wanted_although_nothing_has_expired_meanwhile(world):
+    quiet = check(world, Quiet)
+    quiet.converged()
+    world.nodes[0].replica._state.gaps.want(77, 1, 0)
+    expect("I14", quiet.final)
+    forge(world, 0, "k", dead_entry(1, 2))
+    quiet.final()
+
+
+def test_a_frame_that_a_peer_cannot_read(world):
+    readable = check(world, Readable)
+    readable.sample()
+    world.nodes[0].replica._state.counts["frames_bad"] += 1
+    expect("I15", readable.sample)
+
+
+def test_a_counter_that_misses_an_increment(world):
+    counted, version = check(world, Counted), world.nodes[0].replica.table.entries["k"][:2]
+    counted.final()
+    counted.wrote(world.nodes[0], Write(version, "incr", "(b'count', 'hits', 7)", "1", 0, 1, at=world.now, seen=None))
+    expect("I18", counted.final)
+
+
+def test_a_register_that_loses_the_lease_of_a_touch(world):
+    kept, node = check(world, KeptLease), world.nodes[0]
+    held, reading = node.replica.map, node.reading()
+    held.counters.add("hits", 1, 0, reading)
+    register = held.counters.counting["hits"]
+    untouched = held.table.entries[register]
+    kept.sample()
+    held.touch("hits", reading.wall_ms + 60_000, reading)
+    kept.sample()
+    held.replace(register, untouched, held.table.entries[register], reading, remote=True)
+    expect("I18", kept.sample)
+
+
+def test_an_increment_may_miss_if_its_process_was_forgotten_before_any_node_had_heard_of_it(world):
+    counted, version = check(world, Counted), world.nodes[0].replica.table.entries["k"][:2]
+    counted.wrote(world.nodes[0], Write(version, "incr", "(b'count', 'hits', 7)", "1", 0, 1, at=world.now, seen=None))
+    world.oracle.waived.add(version)
+    counted.final()
+
+
+def test_a_large_value_that_is_on_its_way_for_ever(world):
+    replica = world.nodes[0].replica
+    held = replica.table.entries["k"]
+    forge(world, 0, "k", (*held[:STATE], GHOST, (100_000, 1)))
+    check(world, Arrived).final()
+    replica.map.large.awaited["k"] = held[:2]
+    expect("L3", check(world, Arrived).final)
+
+
+def test_a_value_that_came_without_its_write_and_is_never_fetched(world):
+    held = world.nodes[0].replica.table.entries["k"]
+    forge(world, 0, "k", (*held[:STATE], GHOST, None))
+    refilled = check(world, Refilled)
+    world.nodes[0].machine = replace(world.nodes[0].machine, listening=True)
+    expect("E9", refilled.final)
+    refilled.changed(world.nodes[0], Change("evicted", "k", held, held, remote=False))
+    refilled.final()
+
+
+def test_an_entry_that_was_touched_in_time_and_is_gone(world):
+    replica = world.nodes[0].replica
+    world.nodes[0].operate("touch", "k", "", 60_000)
+    check(world, Touched).final()
+    forge(world, 1, "k", dead_entry(*replica.table.entries["k"][:2]))
+    expect("D3", check(world, Touched).final)
+
+
+def test_not_converged(world):
+    forge(world, 1, "k", dead_entry(1, 2))
+    assert world.unsettled() == "maps differ"
+    assert "shows nothing" in str(Converges(world).failure())
+
+
+def test_every_check_is_made_to_fail_here():
+    text = Path(__file__).read_text()
+    kinds = [kind for kind in (*SAFETY, *ENDING) if kind not in FOLLOWERS]  # `test_followers` has those
+    assert [kind.__name__ for kind in kinds if f", {kind.__name__})" not in text] == []
+
+
+def test_an_exception_of_the_core_is_a_violation(monkeypatch):
+    def broken(self, wall_ms, above=0):
+        raise ZeroDivisionError("planted")
+
+    monkeypatch.setattr(Clock, "issue", broken)
+    result = run(find("calm-sea").draw(0, 2))
+    assert result.violation.invariant == "raised"
+    assert "ZeroDivisionError: planted" in str(result.violation)
+
+
+class TestOracle:
+    def write(self, version, **more) -> Write:
+        given = {"kind": "put", "key": "k", "value": "", "node": 0, "process": 1, "at": 0, "seen": None, **more}
+        return Write(version, **given)
+
+    def test_the_greatest_version_wins_whatever_the_order(self):
+        oracle = Oracle()
+        for stamp in (5, 9, 7):
+            oracle.wrote(self.write((stamp, 1)))
+        assert oracle.winner("k").version == (9, 1)
+        assert oracle.winner("other") is None
+
+    def test_what_a_delete_had_seen(self):
+        delete = self.write((9, 1), kind="delete", seen=(7, 3), frontier={2: 5})
+        assert delete.had_seen((7, 3))
+        assert delete.had_seen((5, 2))
+        assert not delete.had_seen((6, 2))
+        assert not delete.had_seen((10, 3))
+
+    def test_who_is_set_back_takes_back_what_nobody_has_believed(self):
+        """Its clear was on its way still, and stood with all the others in the end."""
+        for believed, winner in ((False, (5, 1)), (True, (7, 1))):
+            oracle = Oracle()
+            for stamp in (5, 7):
+                oracle.wrote(self.write((stamp, 1)))
+            oracle.cleared((8, 1), 0, 1)
+            oracle.take_back(1, 6, (4, 3), lambda _, believed=believed: believed, {(5, 1), (7, 1)})
+            assert oracle.clears == [((8, 1), 0, 1), ((4, 3), 0, 1)]
+            assert oracle.taken_back == [(8, 1)]
+            assert oracle.winner("k").version == winner
+            assert oracle.waived == ({(7, 1)} if believed else set()), "who believed it may be gone"
+
+    def test_a_clear_of_another_node_moves_as_well_and_what_it_had_cleared_stays_gone(self):
+        """A node had believed the clear of a fast clock, and then corrected its own."""
+        oracle = Oracle()
+        for stamp in (3, 5, 6):
+            oracle.wrote(self.write((stamp, 1)))
+        oracle.cleared((9, 2), 1, 1)
+        oracle.take_back(1, 7, (4, 3), lambda _: False, {(6, 1)})
+        assert oracle.clears == [((9, 2), 1, 1), ((4, 3), 1, 1)]
+        assert not oracle.taken_back, "its writer still holds it"
+        assert oracle.waived == {(5, 1)}, "3 lies below the mark, 6 is still held"
+
+    def test_a_clear_that_was_not_believed_stays(self):
+        oracle = Oracle()
+        oracle.wrote(self.write((5, 1)))
+        oracle.cleared((2, 1), 0, 1)
+        oracle.cleared((9, 2), 1, 1)
+        oracle.take_back(1, 7, (2, 1), lambda _: False, ())
+        assert len(oracle.clears) == 2
+        assert not oracle.waived
+
+    def test_leases(self):
+        oracle = Oracle()
+        write = self.write((5, 1))
+        write.leases.append((5, 1, 1_000))
+        oracle.wrote(write)
+        oracle.touched((5, 1), 8, 2, 3_000)
+        assert write.expires_ms() == 3_000
+        assert write.may_lapse_by(1_000)
+        assert not write.may_lapse_by(999)
+
+
+def test_i12_somebody_well_held_to_be_gone(world):
+    verdicts = check(world, Verdicts)
+    here, there = world.nodes
+    expect("I12", verdicts.judged, here, there.replica.origin, "down", 0)
+    verdicts.judged(here, 12345, "down", 0)
+    member = here.replica.members.known[there.replica.origin]
+    verdicts.final()
+    member.claim = member.claim._replace(standing=2)
+    expect("I12", verdicts.final)
+
+
+def test_i12_somebody_gone_held_to_be_alive(world):
+    verdicts = check(world, Verdicts)
+    there = world.nodes[1]
+    verdicts.sample()
+    there.stop()
+    verdicts.final()
+    world.engine.now += (bound_ms(world) + 1) * MS
+    expect("I12", verdicts.final)

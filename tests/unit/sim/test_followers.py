@@ -1,0 +1,41 @@
+"""Each check of followers finds the planted bug of its rule. `search/test_sweep` runs the scenarios without a bug."""
+
+from __future__ import annotations
+
+import pytest
+
+from sim.bugs import BUGS, planted
+from sim.checks import followers
+from sim.checks.ending import NothingLost
+from sim.checks.safety import Stamps
+from sim.engine.runs import run
+from sim.scenarios import find
+
+FOUND_BY = {
+    "pending-writes-are-not-merged": followers.Mirrors,
+    "relayed-writes-are-not-logged": NothingLost,
+    "tombstones-wait-for-members-only": NothingLost,
+    "late-values-are-stored": followers.NeverLate,
+    "all-values-count-as-late": followers.NeverLate,
+    "applied-counts-as-safe": followers.Safe,
+    "increments-are-sent-again": followers.CountedOnce,
+    "leases-never-end": followers.WithinLease,
+    "followers-are-not-waited-for": followers.Shown,
+    "origins-are-lent-while-in-use": Stamps,
+    "second-stream-is-not-attached": followers.Understood,
+    "hits-of-followers-are-no-use": followers.StaysInUse,
+    "heirs-are-not-waited-for": followers.Inherited,
+    "dropped-keys-stay-noted": followers.Tidy,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("bug", "check"), FOUND_BY.items())
+def test_a_planted_bug_is_found(bug, check):
+    with planted(bug):
+        results = (run(find(BUGS[bug].scenarios[0]).draw(seed, None), [check]) for seed in range(20))
+        assert next(result.violation.invariant for result in results if result.violation) == check.name
+
+
+def test_every_check_has_a_bug_to_find():
+    assert {*followers.FOLLOWERS} <= {*FOUND_BY.values()}
