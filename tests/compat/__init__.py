@@ -1,0 +1,1 @@
+"""Released versions beside this one: their interface, their data folders and their running nodes."""

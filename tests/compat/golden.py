@@ -1,0 +1,44 @@
+"""Writes the golden files of a release into `data/`: `python -m tests.compat.golden 0.2.0`. Run it once per release.
+
+`closed` is the folder of a single node that was closed. `killed` is that of a member of a cluster that got its entries
+from a peer and was killed, so it has a write-ahead log. Both have more values than their memory held.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from sim.engine.releases import archive
+from tests.compat.release import DATA, output
+from tests.compat.service import Service, running
+
+SETTINGS = {"cluster": "golden", "maxsize": 100}
+WRITTEN_AT = 1_735_689_600  # long ago, so the folders are old whenever a test opens them
+
+
+def write(release: str, tree: Path) -> None:
+    archive(release).extractall(tree)
+    (DATA / f"rows-{release}.txt").write_text(output(tree, "rows"))
+    with running(tree, path=str(tree / "closed"), clock=WRITTEN_AT, **SETTINGS) as alone:
+        alone("contents.fill(node)")
+    with running(tree, cluster="golden", clock=WRITTEN_AT) as peer:
+        peers = [peer("node.status()['address']")]
+        member = Service(tree, peers=peers, path=str(tree / "killed"), clock=WRITTEN_AT, **SETTINGS)
+        assert member("node.wait_ready(60, min_peers=1)")
+        peer("contents.fill(node)")
+        assert peer("node.wait_replicated(timeout=60).ok")
+        faults = member("contents.faults(node)")
+        assert not faults, faults
+        time.sleep(3)  # it saves twice a second
+        member.kill()
+    for name in ("closed", "killed"):
+        shutil.make_archive(str(DATA / f"{name}-{release}"), "zip", tree / name)
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as folder:
+        write(sys.argv[1], Path(folder).resolve())

@@ -1,0 +1,79 @@
+"""What a release has stored opens whole, and the disk format changes only on purpose."""
+
+from __future__ import annotations
+
+import shutil
+
+import msgpack
+import pytest
+
+from crdtcache import Node
+from crdtcache.core.content import announced
+from crdtcache.core.entry import GHOST
+from crdtcache.storage.records import decode_accounted, decode_changes, encode_accounted, encode_changes
+from tests.compat import contents
+from tests.compat.golden import SETTINGS
+from tests.compat.release import DATA
+from tests.compat.rows import CHANGES, CONTEXT
+from tests.compat.service import running
+
+GOLDEN = {name: bytes.fromhex(row) for name, row in map(str.split, (DATA / "rows-0.2.0.txt").read_text().splitlines())}
+
+
+def typed(changes):
+    """`Packed` equals `bytes`, and True equals 1."""
+    return [(key, entry, entry and type(entry[-1])) for key, entry in changes]
+
+
+def opened(folder, **settings):
+    return Node(listen="127.0.0.1:0", control=False, path=folder, **SETTINGS | settings)
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_a_golden_row_is_read_and_written_byte_for_byte(name):
+    assert typed(decode_changes(GOLDEN[name], 1_000)) == typed(CHANGES[name])
+    assert encode_changes(CHANGES[name]) == GOLDEN[name]
+
+
+def test_the_golden_context_is_read_and_written_with_its_fields_in_place():
+    assert decode_accounted(GOLDEN["context"]) == CONTEXT
+    fields = msgpack.unpackb(GOLDEN["context"])
+    assert msgpack.unpackb(encode_accounted(CONTEXT))[: len(fields)] == fields
+
+
+def test_items_that_a_later_release_appends_are_ignored():
+    row = msgpack.unpackb(GOLDEN["mixed"])
+    for items in (row[1][4], row[1], row[2], row):
+        items.append("later")
+    assert decode_changes(msgpack.packb(row), 1_000) == CHANGES["mixed"]
+
+
+def test_a_value_above_a_lowered_limit_becomes_a_ghost():
+    [(_, entry)] = CHANGES["encoded"]
+    assert decode_changes(GOLDEN["encoded"], 1) == [("a", (*entry[:6], GHOST, announced(entry[7])))]
+
+
+@pytest.mark.parametrize("row", [b"", b"\xc1", b"\x01", GOLDEN["context"], GOLDEN["mixed"][:-1]], ids=range(5))
+def test_other_bytes_are_refused(row):
+    with pytest.raises(ValueError):  # noqa: PT011 - the words are those of msgpack
+        decode_changes(row, 1_000)
+
+
+@pytest.mark.parametrize("maxsize", [SETTINGS["maxsize"], None])
+@pytest.mark.parametrize("packed", sorted(DATA.glob("*.zip")), ids=lambda path: path.stem)
+def test_a_released_data_folder_opens_whole(packed, maxsize, tmp_path):
+    shutil.unpack_archive(packed, tmp_path)
+    assert any((tmp_path / "evicted").iterdir()), "the folder should have large evicted values"
+    for _ in range(2):  # the second time as this version has left it
+        with opened(tmp_path, maxsize=maxsize) as node:
+            assert contents.faults(node) == []
+            assert not (tmp_path / "aside.db").exists()
+
+
+@pytest.mark.slow
+def test_the_release_opens_a_folder_of_this_version(released, tmp_path):
+    with opened(tmp_path) as node:
+        contents.fill(node)
+    with running(released, path=str(tmp_path), **SETTINGS) as rolled_back:
+        assert rolled_back("contents.faults(node)") == []
+    assert not (tmp_path / "aside.db").exists()

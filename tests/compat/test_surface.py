@@ -1,0 +1,34 @@
+"""The public interface only grows: `data/surface.txt` lists what releases have offered."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.compat.release import TOP, output
+from tests.compat.surface import LIST, arguments, missing
+
+
+def test_everything_that_was_released_is_still_offered():
+    assert missing(LIST.read_text().splitlines(), output(TOP, "surface").splitlines()) == []
+
+
+@pytest.mark.slow
+def test_no_line_of_the_release_was_taken_off_the_list(released):
+    assert missing(output(released, "surface").splitlines(), LIST.read_text().splitlines()) == []
+
+
+@pytest.mark.parametrize(
+    ("changed", "broken"),
+    [
+        (lambda key, ttl=0, *, local=False, new=0: 0, []),
+        (lambda key=0, ttl=0, local=False: 0, []),
+        (lambda key, life=0, *, local=False: 0, ["f(ttl #2)", "f(ttl)"]),
+        (lambda key, new=0, ttl=0, *, local=False: 0, ["f(ttl #2)"]),
+        (lambda key, *, ttl=0, local=False: 0, ["f(ttl #2)"]),
+        (lambda key, ttl=0, *, local: 0, ["f requires (key)"]),
+        (lambda key, ttl=0, *, local=False, new: 0, ["f requires (key)"]),
+    ],
+    ids=["added", "relaxed", "renamed", "moved", "keyword only", "default removed", "new and required"],
+)
+def test_which_changes_of_a_signature_are_breaks(changed, broken):
+    assert missing(arguments("f", lambda key, ttl=0, *, local=False: 0), arguments("f", changed)) == broken
