@@ -1,4 +1,4 @@
-"""The scoreboard: `python -m tests.bench [SECTION ...] [--quick] [--json FILE]`."""
+"""The scoreboard: `python -m tests.bench [SECTION ...] [--headline] [--quick] [--json FILE]`."""
 
 from __future__ import annotations
 
@@ -13,18 +13,25 @@ from itertools import groupby
 from pathlib import Path
 from time import monotonic
 
+from crdtcache.native import describe
 from tests.bench.goals import GOALS
 from tests.bench.measure import OURS, Figure, Unsupported
 
 SECTIONS = {
-    "local": "time of a call, without peers",
+    "local": "calls without a ttl, 100,000 keys",
+    "calls": "everyday calls with a ttl, 50,000 keys",
     "replication": "writes and one peer, on loopback",
     "bootstrap": "time until a new peer has all entries",
     "memory": "memory beside key and value",
+    "features": "a node in use, beside a plain one",
+    "fallback": "the Python table, beside release 0.2.0",
     "repair": "bytes until two nodes are equal again",
+    "frameworks": "Django's cache with two workers",
     "hits": "lookups that miss, with room for some of 20,000 keys",
+    "tags": "hits with three tags, and invalidations",
 }
-PEERS = ("cachebox", "cachetools", "diskcache", "libcachesim", "nats-py", "pysyncobj", "redis", "theine")
+HEADLINE = ("calls", "replication", "bootstrap", "memory", "features", "fallback")
+PEERS = ("cachebox", "cachetools", "diskcache", "libcachesim", "moka-py", "nats-py", "pysyncobj", "redis", "theine")
 
 
 def versions() -> Iterator[str]:
@@ -65,15 +72,21 @@ def table(title: str, figures: Iterable[Figure]) -> Iterator[str]:
         yield f"{peer}: {error}"
 
 
-def verdicts(figures: Iterable[Figure]) -> Iterator[str]:
-    """A line for each goal that was measured."""
-    ratios = {(figure.measured, figure.peer): figure.ratio for figure in figures}
-    measured = {goal: ratio for goal in GOALS if (ratio := ratios.get(goal)) is not None}
-    yield f"\n{f'{len(measured)} of {len(GOALS)} goals':42}{'against':>12}{'ratio':>12}{'must':>12}{'aim':>12}"
-    for (name, peer), ratio in measured.items():
-        must, aim = GOALS[name, peer]
-        word = "missed" if ratio > must else "aim" if ratio <= aim else "must"
-        yield f"{name:42}{peer:>12}{ratio:12.3g}{must:12}{aim:12}  {word}"
+def verdicts(figures: Iterable[Figure], *, headline: bool) -> Iterator[str]:
+    """The goals that were measured, as a table in Markdown. `headline`: all that have a title, measured or not."""
+    found = {(figure.measured, figure.peer): figure for figure in figures}
+    yield "\n| | crdtcache | compared with | ratio | must | aim | |\n|---|---|---|---|---|---|---|"
+    for (name, peer), goal in GOALS.items():
+        figure = found.get((name, peer))
+        if not goal.title if headline else figure is None:
+            continue
+        value = goal.value(figure) if figure is not None else None
+        ours = amount(figure) if figure is not None else ""
+        ratio = f"{figure.ratio:.2f}" if figure is not None and figure.ratio is not None else ""
+        unit = f" {figure.unit}" if figure is not None and goal.absolute else ""
+        verdict = "**not run**" if value is None else goal.verdict(value)
+        cells = goal.title or name, ours, peer, ratio, f"{goal.must:g}{unit}", f"{goal.aim:g}{unit}", verdict
+        yield f"| {' | '.join(cells)} |"
 
 
 def kept(figures: Iterable[Figure], found: list[Figure]) -> Iterator[Figure]:
@@ -86,6 +99,7 @@ def kept(figures: Iterable[Figure], found: list[Figure]) -> Iterator[Figure]:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench", description="crdtcache beside its peers")
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"of {', '.join(SECTIONS)}; all by default")
+    parser.add_argument("--headline", action="store_true", help="only what the table of docs/performance.md needs")
     parser.add_argument("--quick", action="store_true", help="about a minute: less work, fewer rounds")
     parser.add_argument("--json", type=Path, default=Path("bench.json"), metavar="FILE", help="default: %(default)s")
     chosen = parser.parse_args()
@@ -94,21 +108,24 @@ def main() -> None:
     about = {
         "machine": f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores",
         "python": platform.python_version(),
+        "table": describe(),
         "peers": list(versions()),
         "quick": chosen.quick,
     }
-    print(f"{about['machine']}, Python {about['python']}. Ratios: below 1, crdtcache takes less than the peer.")
+    print(f"{about['machine']}, Python {about['python']}, {about['table']}.")
+    print("Ratios: below 1, crdtcache takes less than the peer.")
     began = monotonic()
     found: list[Figure] = []
     for section, title in SECTIONS.items():
-        if chosen.sections and section not in chosen.sections:
+        if section not in (chosen.sections or (HEADLINE if chosen.headline else SECTIONS)):
             continue
-        figures = importlib.import_module(f"tests.bench.{section}").measure(chosen.quick)
+        module = importlib.import_module(f"tests.bench.{section}")
+        figures = getattr(module, "headline" if chosen.headline else "measure", module.measure)(chosen.quick)
         for line in table(title, kept(figures, found)):
             print(line, flush=True)
         rows = [figure._asdict() for figure in found]
         chosen.json.write_text(json.dumps({**about, "figures": rows}, indent=1) + "\n")
-    for line in verdicts(found):
+    for line in verdicts(found, headline=chosen.headline and not chosen.sections):
         print(line)
     print(f"\n{monotonic() - began:.0f} s; all figures are in {chosen.json}")
 

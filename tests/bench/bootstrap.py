@@ -34,16 +34,20 @@ def join(name: str, writer: Writer, keys: list[str], tls: bool) -> Results:
         for key in keys[:: len(keys) // 10]:
             peer.ask(key, TEXT)
             last = peer.seen()
-    label = f"{len(keys):,} entries{', TLS' if tls else ''}"
+    label = f"fill{', TLS' if tls else ''}"
     slow = sorted(took)[len(took) * 99 // 100]
     return {label: (last - peer.began) * 1_000, f"{label}: p99 of set meanwhile": slow * 1_000}
 
 
-def measure(quick: bool) -> Iterator[Figure]:
-    """Without TLS and with it."""
+def headline(quick: bool, *, tls: bool = False) -> list[Figure]:
+    """Both rows. The first fill is counted, too: each one is made by a new process."""
     rounds, count = (1, 50_000) if quick else (3, 1_000_000)
     keys = [f"user-{number:08d}" for number in range(count)]
-    for tls in (False, True):
-        with started({name: partial(donor, name, keys, tls) for name in (OURS, "redis")}) as (writers, errors):
-            turns = {name: partial(join, name, writer, keys, tls) for name, writer in writers.items()}
-            yield from take_turns(turns, rounds, "ms", errors)
+    with started({name: partial(donor, name, keys, tls) for name in (OURS, "redis")}) as (writers, errors):
+        turns = {name: partial(join, name, writer, keys, tls) for name, writer in writers.items()}
+        return take_turns(turns, rounds, "ms", errors, warm_up=False)
+
+
+def measure(quick: bool) -> list[Figure]:
+    """Without TLS and with it."""
+    return headline(quick) + headline(quick, tls=True)

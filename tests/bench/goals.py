@@ -4,30 +4,53 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from tests.bench.measure import Figure
+
 
 class Goal(NamedTuple):
-    """`must` is the least that is wanted, and `aim` is where the project wants to be."""
+    """`must` is the least that is wanted, and `aim` is where the project wants to be.
+
+    `title`: its row in the headline table, if it has one. `absolute`: the bounds are of the figure, not of the ratio.
+    """
 
     must: float
     aim: float
+    title: str = ""
+    absolute: bool = False
+
+    def value(self, figure: Figure) -> float | None:
+        """What is compared with the bounds. None if the peer did not run."""
+        return figure.ours if self.absolute else figure.ratio
+
+    def verdict(self, value: float) -> str:
+        return "**not met**" if value > self.must else "aim met" if value <= self.aim else "met"
 
 
 GOALS = {
-    ("get text", "cachebox"): Goal(1.3, 0.9),
-    ("get text", "dict"): Goal(2.0, 1.3),
-    ("get text with ttl", "cachebox"): Goal(1.5, 1.0),
-    ("get text with ttl", "cachetools"): Goal(0.2, 0.1),
-    ("get dict with ttl, to change it", "cachetools"): Goal(0.3, 0.15),
-    ("set text with ttl", "cachetools"): Goal(0.9, 0.5),
-    ("set dict with ttl", "cachetools"): Goal(1.5, 0.9),
-    ("set new text with ttl", "cachetools"): Goal(0.9, 0.5),
-    ("new text until visible", "redis"): Goal(0.67, 0.4),
+    ("hit of a text", "cachebox"): Goal(1.4, 0.9, "`get` of a text"),
+    ("hit of a dict", "cachebox"): Goal(3.5, 1.5, "`get` of a small dict, a fresh copy"),
+    ("miss", "cachebox"): Goal(3.0, 1.0, "`get` that misses"),
+    ("write of a text", "cachebox"): Goal(3.0, 1.0, "`cache[key] = text`"),
+    ("write of a dict", "cachetools"): Goal(0.8, 0.4, "`set` of a dict"),
+    ("write that evicts", "cachetools"): Goal(0.7, 0.3, "`set` that evicts"),
+    ("hit of a cached function", "cachebox"): Goal(0.8, 0.4, "hit of `cached`"),
+    ("Django's hit", "LocMemCache"): Goal(0.5, 0.2, "Django's `get`"),
+    ("new text until visible", "redis"): Goal(0.4, 0.2, "one of many writes, until visible at a peer"),
+    ("set to visible, p50", "redis"): Goal(1.0, 0.6, "a single write, until visible at a peer, p50"),
+    ("fill", "redis"): Goal(2.5, 1.0, "filling a new peer"),
+    ("an entry with ttl, beside key and value", "cachebox"): Goal(120, 90, "bytes of an entry", absolute=True),
+    ("set with peer, disk and subscriber", "plain node"): Goal(3.0, 1.5, "`set` with a peer, `path=` and a subscriber"),
+    ("the subscriber hears other keys", "plain node"): Goal(3.0, 1.5, "the same, with a subscriber of other keys"),
+    ("hit in a follower", "plain node"): Goal(1.1, 1.0, "hit in a follower"),
+    ("the fallback's worst row", "0.2.0"): Goal(1.0, 0.8, "the Python table, in its worst row"),
+    ("get dict, to change it", "cachetools"): Goal(0.3, 0.15),
     ("new dict with ttl until visible", "redis"): Goal(1.0, 0.4),
-    ("set to visible, p50", "redis"): Goal(1.0, 0.6),
     ("the same p99, 5,000 sets/s beside", "redis"): Goal(1.5, 1.0),
     ("CPU of the writer for a new text", "prototype"): Goal(1.5, 1.1),
-    ("1,000,000 entries", "redis"): Goal(3.0, 1.0),
-    ("an entry with ttl, beside key and value", "cachetools"): Goal(1.2, 0.75),
+    ("Django get dict", "redis"): Goal(0.05, 0.02),
+    ("Django delete, confirmed", "redis"): Goal(3.0, 1.5),
+    ("get, str, 500 keys", "no tags"): Goal(3.0, 1.5),
+    ("get, str, 20,000 keys", "no tags"): Goal(3.0, 1.5),
     ("Zipf, lru, 5,000 values", "libcachesim"): Goal(1.005, 1.0),
     ("Zipf, sieve, 5,000 values", "libcachesim"): Goal(1.001, 1.0),
     ("Zipf and scans, lru, 5,000 values", "libcachesim"): Goal(1.003, 1.0),

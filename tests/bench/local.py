@@ -1,4 +1,4 @@
-"""Calls of one process: how long `get` and `set` take beside other caches, with one thread and with four.
+"""Calls without a ttl beside many caches, with one thread and with four. `calls` has those with a ttl.
 
 There are 100,000 keys of 13 characters, drawn with Zipf's law. The node has no peers. It stamps, counts and logs every
 write, and folds its digest within the time of a batch: all that a write costs before a socket is involved.
@@ -101,6 +101,14 @@ def cachebox(size: int, ttl: float | None) -> Iterator[Cache]:
 
 
 @contextmanager
+def moka(size: int, ttl: float | None) -> Iterator[Cache]:
+    import moka_py
+
+    cache: Any = moka_py.Moka(size, ttl=ttl)
+    yield Cache(cache.get, cache.set)
+
+
+@contextmanager
 def theine(size: int, ttl: float | None) -> Iterator[Cache]:
     import theine
 
@@ -137,6 +145,7 @@ CACHES: dict[str, Start] = {
     "lru_cache": lru_cache,
     "cachetools": cachetools,
     "cachebox": cachebox,
+    "moka": moka,
     "theine": theine,
     "diskcache": diskcache,
     "redis": redis,
@@ -220,7 +229,7 @@ def row(measured: str, batch: Callable[[Any], float], cache: object) -> Results:
     return {measured: batch(cache)}
 
 
-def filled(size: int, rounds: int, calls: int, kind: str, ttl: float | None) -> Iterator[Figure]:
+def filled(size: int, rounds: int, calls: int, kind: str) -> Iterator[Figure]:
     """`get`, and `set` of keys that have a value."""
     rng = random.Random(1)
     keys, make = names(size), VALUES[kind]
@@ -229,7 +238,7 @@ def filled(size: int, rounds: int, calls: int, kind: str, ttl: float | None) -> 
 
     @contextmanager
     def full(start: Start) -> Iterator[Cache]:
-        with start(size, ttl) as cache:
+        with start(size, None) as cache:
             for number, key in enumerate(chosen[:SLOW_CALLS] if cache.slow else keys):
                 cache.set(key, make(number))
             yield cache
@@ -237,36 +246,33 @@ def filled(size: int, rounds: int, calls: int, kind: str, ttl: float | None) -> 
     with started({name: partial(full, start) for name, start in CACHES.items()}) as (caches, errors):
         gc.collect()
         gc.freeze()  # or each collection walks through the entries of all caches
-        label = f"{kind} with ttl" if ttl else kind
         for threads in (1, 4):
             beside = f", {threads} threads" if threads > 1 else ""
-            batches = {f"get {label}{beside}": partial(get_all, keys=chosen, threads=threads)}
+            batches = {f"get {kind}{beside}": partial(get_all, keys=chosen, threads=threads)}
             if kind == "dict" and threads == 1:
-                batches[f"get {label}, to change it"] = partial(get_all, keys=chosen, copied=True)
-            batches[f"set {label}{beside}"] = partial(overwrite_all, pairs=pairs, threads=threads)
+                batches[f"get {kind}, to change it"] = partial(get_all, keys=chosen, copied=True)
+            batches[f"set {kind}{beside}"] = partial(overwrite_all, pairs=pairs, threads=threads)
             for measured, batch in batches.items():
                 turns = {name: partial(row, measured, batch, cache) for name, cache in caches.items()}
                 yield from take_turns(turns, rounds, "ns", errors)
         gc.unfreeze()
 
 
-def new_keys(size: int, rounds: int, kind: str, ttl: float | None) -> Iterator[Figure]:
+def new_keys(size: int, rounds: int) -> Iterator[Figure]:
     """`set` of new keys. Each batch fills a cache of its own."""
-    pairs = [(key, VALUES[kind](number)) for number, key in enumerate(names(size))]
+    pairs = [(key, VALUES["text"](number)) for number, key in enumerate(names(size))]
 
     def batch(start: Start) -> float:
-        with start(size, ttl) as cache:
+        with start(size, None) as cache:
             return set_all(cache, pairs)
 
-    measured = f"set new {kind} with ttl" if ttl else f"set new {kind}"
-    turns = {name: partial(row, measured, batch, start) for name, start in CACHES.items()}
+    turns = {name: partial(row, "set new text", batch, start) for name, start in CACHES.items()}
     yield from take_turns(turns, rounds, "ns")
 
 
 def measure(quick: bool) -> Iterator[Figure]:
     """All rows."""
     size, rounds, calls = (10_000, 2, 5_000) if quick else (100_000, 5, 20_000)
-    for kind, ttl in (("text", None), ("text", TTL_S), ("1 KB", None), ("dict", None), ("dict", TTL_S)):
-        yield from filled(size, rounds, calls, kind, ttl)
-    for kind, ttl in (("text", None), ("text", TTL_S), ("dict", TTL_S)):
-        yield from new_keys(size, rounds, kind, ttl)
+    for kind in VALUES:
+        yield from filled(size, rounds, calls, kind)
+    yield from new_keys(size, rounds)

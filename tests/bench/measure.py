@@ -56,13 +56,21 @@ def started(
 
 
 def take_turns(
-    contenders: Mapping[str, Callable[[], Results]], rounds: int, unit: str, errors: Mapping[str, str] | None = None
+    contenders: Mapping[str, Callable[[], Results]],
+    rounds: int,
+    unit: str,
+    errors: Mapping[str, str] | None = None,
+    *,
+    warm_up: bool = True,
 ) -> list[Figure]:
-    """Compare crdtcache with all others. `errors` are from their start. The first of several rounds is not counted."""
+    """Compare crdtcache with all others. `errors` are from their start.
+
+    `warm_up`: several rounds are preceded by one that is not counted.
+    """
     running, errors = dict(contenders), dict(errors or {})
     found: dict[str, list[Results]] = {name: [] for name in contenders}
     shuffle = random.Random(1).shuffle
-    for number in range(rounds + (rounds > 1)):
+    for number in range(-(warm_up and rounds > 1), rounds):
         order = list(running)
         shuffle(order)
         for name in order:
@@ -75,7 +83,7 @@ def take_turns(
                 errors[name] = explain(error)
                 del running[name]
             else:
-                if number or rounds == 1:
+                if number >= 0:
                     found[name].append(results)
     ours = found.pop(OURS)
     figures = []

@@ -11,7 +11,7 @@ import os
 import random
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from time import process_time_ns
@@ -71,12 +71,17 @@ def in_a_process(name: str, entries: int) -> Results:
     return results
 
 
-def measure(quick: bool) -> Iterator[Figure]:
+def measure(quick: bool, compared: Iterable[str] = COMPARED) -> Iterator[Figure]:
     """Both rows."""
     entries = 50_000 if quick else 1_000_000
-    turns = {name: partial(in_a_process, name, entries) for name in COMPARED}
+    turns = {name: partial(in_a_process, name, entries) for name in compared}
     for figure in take_turns(turns, 1, "B"):
         yield figure._replace(unit="ms") if figure.measured == COLLECTION else figure
+
+
+def headline(quick: bool) -> Iterator[Figure]:
+    """Beside cachebox, which is the smallest of the others."""
+    return measure(quick, (OURS, "cachebox"))
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 
 from tests.bench.measure import OURS, Figure, Results, take_turns
 from tests.bench.servers import redis_server
-from tests.core.repairs import VALUE_BYTES, equal_pair, repair
+from tests.protocol.repairs import VALUE_BYTES, equal_pair, repair
 
 
 def redis_repair(keys: int, differing: int, *, by_log: bool) -> int:

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.hosts.stage import free_port
+from tests.ports import free_port
 
 
 def certificate(folder: Path) -> tuple[str, str]:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from tests.bench.measure import OURS, Unsupported
 from tests.bench.servers import client, nats_server, redis_server
-from tests.hosts.stage import free_port
+from tests.ports import free_port
 
 TEXT = "x" * 100
 DICT = {"id": 7, "name": "Ada", "tags": ["a", "b"]}
