@@ -1,1 +1,1 @@
-"""The tests mirror the package, room by room; `tests/style` holds the house rules, `tests/bench` the figures."""
+"""The tests: unit mirrors the source; protocol, system and compat test the whole. README.md has the map."""

@@ -33,11 +33,12 @@ settings.load_profile("fuzz")  # before the tests are imported, because each tak
 
 def searches() -> dict[str, Callable[[], None]]:
     """The tests by their names: greetings, frames, and what a member may say."""
-    from tests.core import test_codec, test_hostile
-    from tests.network import test_handshake, test_link
+    from tests.protocol import test_hostile_members
+    from tests.unit.core import test_codec
+    from tests.unit.network import test_handshake, test_link
 
     found = {}
-    for module in (test_handshake, test_link, test_codec, test_hostile):
+    for module in (test_handshake, test_link, test_codec, test_hostile_members):
         for name, test in vars(module).items():
             if name.startswith("test_") and hasattr(test, "hypothesis"):
                 found[f"{module.__name__.rpartition('.')[2]}: {name[5:].replace('_', ' ')}"] = test
@@ -73,7 +74,7 @@ def main() -> int:
         parser.error(f"no test has {chosen.only!r} in its name; there are {', '.join(searches())}")
     signal.signal(signal.SIGVTALRM, _hangs)
     resource.setrlimit(resource.RLIMIT_DATA, (_MOST_BYTES, _MOST_BYTES))
-    for test in tests.values():
+    for test in tests.unit.values():
         guarded(test)
     used, turns, failed = dict.fromkeys(tests, 0.0), dict.fromkeys(tests, 0), []
     end, told = time.process_time() + 60 * chosen.minutes, time.monotonic()

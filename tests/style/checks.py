@@ -1,7 +1,6 @@
-"""The house rules as functions: source in, complaints out. Each complaint says what to do instead.
+"""The style rules that ruff and import-linter (see pyproject.toml) cannot express: source in, complaints out.
 
-They work on text, so that `test_planted.py` can give each of them a violation and see it caught: a check that
-cannot fail is decoration.
+They work on text, so that `test_checks.py` can give each of them a violation and see it caught.
 """
 
 from __future__ import annotations
@@ -9,32 +8,8 @@ from __future__ import annotations
 import ast
 import functools
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from graphlib import CycleError, TopologicalSorter
-
-FORBIDDEN_IN_CORE = {
-    "time": "take a Reading as an argument",
-    "datetime": "take milliseconds as an int",
-    "os": "take what you need as an argument",
-    "socket": "return bytes; network/ sends them",
-    "select": "return bytes; network/ sends them",
-    "ssl": "return bytes; network/ sends them",
-    "threading": "the caller holds the lock",
-    "_thread": "the caller holds the lock",
-    "concurrent": "the caller holds the lock",
-    "multiprocessing": "the caller holds the lock",
-    "subprocess": "the core starts nothing",
-    "logging": "emit an event; network/ logs it",
-    "warnings": "emit an event; network/ logs it",
-    "random": "take a random.Random as an argument; only that class may be named",
-    "secrets": "take a random.Random as an argument",
-    "uuid": "take a random.Random as an argument",
-    "trio": "emit an event; network/ acts on it",
-    "asyncio": "emit an event; network/ acts on it",
-}
-
-MAX_LINES = 400
 
 
 @functools.cache
@@ -74,82 +49,22 @@ def for_types_only(source: str) -> list[int]:
     ]
 
 
-def impure_imports(source: str) -> list[str]:
-    """Imports and calls that core/ must not have."""
-    found = {}
-    for line, module in imports(source):
-        top = module.partition(".")[0]
-        if top in FORBIDDEN_IN_CORE and module not in ("random", "random.Random"):
-            found[line, top] = f"line {line}: core/ imports {top}: {FORBIDDEN_IN_CORE[top]}"
-        if module.startswith("crdtcache.") and module.split(".")[1] not in ("core", "errors", "tuning"):
-            found[line, module] = f"line {line}: core/ imports {module}: move what is needed into core/, or pass it in"
-    for node in nodes(source):
-        if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
-            name = f"{node.value.id}.{node.attr}"
-            if node.value.id == "random" and node.attr != "Random":
-                found[node.lineno, name] = f"line {node.lineno}: {name}: {FORBIDDEN_IN_CORE['random']}"
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
-            name = node.func.id
-            if name == "hash":
-                found[node.lineno, name] = f"line {node.lineno}: hash() differs per process: use xxh3_64 with the seed"
-            if name in ("print", "open", "input"):
-                found[node.lineno, name] = f"line {node.lineno}: {name}(): core/ does no input or output"
-    return [found[place] for place in sorted(found)]
-
-
-def own_imports(source: str, modules: Collection[str]) -> Iterator[tuple[int, str, bool]]:
-    """(line, module, for types only) of each import of this package, without the leading "crdtcache."."""
-    typed = for_types_only(source)
-    for line, name in imports(source):
-        if name == "crdtcache" or name.startswith("crdtcache."):
-            wanted = name.removeprefix("crdtcache").removeprefix(".")
-            if wanted in modules:  # else a name inside of a module, which was yielded before it
-                yield line, wanted, line in typed
-
-
-def upward_imports(sources: Mapping[str, str], layers: Sequence[Sequence[str]]) -> list[str]:
-    """Imports between folders that do not lead to a lower layer, and folders that have no layer."""
-    layer = {folder: number for number, folders in enumerate(layers) for folder in folders}
-    found = []
-    for module, source in sources.items():
-        folder = module.partition(".")[0]
-        if folder not in layer:
-            found.append(f"crdtcache/{folder} is in no layer: add it to LAYERS in tests/style/test_house.py")
-            continue
-        for line, wanted, _ in own_imports(source, sources):
-            target = wanted.partition(".")[0]
-            if target != folder and layer.get(target, -1) >= layer[folder]:
-                found.append(
-                    f"crdtcache.{module}, line {line}: imports crdtcache.{wanted}, which is not in a lower layer: "
-                    "pass it in, or move what both need below them"
-                )
-    return found
-
-
-def import_cycles(sources: Mapping[str, str]) -> list[str]:
-    """Modules that import each other when they run, directly or through others."""
-    graph = {
-        module: {
-            wanted
-            for _, wanted, typed in own_imports(source, sources)
-            if not typed and wanted != module and not module.startswith(f"{wanted}.")
-        }
-        for module, source in sources.items()
-    }
-    try:
-        TopologicalSorter(graph).prepare()
-    except CycleError as error:
-        return [f"an import cycle: {' <- '.join(error.args[1])}: move what they share into a module below"]
-    return []
-
-
-def relative_imports(source: str) -> list[str]:
-    """Imports that do not name the full path."""
-    return [
-        f"line {node.lineno}: a relative import: write the full path, crdtcache...."
-        for node in nodes(source)
-        if isinstance(node, ast.ImportFrom) and node.level
+def impure_calls(source: str) -> list[str]:
+    """What pure code must not use although it needs no banned import: the global generator, `hash`, files."""
+    found = [
+        f"line {line}: {name}: take a random.Random as an argument"
+        for line, name in imports(source)
+        if name.startswith("random.") and name != "random.Random"
     ]
+    for node in nodes(source):
+        match node:
+            case ast.Attribute(value=ast.Name(id="random"), attr=name) if name != "Random":
+                found.append(f"line {node.lineno}: random.{name}: take a random.Random as an argument")
+            case ast.Call(func=ast.Name(id="hash")):
+                found.append(f"line {node.lineno}: hash() differs per process: use xxh3_64 with the seed")
+            case ast.Call(func=ast.Name(id="open" | "input" as name)):
+                found.append(f"line {node.lineno}: {name}(): pure code does no input or output")
+    return found
 
 
 def foreign_imports(source: str, allowed: Sequence[str], standard: AbstractSet[str]) -> list[str]:
@@ -163,30 +78,6 @@ def foreign_imports(source: str, allowed: Sequence[str], standard: AbstractSet[s
         if top not in standard and top not in allowed:
             found[line, top] = f"line {line}: imports {top}: the dependencies are {', '.join(allowed)} and no others"
     return list(found.values())
-
-
-def simulator_imports(source: str) -> list[str]:
-    """Imports of sim/ beside the core."""
-    found = {}
-    for line, name in imports(source):
-        parts = name.split(".")
-        if parts[0] == "trio" or (
-            parts[0] == "crdtcache" and len(parts) > 1 and parts[1] not in ("core", "errors", "tuning")
-        ):
-            found[line] = (
-                f"line {line}: sim/ imports {name}: it may use crdtcache.core, errors and tuning, nothing else"
-            )
-    return list(found.values())
-
-
-def too_long(source: str) -> list[str]:
-    """A file above the limit whose docstring gives no reason."""
-    lines = source.count("\n")
-    reason = ast.get_docstring(parsed(source)) or ""
-    if lines <= MAX_LINES or f"{MAX_LINES} lines" in reason:
-        return []
-    way_out = f"give its second idea a file of its own, or the docstring a reason: 'Above {MAX_LINES} lines because'"
-    return [f"{lines} lines, above {MAX_LINES}: {way_out}"]
 
 
 def no_docstring(source: str) -> list[str]:
@@ -345,15 +236,6 @@ def readme_command_faults(readme: str, shown: str, script: str) -> list[str]:
 
 
 # -- the package as a whole ------------------------------------------------------------------------------------------
-
-
-def mocks(source: str) -> list[str]:
-    """Imports of a mocking library."""
-    return [
-        f"line {line}: imports {name}: no mocks; a Random(seed), a Reading and an in-memory link are enough"
-        for line, name in imports(source)
-        if name in ("mock", "unittest.mock", "pytest_mock")
-    ]
 
 
 def loaded_too_much(loaded: Sequence[str], forbidden: Sequence[str]) -> list[str]:

@@ -1,0 +1,126 @@
+"""The reference pages list what the code has, and nothing else: arguments, calls, metrics, commands, conditions."""
+
+from __future__ import annotations
+
+import argparse
+import ast
+import inspect
+import re
+from collections.abc import Iterator
+from functools import cache
+
+import pytest
+
+import crdtcache
+from crdtcache import Node
+from crdtcache.cache.events import KINDS
+from crdtcache.cli.commands import _parser
+from crdtcache.config.settings import ARGUMENTS
+from crdtcache.config.sources import READABLE
+from crdtcache.server.http.metrics import metrics
+from tests.pages import PAGES, TOP, rows
+
+
+def quoted(page: str, head: str) -> list[str]:
+    """All that stands in backticks in the first column of the tables whose first title is `head`."""
+    return [text for row in rows(page, head) for text in re.findall(r"`([^`]+)`", row[0])]
+
+
+def test_every_argument_has_one_row():
+    assert sorted(quoted("docs/settings.md", "argument")) == sorted(ARGUMENTS)
+
+
+def test_each_argument_has_its_variable_default_and_unit():
+    parameters = inspect.signature(Node).parameters
+    for argument, variable, default, unit, meaning in rows("docs/settings.md", "argument"):
+        name = argument.strip("`")
+        assert variable == (f"`CRDTCACHE_{name.upper()}`" if name in READABLE else ""), name
+        assert repr(ast.literal_eval(default.strip("`"))) == repr(parameters[name].default), name
+        assert unit, name
+        assert meaning, name
+
+
+def test_every_call_is_in_a_table():
+    named = {text for text in quoted("docs/calls.md", "call") if text.isidentifier()}
+    assert named == {name for name in dir(Node()) if not name.startswith("_")}
+
+
+def test_every_error_is_in_the_table():
+    errors = {error.__name__ for error in crdtcache.CrdtCacheError.__subclasses__()} & set(crdtcache.__all__)
+    assert set(quoted("docs/calls.md", "error")) == errors
+
+
+def test_every_kind_of_event_is_in_the_table():
+    assert sorted(quoted("docs/events.md", "kind")) == sorted(KINDS)
+
+
+def test_every_key_of_stats_and_status_is_in_a_table():
+    assert sorted(quoted("docs/metrics.md", "in `stats()`")) == sorted(Node().stats())
+    assert sorted(quoted("docs/metrics.md", "in `status()`")) == sorted(Node().status())
+
+
+def test_every_metric_is_named():
+    """The page gives one rule for the counters of `stats()`."""
+    status = Node().status()
+    exported = {metric.name for metric in metrics(status)}
+    by_rule = {f"crdtcache_{name}_total" for name in status["stats"]}
+    named = set(re.findall(r"`(crdtcache_\w+)`", PAGES["docs/metrics.md"]))
+    assert exported - by_rule - named == set()
+    assert named - exported == set()
+
+
+def test_every_command_and_option_is_named():
+    [commands] = [action.choices for action in _parser()._actions if isinstance(action, argparse._SubParsersAction)]
+    assert {text.split()[1] for text in quoted("docs/commands.md", "command")} == set(commands)
+    options = {
+        option
+        for command in commands.values()
+        for action in command._actions
+        for option in action.option_strings
+        if option.startswith("--") and action.help != argparse.SUPPRESS
+    }
+    assert options - set(re.findall(r"--[\w-]+", PAGES["docs/commands.md"])) == set()
+
+
+@cache
+def modules() -> dict[str, ast.Module]:
+    paths = sorted(TOP.glob("crdtcache/**/*.py"))
+    return {str(path.relative_to(TOP)): ast.parse(path.read_text(encoding="utf-8")) for path in paths}
+
+
+def literals(tree: ast.AST) -> list[str]:
+    """The fixed parts of all strings in `tree`."""
+    return [node.value for node in ast.walk(tree) if isinstance(node, ast.Constant) and isinstance(node.value, str)]
+
+
+def conditions(module: ast.Module) -> Iterator[tuple[int, list[str]]]:
+    """Each call `conditions.begin(case, text)` as (line, fixed parts of the text), if the module spells the text out.
+
+    A text in a variable is taken from the last assignment above the call.
+    """
+    assignments = sorted((node for node in ast.walk(module) if isinstance(node, ast.Assign)), key=lambda n: n.lineno)
+    for call in ast.walk(module):
+        if isinstance(call, ast.Call) and ast.unparse(call.func).endswith("conditions.begin") and len(call.args) > 1:
+            name = ast.unparse(call.args[1])
+            above = [a.value for a in assignments if a.lineno < call.lineno and name in map(ast.unparse, a.targets)]
+            parts = literals(above[-1] if above else call.args[1])
+            if any(len(part.split()) > 2 for part in parts):
+                yield call.lineno, parts
+
+
+@pytest.mark.slow
+def test_every_condition_has_a_cure():
+    quotes = quoted("docs/troubleshooting.md", "the line contains")
+    found = {f"{path}:{line}": parts for path, tree in modules().items() for line, parts in conditions(tree)}
+    assert len(found) > 15
+    assert {at: parts for at, parts in found.items() if not any(q in part for q in quotes for part in parts)} == {}
+
+
+@pytest.mark.slow
+def test_the_package_says_what_troubleshooting_quotes():
+    said = "\n".join(text for tree in modules().values() for text in literals(tree))
+    quotes = [
+        *quoted("docs/troubleshooting.md", "the line contains"),
+        *quoted("docs/troubleshooting.md", "`inspect` says"),
+    ]
+    assert [quote for quote in quotes if quote not in said] == []

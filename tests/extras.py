@@ -1,0 +1,24 @@
+"""Packages and programs that `.ci/run` installs. Without them a test is skipped, or fails if `.ci/run` runs it."""
+
+from __future__ import annotations
+
+import importlib
+import os
+from types import ModuleType
+from typing import NoReturn
+
+import pytest
+
+
+def missing(what: str) -> NoReturn:
+    if os.environ.get("TEST_DATA_INSTALLED"):
+        pytest.fail(what)
+    pytest.skip(what, allow_module_level=True)
+
+
+def needed(name: str) -> ModuleType:
+    """The module `name` of the extra `test-data`."""
+    try:
+        return importlib.import_module(name)
+    except ImportError:
+        missing(f"needs {name}: pip install -e '.[test-data]'")

@@ -1,0 +1,127 @@
+"""The style rules, applied to every file, and what importing the package may load."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import crdtcache
+from tests.style import checks
+
+TOP = Path(__file__).resolve().parents[2]
+PACKAGE = sorted(TOP.glob("crdtcache/**/*.py"))
+PURE = [path for folder in ("core", "follow") for path in sorted(TOP.glob(f"crdtcache/{folder}/**/*.py"))]
+SIMULATOR = sorted(TOP.glob("sim/**/*.py"))
+TESTS = sorted(TOP.glob("tests/**/*.py"))
+DEPENDENCIES = (
+    "crdtcache",
+    "trio",
+    "msgpack",
+    "xxhash",
+    "cryptography",
+    "hiredis",
+    "lupa",
+    "hypercorn",
+    "starlette",
+)  # four are optional
+
+# Each rule with the files that keep it.
+RULES = (
+    (checks.impure_calls, PURE),
+    (checks.set_iteration, PURE),
+    (checks.no_docstring, [*PACKAGE, *SIMULATOR, *TESTS]),
+    (
+        lambda source: checks.foreign_imports(source, DEPENDENCIES, sys.stdlib_module_names | {"annotationlib"}),
+        [path for path in PACKAGE if "contrib" not in path.parts],
+    ),
+)
+
+
+def module_of(path: Path) -> str:
+    """ "core.clock" for crdtcache/core/clock.py, "" for the package itself."""
+    parts = path.relative_to(TOP / "crdtcache").with_suffix("").parts
+    return ".".join(part for part in parts if part != "__init__")
+
+
+def text_files() -> Iterator[tuple[Path, str]]:
+    """The text files under version control, and those that `git add` would add; notebooks are left out."""
+    listed = subprocess.run(
+        ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
+        cwd=TOP,
+        capture_output=True,
+        check=False,
+    )
+    paths = [TOP / name for name in listed.stdout.decode().split("\0") if name]
+    if listed.returncode:  # an unpacked source distribution
+        paths = [*PACKAGE, *SIMULATOR, *TESTS, *TOP.glob("*.*"), *TOP.glob(".ci/*")]
+    for path in paths:
+        if path.is_file() and path.suffix != ".ipynb":
+            try:
+                yield path, path.read_text()
+            except UnicodeDecodeError:
+                continue
+
+
+def run_python(program: str) -> str:
+    """The output of `program` in a fresh interpreter that sees this checkout and no coverage hooks."""
+    environment = {key: text for key, text in os.environ.items() if not key.startswith(("COV_", "COVERAGE"))}
+    done = subprocess.run(
+        [sys.executable, "-c", program], cwd=TOP, env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def loaded_by(program: str) -> list[str]:
+    """The modules that `program` leaves in `sys.modules`."""
+    loaded: list[str] = json.loads(run_python(f"{program}\nimport sys, json\nprint(json.dumps([*sys.modules]))"))
+    return loaded
+
+
+def test_every_file_keeps_the_style_rules():
+    sources = {path: path.read_text() for path in {*PACKAGE, *SIMULATOR, *TESTS}}
+    faults = [
+        f"{path.relative_to(TOP)}: {fault}" for rule, paths in RULES for path in paths for fault in rule(sources[path])
+    ]
+    faults += [
+        f"{path.relative_to(TOP)}: {fault}" for path, text in text_files() for fault in checks.machine_paths(text)
+    ]
+    assert not faults, "\n".join(faults)
+
+
+def test_the_pure_folders_load_no_runtime():
+    modules = [module_of(path) for path in PURE if path.name != "native.py"]  # `choice` imports it if it is built
+    loaded = loaded_by("\n".join(f"import crdtcache.{module}" for module in modules))
+    forbidden = ("trio", "asyncio", "socket", "crdtcache.network", "crdtcache.node")
+    assert checks.loaded_too_much(loaded, forbidden) == []
+
+
+def test_importing_the_package_loads_nothing_else():
+    before = loaded_by("")
+    assert set(loaded_by("import crdtcache")) - set(before) == {"crdtcache"}, "resolve names in crdtcache.__getattr__"
+
+
+class TestPublicNames:
+    def test_each_resolves_in_a_fresh_process(self):
+        run_python("import crdtcache\nfor name in crdtcache.__all__: getattr(crdtcache, name)")
+        assert {*crdtcache._ROOMS, "__version__"} == {*crdtcache.__all__} <= {*dir(crdtcache)}
+
+    def test_type_checkers_see_the_same_names(self):
+        source = (TOP / "crdtcache/__init__.py").read_text()
+        assert checks.lazy_names(source, crdtcache._ROOMS) == []
+
+    def test_an_unknown_name(self):
+        with pytest.raises(AttributeError, match="has no attribute 'nothing'"):
+            _ = crdtcache.nothing
+
+
+def test_the_readme_and_ci_run_the_same_tests():
+    script = TOP / ".ci/run"
+    shown = subprocess.run(["bash", str(script), "--show"], capture_output=True, text=True, check=True).stdout
+    assert checks.readme_command_faults((TOP / "README.md").read_text(), shown, script.read_text()) == []

@@ -1,0 +1,1 @@
+"""The whole product: real processes, sockets, databases and frameworks."""

@@ -1,0 +1,53 @@
+"""A process that shares the copy of its host, for `shared_hosts`. It evaluates each line of its input."""
+
+from __future__ import annotations
+
+import json
+import random
+import sys
+import threading
+import time
+
+from crdtcache import Node
+from tests.system.chaos.network import enter
+
+HOT = [f"flag:{number}" for number in range(20)]
+
+
+class Load:
+    """Writes new keys without end, so that the cache stays full, reads the hot keys, and counts."""
+
+    def __init__(self, cache: Node[str, object]) -> None:
+        self.counted = 0
+        self._cache = cache
+        self._halt = threading.Event()
+        self._thread = threading.Thread(target=self._run, daemon=True)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def halt(self) -> int:
+        self._halt.set()
+        self._thread.join()
+        return self.counted
+
+    def _run(self) -> None:
+        while not self._halt.wait(0.2):
+            self._cache.set_many({f"page:{random.getrandbits(64)}": "x" * 200 for _ in range(5)})
+            self._cache.get_many(HOT)
+            self._cache.incr("hits")
+            self.counted += 1
+
+
+def main() -> None:
+    settings = json.loads(sys.argv[1])
+    if namespace := settings.pop("namespace", ""):
+        enter(namespace)
+    with Node(one_copy_per_host=True, control=False, **settings) as cache:
+        names = {"cache": cache, "load": Load(cache), "time": time, "HOT": HOT}
+        for line in sys.stdin:
+            print(json.dumps(eval(line, names)), flush=True)
+
+
+if __name__ == "__main__":
+    main()
