@@ -132,3 +132,20 @@ def test_a_joiner_that_has_written_still_takes_over_the_order_of_use():
         world.carry()
     assert read(world, "new", FLAGS) == 20
     world.check()
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("log_records", [16, 100_000], ids=["beyond the log", "within the log"])
+def test_a_small_joiner_keeps_the_values_in_use_of_a_peer_that_is_nearly_empty(policy, log_records):
+    """As in a deploy that lowers `max_bytes`."""
+    world = World("ab", tuning=replace(ROOMY, log_records=log_records), policy=policy, maxsize=None)
+    hot = [f"hot:{number}" for number in range(60)]
+    for key in [*hot, *range(600)]:
+        world.put("b", key, "x" * 1_000)
+    world.calm()
+    read(world, "a", hot)
+    world.add("new", max_bytes=400_000)
+    world.link("a", "new")
+    world.run(2_000)
+    assert world["new"].report.stats()["evicted"] > 300
+    assert read(world, "new", hot) == 60

@@ -14,6 +14,7 @@ from crdtcache.core.exchange.forwarding import Forwarding
 from crdtcache.core.exchange.link import Link
 from crdtcache.core.exchange.outbox import MOST_ROWS, Outbox
 from crdtcache.core.exchange.receipts import ReceiptBook
+from crdtcache.core.exchange.session import needs_order
 from crdtcache.core.exchange.sessions import Sessions
 from crdtcache.core.exchange.state import ReplicaState
 from crdtcache.core.exchange.topology import Role
@@ -267,11 +268,11 @@ class Inbox:
         self._ready[link.number] = None
 
     def _needs_order(self, link: Link, pull: wire.Pull) -> bool:
-        """Whether a joiner pulls from a cache that is half full. Unlike the log, a session tells the order of use."""
+        """Whether a joiner pulls that may soon evict. Unlike the log, a session tells the order of use."""
         held = self._held
         if pull.lo or link.hello.partial or not held.context.last.get(pull.origin):
             return False
-        if not held.table.budget.is_filled(4):
+        if not needs_order(held.table.budget, link.hello.max_bytes):
             return False
         if not any(link.rows.get(origin) for origin in held.context.last):
             return True

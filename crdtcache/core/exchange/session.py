@@ -9,7 +9,7 @@
 If one side has less than a quarter of the other's entries below a node, nothing is listed there. Both sides offer all
 they hold below it. So one session fills a joiner. The most recently used values go first, the others in the order of
 the tree. If the link is cut, the branches that were sent before are nearly equal, and the next session sends little of
-them. A cache that is half full or more sends all its values first, because the joiner needs their order (V3).
+them. If the entries take half of either side's limit, all values go first, because the joiner needs their order (V3).
 Refused: a sixteenth instead of a quarter. During a cut, the joiner receives enough new writes in every branch to have
 it listed. (1e6 entries then take 183 s, and 40 s without a cut.)
 
@@ -32,10 +32,11 @@ from crdtcache.core.entry import DEAD, ORIGIN, STAMP, STATE, Entry, Key
 from crdtcache.core.exchange.answers import Answers, offer_of
 from crdtcache.core.exchange.comparison import Comparison
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.digest import LEAF, ROOT
 from crdtcache.core.wire import messages as wire
 
-__all__ = ["EXPECTED", "Phase", "Session"]
+__all__ = ["EXPECTED", "Phase", "Session", "needs_order"]
 
 
 class Phase(IntEnum):
@@ -58,6 +59,11 @@ _FILLING = 4  # times as many windows are in flight while a joiner is filled: ne
 _SCANNED = 4_096  # of the dead, looked at for one window
 
 
+def needs_order(budget: Budget, their_max_bytes: int) -> bool:
+    """V3: whether a joiner with this limit, 0 if it tells none, may soon evict some of the values here."""
+    return budget.is_filled(4) or 0 < their_max_bytes <= 2 * budget.bytes
+
+
 class Windows:
     """How far one side has come with its offers."""
 
@@ -73,11 +79,14 @@ class Windows:
 class Session:
     """The state of one session on one side. `rows` are the peer's, as of its first message."""
 
-    def __init__(self, number: int, own: wire.Ready, held: LWWMap, *, opener: bool, now_ns: int) -> None:
+    def __init__(
+        self, number: int, own: wire.Ready, held: LWWMap, *, opener: bool, now_ns: int, their_max_bytes: int = 0
+    ) -> None:
         self.number = number
         self._held = held
         self.own = own  # our first message
         self.opener = opener
+        self._their_max_bytes = their_max_bytes
         self.phase = Phase.ASKED
         self.rows: list[wire.Row] | None = None
         self.prune_mark = 0  # the peer's, as of then
@@ -211,7 +220,7 @@ class Session:
     def _by_use(self, sent: dict[Key, None]) -> Iterator[list[Key]]:
         """The values that a joiner gets first, the most recently used first. Their keys are added to `sent`."""
         table, most = self._held.table, self._held.tuning.window_entries
-        keys = table.recent(None if table.budget.is_filled(4) else len(table.entries) // _FIRST)
+        keys = table.recent(None if needs_order(table.budget, self._their_max_bytes) else len(table.entries) // _FIRST)
         for start in range(0, len(keys), most):
             batch = keys[start : start + most]
             sent.update(dict.fromkeys(batch))

@@ -118,7 +118,9 @@ class Sessions:
         self._number += 1
         number = 2 * self._number + (self._held.origin > link.hello.origin)
         own = self._ready(number, reading, slowest)
-        link.session = Session(number, own, self._held, opener=True, now_ns=reading.mono_ns)
+        link.session = Session(
+            number, own, self._held, opener=True, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
+        )
         # A node that needs the rows of the peer changes this number, so that the answer is not EQUAL.
         lasts = pruning.lasts(self._held, own.slowest_ms) ^ bool(link.too_old or rows)
         root = self._held.table.digest.root()
@@ -163,7 +165,9 @@ class Sessions:
             link.say(encode(wire.Equal(message.session)))
             return
         own = self._ready(message.session, reading, slowest)
-        session = link.session = Session(message.session, own, self._held, opener=False, now_ns=reading.mono_ns)
+        session = link.session = Session(
+            message.session, own, self._held, opener=False, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
+        )
         session.size = message.size
         session.agree(tuple(link.too_old))
         if link.hello.digest_version == held.table.digest.version:
