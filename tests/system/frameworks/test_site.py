@@ -115,7 +115,7 @@ def test_the_site_answers_as_on_redis(tmp_path):
     assert texts["cart"] == [str(number + 1) for number in range(CHANGES)]
 
     if shutil.which("redis-server") is None:
-        pytest.skip("the answers are right; redis-server is needed to compare them with RedisCache")
+        missing("the answers are right; redis-server is needed to compare them with RedisCache")
     with redis_server("--bind", "127.0.0.1") as client:
         assert answers(theirs, SITE_REDIS=f"redis://127.0.0.1:{client.get_connection_kwargs()['port']}") == found
 

@@ -17,6 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdtcache.server.redis.protocol import split_line
+from tests.extras import missing
 from tests.ports import free_port
 from tests.unit.server.redis_commands import commands, comparable
 from tests.unit.server.support import Peer, door
@@ -27,6 +28,8 @@ ANSWERS = Path(__file__).with_name("answers.txt")
 @contextmanager
 def redis_server():
     """The port of a real Redis server that keeps nothing on disk."""
+    if shutil.which("redis-server") is None:
+        missing("redis-server is not installed")
     port = free_port()
     options = ["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]
     process = subprocess.Popen(["redis-server", "--port", str(port), *options], stdout=subprocess.DEVNULL)
@@ -58,7 +61,6 @@ def test_each_recorded_command_gets_the_recorded_answer():
         assert [(line, shown(peer, line)) for line, _ in recorded()] == recorded()
 
 
-@pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
 @pytest.mark.filterwarnings("ignore:Do not use the `random` module")  # the thread of the node does, for its jitter
 def test_random_commands_get_the_answers_of_a_real_server():
     @settings(max_examples=60, deadline=None)
