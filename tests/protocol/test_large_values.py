@@ -313,8 +313,9 @@ def test_a_joiner_with_little_memory_fetches_no_more_old_values_than_fit() -> No
     world.calm()
     world.run(500)
     assert 3 <= len(world["c"].table.keys()) <= 5
+    assert 19 in world["c"].table.keys()  # noqa: SIM118 - it is no dict
     assert count["a", "c"] + count["b", "c"] <= 5 * 20
-    assert world["c"].operations.bring(19, world.reading("c"))  # the others come when they are used
+    assert world["c"].operations.bring(0, world.reading("c"))  # the others come when they are used
 
 
 def test_bytes_that_were_not_announced_are_refused() -> None:
