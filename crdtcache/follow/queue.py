@@ -154,7 +154,8 @@ class Queue:
             if isinstance(value, str | bytes) and len(value) > largest:
                 self._bury(write)
             write.sent = True
-            self._unapplied.append(self.unsent.popleft())
+            self._unapplied.append(write)
+            del self.unsent[0]  # last: an exception of a signal handler may double a write, and must not lose it
             requests.append(write.request())
             room -= write.size
         return requests
@@ -183,12 +184,12 @@ class Queue:
         self.replace([*again, *self.unsent])
 
     def replace(self, writes: Sequence[QueuedWrite]) -> None:
-        """Begin again with `writes`, of which none is sent."""
-        for each in (self.unsent, self._unapplied, self._unsafe, self._of_key):
-            each.clear()
-        self.bytes = self.safe = 0
+        """Begin again with `writes`, of which none is sent. If a signal handler raises, nothing has changed."""
+        new = Queue(None)
         for write in writes:
-            self.put(write)
+            new.put(write)
+        self.unsent, self._unapplied, self._unsafe = new.unsent, new._unapplied, new._unsafe
+        self._of_key, self.bytes, self.safe = new._of_key, new.bytes, 0
 
     def is_full(self) -> bool:
         """Whether it is beyond its limit. One write is always possible."""

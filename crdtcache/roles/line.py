@@ -78,12 +78,16 @@ class Line:
     def detach(self, reason: str, *, keeps: bool = False) -> None:
         """End the connection, if there is one. `keeps`: as in `Attachment.lost`."""
         with self._lock:
-            channel, self.channel = self.channel, None
-            if channel is not None:
-                self.reason = reason
-                self.missed = self.missed or (self.attachment.welcomed and not keeps)
+            channel = self.channel
+            if channel is None:
+                return
+            self.reason = reason
+            self.missed = self.missed or (self.attachment.welcomed and not keeps)
+            try:
                 self.attachment.lost(self._clock.reading(), keeps=keeps)
+            finally:
                 channel.end()
+            self.channel = None  # last: if a signal handler has raised, the driver sees the end and repeats this
 
     def flush(self) -> None:
         """Send what the follower has to say."""

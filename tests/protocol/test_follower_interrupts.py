@@ -1,0 +1,112 @@
+"""A signal handler raises at any place in a follower, as the soft time limit of a job does."""
+
+from __future__ import annotations
+
+import gc
+import socket
+import sys
+import threading
+from contextlib import ExitStack, suppress
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+from crdtcache.roles.channel import Channel
+from crdtcache.roles.line import Line
+from tests.protocol.following import cluster
+
+LIMIT = 1_000_000
+
+
+class Interrupt(BaseException):
+    """What the handler raises."""
+
+
+class Job:
+    """A follower of "a" with a real `Line`. Its own thread is interrupted at the place `place`; its driver is not."""
+
+    def __init__(self, place, sockets):
+        self.world, self.left, self.sockets = cluster("ab"), place, sockets
+        self.process = process = self.world.follower()
+        clock = SimpleNamespace(reading=lambda: process.now)
+        self.line = Line(process.follower, process.attachment.identity, threading.RLock(), clock, lambda: None)
+        self.far, self.link, self.written = None, 0, []
+
+    def do(self, act, *arguments):
+        """Python runs handlers when a function begins, and when one in C has returned."""
+
+        def profile(frame, event, _):
+            path = frame.f_code.co_filename.replace("\\", "/")
+            if event in ("call", "c_return") and ("/follow/" in path or "/roles/" in path):
+                self.left -= 1
+                if self.left == -1:
+                    raise Interrupt
+
+        before = sys.getprofile()
+        gc.disable()  # a finalizer would swallow the exception
+        sys.setprofile(profile)
+        try:
+            act(*arguments)
+        except Interrupt:
+            return False
+        finally:
+            sys.setprofile(before)
+            gc.enable()
+        return True
+
+    def put(self, key):
+        if self.do(self.process.put, key, "value"):
+            self.written.append(key)
+
+    def serve(self):
+        upstream, reading = self.world.upstream("a"), self.world.reading("a")
+        with suppress(OSError):
+            for frame in self.far.receive():
+                upstream.receive(self.link, frame, reading)
+            upstream.advance(reading)
+            for frame in upstream.poll(self.link, reading):
+                self.far.send([frame])
+
+    def drive(self):
+        for _ in range(4):
+            self.line.turn()
+            if self.line.channel is None:
+                self.world.upstream("a").lost(self.link, self.world.reading("a"))
+                near, self.far = (Channel(self.sockets.enter_context(end), LIMIT) for end in socket.socketpair())
+                self.link = self.world.next_link()
+                self.world.upstream("a").connected(self.link, self.world.reading("a"), beside=False)
+                self.line.attach(near)
+            self.serve()
+
+    def work(self):
+        self.drive()
+        self.put("sent")
+        self.put("sent with it")
+        self.do(self.line.flush)
+        self.process.follower.ask("missing", self.process.now)
+        self.do(self.line.flush)
+        self.serve()
+        self.put("sent when the answer is read")
+        self.do(self.line.turn)
+        self.put("queued when the connection ends")
+        self.far.end()
+        self.do(self.line.turn)
+        self.put("queued without a connection")
+        self.drive()
+        self.put("last")
+        self.drive()
+
+
+@pytest.mark.slow
+def test_no_write_that_returned_is_lost():
+    for place in count():
+        with ExitStack() as sockets:
+            job = Job(place, sockets)
+            job.work()
+        job.world.run(100)
+        assert len(job.written) >= 5
+        assert [key for key in job.written if job.world.everywhere(key) != ["value"] * 2] == [], f"place {place}"
+        if job.left >= 0:
+            break
+    assert place > 200
