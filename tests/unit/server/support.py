@@ -39,7 +39,7 @@ class Peer:
     """A client of `port`. Errors are `hiredis.ReplyError`; a closed connection is the reply "closed"."""
 
     def __init__(self, port: int, protocol: int = 2, wrap: Any = None) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), 10)
+        self.socket = socket.create_connection(("127.0.0.1", port), 60)
         if wrap is not None:
             self.socket = wrap(self.socket)
         self._reader = hiredis.Reader(notEnoughData=Ellipsis)
