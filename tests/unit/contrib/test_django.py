@@ -115,18 +115,24 @@ def test_djangos_add_says_whether_it_has_stored_the_value_though_the_former_one_
     script(
         DJANGO
         + """
-    import time
+    from crdtcache import Node
+    from crdtcache.contrib.first_use import FirstUse
+    from crdtcache.testing import FakeClock
 
-    own = cache.node.set
+    clock = FakeClock()
+    cache._first_use = FirstUse(Node(listen=None, clock=clock), timeout=0)
+    waiting = cache.node._parts.waiting
+    own = waiting.elect
 
-    def set_late(*args, **named):
-        stored = own(*args, **named)
-        time.sleep(0.05)
-        return stored
+    def elect_late(*args, **named):
+        won = own(*args, **named)
+        clock.tick(0.05)
+        return won
 
     cache.set("lock", "worker 1", 0.02)
-    cache.node.set = set_late
+    waiting.elect = elect_late
     assert cache.add("lock", "worker 2") is False
+    assert "lock" not in cache
     """
     )
 
