@@ -55,7 +55,8 @@ def test_a_worker_waits_for_the_others_even_if_its_parent_has_used_the_cache():
             reader, writer = os.pipe()
             if not (one := os.fork()):
                 cache.set("session", "Ada")
-                os.write(writer, b"%d" % cache.node.wait_replicated(timeout=10).ok)
+                both = cache.node.wait_replicated(to=2, timeout=10)  # either may fill the other worker
+                os.write(writer, b"%d" % both.ok)
                 os._exit(0)
             if not (other := os.fork()):
                 spread = os.read(reader, 1) == b"1"
