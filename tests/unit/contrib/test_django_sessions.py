@@ -46,24 +46,32 @@ def test_a_log_out_wins_over_a_request_that_saves_the_session_at_the_same_time()
         + WORKER
         + """
     import time
-    from threading import Thread
+    from threading import Event, Thread
+    from crdtcache.process.wait import wait_until
     with LocalCluster(2) as cluster:
         one, other = cluster
         for log_out in (Worker.flush, lambda session: asyncio.run(session.aflush())):
             log_in = Worker(one)
             log_in["user"] = "Ada"
             log_in.save()
-            cluster.latency(0.2)
-            request = Worker(other, log_in.session_key)
+            request, session = Worker(other, log_in.session_key), Worker(one, log_in.session_key)
             request["calls"] = 1
-            leaving = Thread(target=log_out, args=[Worker(one, log_in.session_key)])
+            session._cache._wait_s = 30
+            key, deaf, hears = request._cache.make_key(request.cache_key), Event(), Event()
+            before = other.version(key)
+            other._life.driver.soon(lambda: (deaf.set(), hears.wait(30)))
+            assert deaf.wait(30)
+            leaving, saving = Thread(target=log_out, args=[session]), Thread(target=request.save)
             leaving.start()
-            time.sleep(0.05)
-            request.save()  # it has not heard of the log-out
+            assert wait_until(lambda: key not in one, 30)
+            time.sleep(0.002)  # the save is to be later than the delete
+            saving.start()  # it has not heard of the log-out
+            assert wait_until(lambda: other.version(key) != before, 30)
+            hears.set()
             leaving.join()
+            saving.join()
             assert cluster.converged()
             assert not Worker(one, log_in.session_key).load() and not Worker(other, log_in.session_key).load()
-            cluster.latency(0)
     """
     )
 
