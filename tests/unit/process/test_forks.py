@@ -728,12 +728,13 @@ def test_a_finalizer_may_use_a_node_in_the_middle_of_encryption_while_another_th
 def test_a_fork_holds_no_lock_while_it_waits_for_another_one(lock, tmp_path):
     """A slow disk would stop all writes. And a finalizer of the thread that is waited for may use any node."""
     assert run(f"""
-        node, other, begun = Node(path={str(tmp_path)!r}), Node(), threading.Event()
+        node, other = Node(path={str(tmp_path)!r}), Node()
+        begun, go_on = threading.Event(), threading.Event()
 
         def work():
             with {lock}:
                 begun.set()
-                time.sleep(0.5)
+                go_on.wait(60)
                 node["by a finalizer"] = other["by a finalizer"] = 1
 
         working = threading.Thread(target=work, daemon=True)
@@ -744,8 +745,9 @@ def test_a_fork_holds_no_lock_while_it_waits_for_another_one(lock, tmp_path):
         time.sleep(0.1)
         writing = threading.Thread(target=node.set, args=("a", 1), daemon=True)
         writing.start()
-        writing.join(0.2)
+        writing.join(30)
         waits = writing.is_alive()
+        go_on.set()
         forking.join(5)
         working.join(5)
         say(waits=waits, stuck=forking.is_alive() or working.is_alive())
