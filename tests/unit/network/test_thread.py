@@ -11,7 +11,7 @@ import sys
 import textwrap
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
 import pytest
@@ -306,8 +306,18 @@ def test_a_write_on_an_idle_link_needs_no_network_thread_at_the_writer():
         second = Party("b", peers=[first.driver.address])
         with started(second):
             wait_for(lambda: first.links() == second.links() == 1)
-            wait_for(lambda: first.driver.asleep)
-            with held(first):
+            first.set("k", 0)
+            wait_for(lambda: second.get("k") == 0)  # the two have told each other what they have
+            with ExitStack() as holding:
+
+                def is_held_while_idle():
+                    """The thread may have just woken the writer, as for a keepalive."""
+                    holding.close()
+                    holding.enter_context(held(first))
+                    return first.driver.asleep and first.driver._parked
+
+                wait_for(is_held_while_idle)
+                time.sleep(0.001_1)  # the last write is long enough ago
                 first.set("k", 1)
                 wait_for(lambda: second.get("k") == 1)
 
