@@ -403,6 +403,8 @@ def run(more, send=None):
         [sys.executable, "-W", "error", "-c", script], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     )
     assert process.stdout.readline() == "up\n"
+    if send is not None:
+        assert process.stdout.readline() == "waiting\n"
     time.sleep(0.2)
     began = time.monotonic()
     if send is not None:
@@ -470,6 +472,7 @@ def test_ctrl_c_reaches_the_app_and_no_handler_was_installed():
     code, errors, seconds = run(
         """
         try:
+            print("waiting", flush=True)
             time.sleep(60)
         except KeyboardInterrupt:
             party.set("still", "here")
@@ -493,6 +496,7 @@ def test_ctrl_c_in_a_trio_program_reaches_its_body_as_it_is():
 
         async def main():
             async with running(party.driver), running(other.driver):
+                print("waiting", flush=True)
                 await trio.sleep(60)
 
         try:
