@@ -261,7 +261,7 @@ async def test_a_long_merge_leaves_others_their_turn():
 
 
 async def test_a_call_that_was_given_up_before_it_was_answered_replaces_no_link():
-    first = Party("a")
+    first = Party("a", tuning=replace(QUICK, silent_ms=60_000))  # the stranger sends no keepalive
     async with running(first.driver):
         stream = await raw(first.driver.address, greeting(first))
         await until(lambda: first.links() == 1)
