@@ -91,6 +91,7 @@ def test_three_nodes_in_threads():
         assert "by one in default" in others[1].inspect("a")
         assert "one" in first._repr_html_()
         assert "<td>us</td>" in first._repr_html_()
+        assert others[0].wait_handled()
         assert sorted(map(repr, events)) == [
             "('deleted', 'b', MISSING, True)",
             "('set', 'a', {'n': [1]}, True)",
