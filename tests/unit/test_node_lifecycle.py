@@ -225,9 +225,20 @@ def test_a_joiner_that_may_serve_with_a_part_is_ready_before_it_has_all():
     count = 30_000
     with make(tuning=Tuning(log_records=1_000)) as donor:  # what it wrote can only come in a session
         donor.set_many({f"k{number}": "x" * 100 for number in range(count)})
-        with make(address(donor)) as joiner:
-            assert joiner.wait_ready(coverage=0.1, min_peers=1)
-            assert count // 10 <= len(joiner) < count
+        joiner, counted, poll = make(address(donor)), threading.Event(), donor._parts.roles.replica.poll
+
+        def poll_a_part(*arguments):
+            if not counted.is_set() and len(joiner) > count // 3:  # less than another third is on its way
+                counted.wait(30)
+            return poll(*arguments)
+
+        donor._parts.roles.replica.poll = poll_a_part
+        with joiner:
+            try:
+                assert joiner.wait_ready(coverage=0.1, min_peers=1)
+                assert count // 10 <= len(joiner) < count
+            finally:
+                counted.set()
             assert joiner.wait_ready()
             assert len(joiner) == count
 
