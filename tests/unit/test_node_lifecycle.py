@@ -405,14 +405,15 @@ def test_who_was_ready_stays_so_when_the_last_peer_leaves():
 
 
 def test_the_last_machine_of_a_service_can_be_restarted(monkeypatch):
-    monkeypatch.setattr(joining, "IN_VAIN_MS", 300)
     secret, other = "k3-Vq8_example_secret_of_the_tests", "another-Vq8_example_secret_of_tests"
-    with make(["127.0.0.1:1"]) as alone:
+    with make(["127.0.0.1:1"]) as alone, monkeypatch.context() as patch:
         assert alone.status()["ready"] is False
+        patch.setattr(joining, "IN_VAIN_MS", 300)
         until(lambda: alone.status()["ready"])
         assert alone.wait_ready(0) is True
     with make(secret=secret) as first, make([address(first)], secret=other) as refused:
         until(lambda: any("refused" in text for text in refused.status()["conditions"]))
+        monkeypatch.setattr(joining, "IN_VAIN_MS", 300)  # not before: a slow refusal would come too late
         time.sleep(0.4)
         assert refused.status()["ready"] is False
 
