@@ -544,14 +544,15 @@ def test_what_was_written_just_before_the_end_arrives():
 def test_a_second_signal_while_it_closes_takes_no_write_along():
     """Supervisors and terminals often signal a process twice. The second one ended it before its goodbye was over."""
     code = """if True:
-        import signal, sys, time
+        import signal, sys, threading, time
         from crdtcache import Node
 
-        signal.signal(signal.SIGALRM, lambda *_: sys.exit())
+        held, signalled = threading.Event(), threading.Event()
+        signal.signal(signal.SIGALRM, lambda *_: (signalled.set(), sys.exit()))
         with Node([sys.argv[1]], listen="127.0.0.1:0") as node:
             assert node.wait_ready()
-            node._life.driver.soon(lambda: time.sleep(0.3))
-            time.sleep(0.1)
+            node._life.driver.soon(lambda: (held.set(), signalled.wait(30), time.sleep(0.15)))
+            assert held.wait(30)
             node.set_many({number: "x" * 1_000 for number in range(100)})
             signal.setitimer(signal.ITIMER_REAL, 0.05)
     """
