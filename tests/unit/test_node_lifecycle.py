@@ -676,19 +676,22 @@ def test_aclose_inside_the_block(run):
 def test_aclose_in_trio_keeps_to_its_time(ends):
     """One that had to wait for its links took up to 9 s, whatever its timeout. So did one of two at the same time."""
 
+    patient, closed = Tuning(silent_ms=60_000), threading.Event()
+
     async def main():
-        with make() as peer:
-            async with make([address(peer)]) as node:
+        with make(tuning=patient) as peer:
+            async with make([address(peer)], tuning=patient) as node:
                 await node.aready()
-                peer._life.driver.soon(lambda: time.sleep(1.5 if ends == 1 else 0))
+                peer._life.driver.soon(lambda: closed.wait(30 if ends == 1 else 0))
                 node["a"] = 1
                 began = time.monotonic()
                 async with trio.open_nursery() as nursery:
                     for _ in range(ends):
                         nursery.start_soon(node.aclose, 0.5 if ends == 1 else 10)
+                closed.set()
                 return time.monotonic() - began
 
-    assert trio.run(main) < 1
+    assert trio.run(main) < 4.5
 
 
 @loops()
