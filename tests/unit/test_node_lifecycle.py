@@ -869,7 +869,11 @@ def test_another_thread_closes_a_node_that_runs_in_trio():
 
 @pytest.mark.parametrize("thread", [False, True], ids=["nursery", "thread"])
 def test_a_network_that_fails_is_started_again_and_the_block_never_notices(thread, monkeypatch):
-    monkeypatch.setattr(supervisor, "_FIRST_S", 0.3)
+    looked, run = threading.Event(), Driver.run
+
+    async def run_later(driver, **arguments):
+        await auntil(looked.is_set, trio.sleep)
+        await run(driver, **arguments)
 
     async def main():
         async with make(thread=thread, name="one") as one, make([address(one)], name="two") as two:
@@ -881,6 +885,7 @@ def test_a_network_that_fails_is_started_again_and_the_block_never_notices(threa
                     raise failures.pop()
                 return real(reading)
 
+            monkeypatch.setattr(Driver, "run", run_later)
             one._parts.roles.replica.advance = advance
             await auntil(lambda: not one.running and one.status()["conditions"], trio.sleep)
             status = one.status()
@@ -890,6 +895,7 @@ def test_a_network_that_fails_is_started_again_and_the_block_never_notices(threa
             one["a"] = 1
             assert one["a"] == 1
             assert one.start() is one  # it was started, and goes on
+            looked.set()
             assert await one.aready(min_peers=1)
             await auntil(lambda: two.get("a") == 1, trio.sleep)
             assert one.status()["state"] == "running"
