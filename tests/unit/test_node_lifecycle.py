@@ -1070,7 +1070,10 @@ def test_of_those_who_subscribe_with_scope_one_exactly_one_runs_the_handler():
             node.on("expired", scope="one", call=lambda e, name=node.name: ran.append((e.key, name)))
             node.on("expired", call=lambda e: every.append(e.key))
         for i in range(60):
-            nodes[i % 3].set(f"k{i}", i, ttl=0.5)
+            nodes[i % 3][f"k{i}"] = i
+        until(lambda: all(len(node) == 60 for node in nodes))  # what arrives after its expiry is no event
+        for i in range(60):
+            assert nodes[i % 3].expire(f"k{i}", 0.1)
         until(lambda: len(every) == 180)
         assert sorted(key for key, _ in ran) == sorted(f"k{i}" for i in range(60))
         assert len({name for _, name in ran}) == 3  # the work is shared
@@ -1090,9 +1093,13 @@ def test_refreshing_ahead_by_an_event():
             return len(runs)
 
         for node in (one, two):
-            cached = node.cached(key="load:{x}", ttl=0.2)(load)
+            cached = node.cached(key="load:{x}", ttl=60)(load)
             node.on("expired", prefix="load:", scope="one", call=lambda e, f=cached: f.refresh(int(e.key[5:])))
         assert cached(7) == 1
+        for count, node in enumerate((one, two, one), 1):
+            # What arrives after its expiry is no event.
+            until(lambda count=count: one.get("load:7") == two.get("load:7") == count)
+            assert node.expire("load:7", 0.05)
         until(lambda: len(runs) >= 4)
         assert set(runs) == {7}
 
