@@ -11,6 +11,7 @@ import pytest
 
 from crdtcache import Node, WouldBlock
 from crdtcache.cache import handlers, subscriptions
+from crdtcache.process.wait import wait_until
 
 
 @pytest.fixture
@@ -35,6 +36,7 @@ def test_a_handler_that_blocks_delays_no_write_and_no_watch_and_is_a_condition(n
         node["a"] = 1
         assert [next(watch).key, next(watch).key] == ["block", "a"]
     assert node.wait_handled(0.1) is False
+    assert wait_until(lambda: node.status()["conditions"], 5)  # its thread may have begun late
     [condition] = node.status()["conditions"]
     assert " s; 1 events wait for it" in condition
     assert "blocked" in condition  # the name of the handler
