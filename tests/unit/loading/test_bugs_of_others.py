@@ -676,6 +676,8 @@ def test_a_slow_function_releases_its_waiters_one_by_one(node, monkeypatch):
 def test_a_function_that_never_returns_delays_the_waiting_threads_only_until_another_run_has_ended(node, monkeypatch):
     monkeypatch.setattr(single_flight, "PATIENCE_S", 0.05)
     answer, runs = threading.Event(), []
+    # The patience ends once. By a real clock, a second run that is slow would be followed by a third.
+    monkeypatch.setattr(single_flight, "now", lambda: 0.05 if waiters(node) == 20 else 0.0)
 
     @node.cached
     def load():
