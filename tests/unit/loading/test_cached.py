@@ -581,6 +581,7 @@ def test_an_interrupted_leader_hands_over(node, runs):
 
 def test_callers_go_on_although_their_leader_is_interrupted_while_it_wakes_them(node, monkeypatch):
     monkeypatch.setattr(single_flight, "PATIENCE_S", 0.3)
+    monkeypatch.setattr(single_flight, "now", lambda: 0.0)  # they look that often, and none runs the function itself
 
     def interrupt() -> None:
         raise KeyboardInterrupt  # as a signal handler may do it there
