@@ -309,12 +309,18 @@ def test_of_two_saves_that_overlap_none_is_kept_if_the_first_one_also_ends_first
     clock = FakeClock()
     node = Node(clock=clock)
     save = node.writes("user:1")(lambda name, meanwhile: meanwhile() or name)
-    go_on = threading.Event()
-    second = threading.Thread(target=save, args=("older", lambda: go_on.wait(10) and None))
+    second_is_in, go_on = threading.Event(), threading.Event()
+
+    def stay_in():
+        second_is_in.set()
+        assert go_on.wait(10)
+
+    second = threading.Thread(target=save, args=("older", stay_in))
 
     def begin_the_second():
         clock.tick(0.01)
         second.start()
+        assert second_is_in.wait(10)
 
     save("newer", begin_the_second)
     clock.tick(0.01)
