@@ -157,16 +157,19 @@ def test_a_full_disk_is_a_condition_until_there_is_room(tmp_path, monkeypatch):
         assert second.values() == {"x": 1, "y": 2, "z": 3}
 
 
-def test_a_folder_that_somebody_removes_is_written_anew(tmp_path):
+def test_a_folder_that_somebody_removes_is_written_anew(tmp_path, monkeypatch):
     folder = tmp_path / "cache"
     with Process(folder) as first:
         first.put(x=1)
         first.saver.wait()
+        looked, locked = threading.Event(), first.saver._locked
+        monkeypatch.setattr(first.saver, "_locked", lambda: looked.wait(30) and locked())  # its next attempt
         shutil.rmtree(folder)
         first.put(y=2)
         with pytest.raises(NotSaved, match="the file was removed"):
             first.saver.wait()
         assert "the file was removed" in first.conditions[0]
+        looked.set()
         eventually(lambda: not first.conditions)
         first.saver.wait()
     with Process(folder) as second:
