@@ -112,7 +112,8 @@ def test_a_node_starts_again_after_ctrl_c_in_a_close_that_waits_for_the_disk(tmp
     monkeypatch.setattr(database.Database, "save", lambda *args, **more: answers.wait() and save(*args, **more))
     with Node(listen=None, path=tmp_path) as node:
         node["a"] = 1
-        threading.Timer(0.2, signal.pthread_kill, (main, signal.SIGINT)).start()
+        interrupt = threading.Timer(0.1, signal.pthread_kill, (main, signal.SIGINT))
+        threading.Thread(target=lambda: node._life.disk._closing.wait(30) and interrupt.start()).start()
         with pytest.raises(KeyboardInterrupt):
             node.close()
         threading.Timer(0.2, answers.set).start()
