@@ -8,6 +8,7 @@ import trio
 from crdtcache.network.handshake import pack
 from crdtcache.network.link import joined
 from crdtcache.testing.proxy import Relay, named_in
+from tests.unit.network.support import until
 from tests.unit.network.test_handshake import HELLO
 from tests.unit.network.test_handshake import PLAIN as OPENING
 
@@ -137,14 +138,16 @@ async def test_an_orderly_end_is_passed_on_both_ways(world):
         assert await stream.receive_some(1) == b""
 
 
-async def test_a_cut_resets_what_is_open_drops_what_is_in_flight_and_refuses_new_ones(world):
+async def test_a_cut_resets_what_is_open_drops_what_is_in_flight_and_refuses_new_ones(world, monkeypatch):
     relay, ports, echoes, _ = world
     crossing = await dial(ports, "ap-1", "eu")
     inside = await dial(ports, "eu-2", "eu")
     await take(crossing, len(greeting("eu")))
     await take(inside, len(greeting("eu")))
-    await crossing.send_all(b"never seen")
-    await trio.sleep(0.02)
+    with monkeypatch.context() as patch:
+        patch.setitem(DELAYS, ("eu", "ap"), 60.0)
+        await crossing.send_all(b"never seen")
+        await until(lambda: sum(each.in_flight for each in relay._connections) == len(b"never seen"))
     assert relay.cut(around_ap) == (1, len(b"never seen"))
     assert await refused(crossing)
     assert await refused(await dial(ports, "ap-1", "eu"))
