@@ -33,6 +33,7 @@ def test_a_write_is_everywhere_and_a_cut_keeps_it_where_it_is():
         eu["a"] = 2
         us["b"] = 1
         assert not cluster.converged(0.3)
+        eventually(lambda: eu2["a"] == 2)
         assert (eu2["a"], us["a"], "b" in eu) == (2, 1, False)
         assert repr(cluster).endswith("cut: eu-1|us-1 eu-2|us-1>")
         cluster.heal()
