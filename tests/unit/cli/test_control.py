@@ -87,6 +87,7 @@ def test_each_forked_worker_of_a_service_can_be_asked(run):
 
 def test_one_of_several_connected_workers_answers_for_all(run):
     with LocalCluster(3) as workers:
+        assert all(worker.wait_ready(60, min_peers=2) for worker in workers)
         workers[0]["user:1"] = "Ada"
         assert workers.converged()
         assert run("get", "user:1") == (0, "Ada", "")
@@ -101,6 +102,7 @@ def test_one_of_several_connected_workers_answers_for_all(run):
 
 def test_the_status_of_several_workers_names_only_the_peers_that_they_do_not_reach(run):
     with LocalCluster(3) as workers:
+        assert all(worker.wait_ready(60, min_peers=2) for worker in workers)
         assert "lag" not in run("status")[1]
         assert run("status", "--node", workers[0].name)[1].count(" lag ") == 2
         workers.cut(workers[0])
