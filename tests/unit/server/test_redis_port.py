@@ -20,7 +20,7 @@ import redis
 
 from crdtcache import ConfigError, Node, register
 from crdtcache.config.ports import read_redis
-from crdtcache.testing import LocalCluster
+from crdtcache.testing import FakeClock, LocalCluster
 from tests.ports import free_port
 from tests.unit.network.test_certificates import Authority
 from tests.unit.server.support import Peer, door, encoded, hear
@@ -145,7 +145,7 @@ class TestValues:
             assert sorted(names) == sorted(key.encode() for key in cache)
 
     def test_the_limits_and_the_time_to_live_of_the_node_hold(self):
-        with door(ttl="1h", max_value_bytes=1_000) as (cache, port), Peer(port) as client:
+        with door(ttl="1h", max_value_bytes=1_000, clock=FakeClock()) as (cache, port), Peer(port) as client:
             assert client.ask("SET", "a", "x" * 1_000) == b"OK"
             assert client.ask("TTL", "a") == 3_600
             assert "maximum allowed size" in str(client.ask("SET", "a", "x" * 1_001))
