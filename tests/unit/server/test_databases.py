@@ -59,8 +59,8 @@ def test_a_flush_deletes_one_database_on_every_node(flushed, kept):
             client.ask("SELECT", database)
             client.ask("MSET", *range(500))
             client.ask("INCR", "n")
+        assert cluster.converged()  # a value is lost if its writer evicts it before
         cluster[0].clear(local=True)  # evicted values go too
-        assert cluster.converged()
         assert client.ask_all([[b"FLUSHDB"], [b"DBSIZE"], [b"SET", b"later", b"1"]]) == [b"OK", 0, b"OK"]
         assert cluster.converged()
         with Peer(port_of(cluster[1])) as other:
