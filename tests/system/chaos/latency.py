@@ -71,7 +71,7 @@ async def _turn(nodes: list[Worker], number: int, count: int, rate: float) -> tu
     each = []
     for reader in readers:
         await reader.wait("until", 10, count=(number + 1) * count)
-        each.append((await reader.ask("seen"))["took_ns"])
+        each.append(await reader.sees(count))  # the handler that takes the times may run later
     assert all(len(took) == count for took in each), f"{[len(took) for took in each]} of {count} writes were seen"
     return [ns for took in each for ns in took], [max(of_one) for of_one in zip(*each, strict=True)]
 
