@@ -72,7 +72,7 @@ class Worker:
         return await self.child.ask(do, within=within, **fields)
 
     async def wait(self, what: str, seconds: float, **fields: Any) -> float:
-        """`ready` or `until`, which must come true within `seconds`; monotonic time when it did."""
+        """`ready`, `replicated` or `until`, which must come true within `seconds`; monotonic time when it did."""
         seconds = patience(seconds)
         answer = await self.ask(what, within=seconds + _ORDER_S, seconds=seconds, **fields)
         if not answer["ok"]:

@@ -94,6 +94,7 @@ async def test_a_cluster_that_never_stops_restarting_collects(crew, figure):
         for node in nodes:
             await node.ask("come_and_go", prefix=f"{number}{node.name}:", count=each)
         which = number % 3
+        await nodes[which].wait("replicated", 10)  # or its last deletes may die with it, and their keys stay
         forced += (await nodes[which].ask("state"))["stats"]["unsafe_gc"]
         await crew.kill(nodes[which])
         nodes[which] = await crew.again(nodes[which])

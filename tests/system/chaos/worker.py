@@ -5,7 +5,7 @@
     soak, clients                       go on writing, as many programs at once
     get, numbers, state, ledger, seen   look
     report, contents                    look at what `soak` has done
-    ready, until                        wait
+    ready, replicated, until            wait
 
 Times are of CLOCK_MONOTONIC, which all processes of a machine share, so a writer's time can be a value and its
 reader can tell how long the value took.
@@ -338,6 +338,10 @@ class _Worker:
     async def ready(self, peers: int, seconds: float) -> Order:
         """Wait for so many peers and all they have."""
         return {"ok": await self._cache.aready(seconds, min_peers=peers), "at": time.monotonic()}
+
+    async def replicated(self, seconds: float) -> Order:
+        """Wait until another node has all writes of this one."""
+        return {"ok": (await self._cache.areplicated(timeout=seconds)).ok, "at": time.monotonic()}
 
     async def until(self, seconds: float, count: int = 0, peers: int = -1, dead: int = -1) -> Order:
         """Wait for at least `count` keys, exactly so many connected peers, and at most so many dead entries."""
