@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import nbformat
 from nbclient import NotebookClient
+from traitlets.config import Config
 
 from crdtcache import Node
 from tests.pages import examples
@@ -35,13 +36,20 @@ print(cache.running, cache["cell"])
 """
 
 
+def execute(notebook):
+    """The kernel sends what a cell prints in parts, by a timer. It binds its ports long after they were chosen."""
+    ports = {f"{name}_port": free_port() for name in ("shell", "iopub", "stdin", "hb", "control")}
+    config = Config({"KernelManager": {"cache_ports": False, **ports}})
+    NotebookClient(notebook, config=config, timeout=60, record_timing=False, coalesce_streams=True).execute()
+
+
 def test_the_first_example_of_the_readme_works_in_a_cell():
     notebook = nbformat.v4.new_notebook()
     there = f'"localhost:{free_port()}"'
     example = examples("README.md")[0].replace('["localhost"]', f"[{there}], listen={there}")
     waiting = "print(cache.wait_ready(), cache.get_or_set('answer', lambda: 42))\ncache.close()"
     notebook.cells = [nbformat.v4.new_code_cell(cell) for cell in (example, waiting)]
-    NotebookClient(notebook, timeout=60, record_timing=False).execute()
+    execute(notebook)
     first, second = (cell.outputs[0]["text"] for cell in notebook.cells)
     assert first.startswith("{'name': 'Ada'}\n'user:42' is here: written ")
     assert second == "True 42\n"
@@ -54,7 +62,7 @@ def test_a_node_lives_across_cells():
         notebook = nbformat.v4.new_notebook()
         # A cell may be run twice: the node of before stays, and its name goes to the new one.
         notebook.cells = [nbformat.v4.new_code_cell(cell) for cell in (first, start, start, *rest)]
-        NotebookClient(notebook, timeout=60, record_timing=False).execute()
+        execute(notebook)
         shown, *said = notebook.cells[3:]
         assert "text/html" in shown.outputs[0]["data"]
         assert [cell.outputs[0]["text"] for cell in said] == ["True\n", "True 2\n", "False 2\n"]
