@@ -65,16 +65,21 @@ def test_a_node_of_a_module_leaves_when_uvicorn_ends():
     """It raises the SIGTERM that it got once more, so that Python calls no function of `atexit`."""
     with Node(listen=f"127.0.0.1:{free_port()}", cluster="uvicorn") as peer:
         code = f"""if True:
-            import os, signal, threading, uvicorn
+            import os, signal, socket, uvicorn
             from crdtcache import Node
             node = Node(listen="127.0.0.1:0", peers=[{peer.status()["address"]!r}], cluster="uvicorn").start()
             assert node.wait_ready()
             node["a"] = 1
 
-            async def app(scope, receive, send): ...
+            async def app(scope, receive, send):
+                await send({{"type": "http.response.start", "status": 204}})
+                await send({{"type": "http.response.body"}})
+                os.kill(os.getpid(), signal.SIGTERM)  # it serves, so it has its handler for that
 
-            threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGTERM)).start()
-            uvicorn.run(app, port=0, lifespan="off", log_level="warning")
+            server = socket.create_server(("127.0.0.1", 0))
+            client = socket.create_connection(server.getsockname())
+            client.sendall(b"GET / HTTP/1.0\\r\\n\\r\\n")
+            uvicorn.run(app, fd=server.fileno(), lifespan="off", log_level="warning")
         """
         assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == -signal.SIGTERM
         until(lambda: [each.standing for each in peer.peers] == ["left"])
