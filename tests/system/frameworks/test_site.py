@@ -39,6 +39,7 @@ class Browser:
     def connect(self):
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=120)
         connection.connect()
+        assert connection.sock.recv(1) == b"!"  # the free worker has it, so the busy one cannot take it afterwards
         return connection
 
     def get(self, path, headers=()):
@@ -62,6 +63,8 @@ def answers(folder, **variables):
         "gunicorn",
         "-w",
         "2",
+        "-k",
+        "tests.system.frameworks.greeting_worker.Worker",
         "--preload",
         "-t",
         "120",
@@ -89,7 +92,7 @@ def answers(folder, **variables):
             [(field, *_)] = in_turn("field", 1)
             found["select2"] = [browser.get(f"select2/fields/auto.json?term=edit&field_id={field}")]
             found["cart"] = [browser.get("cart") for _ in range(CHANGES)]
-        assert sum(one != other for one, other in pairwise(browser.workers)) >= 0.9 * len(browser.workers) - 1
+        assert all(one != other for one, other in pairwise(browser.workers))
         assert "Traceback" not in host.said(), host.said()
         return found
 

@@ -1,0 +1,13 @@
+"""A worker for `gunicorn -k`, whose clients know when it has accepted their connection."""
+
+from __future__ import annotations
+
+from gunicorn.workers.sync import SyncWorker
+
+
+class Worker(SyncWorker):
+    """Sends one byte before it reads the request."""
+
+    def handle(self, listener, client, addr):
+        client.sendall(b"!")
+        super().handle(listener, client, addr)
