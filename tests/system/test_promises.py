@@ -28,7 +28,7 @@ def test_1_whatever_was_cut_and_delayed_all_end_with_the_same_map():
                     node.delete(key)
                 else:
                     node.set(key, [round_, n])
-            assert not cluster.converged(0.05)
+            assert round_ == 1 or not cluster.converged(0.05)  # 0 and 1 may agree through the others
             cluster.heal()
         assert cluster.converged(15)
         maps = [dict(node) for node in cluster]
