@@ -48,7 +48,7 @@ def test_2_what_was_deleted_or_expired_stays_away_however_long_a_node_was_cut_of
         eventually(lambda: len(there) == 1 and there.regions["node"].connected == 1)
         cluster.clock.tick("30d")
         eventually(lambda: here.stats()["dead"] == there.stats()["dead"] == 0)  # nobody even remembers
-        assert (len(here), len(there), len(away)) == (0, 0, 100)
+        eventually(lambda: (len(here), len(there), len(away)) == (0, 0, 100))  # each counts the session until it sweeps
         cluster.heal()
         assert cluster.converged(15)
         assert [dict(node) for node in cluster] == [{}, {}, {}]
