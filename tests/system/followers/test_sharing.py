@@ -242,7 +242,7 @@ def takeover(host: Path, **settings: str) -> Iterator[tuple[Worker, Worker]]:
         assert first("cache.wait_ready() and cache.set('a', 'Ada') and cache.wait_replicated().ok")
         with Worker(host, far.address, **settings) as second:
             assert second("cache.wait_ready(min_peers=2)")
-            far.process.send_signal(signal.SIGSTOP)
+            far.freeze()
             first.process.kill()
             eventually(lambda: second.role == "full")
             yield second, far
@@ -334,7 +334,8 @@ def test_a_process_that_has_never_asked_takes_over_as_well(host):
 
 def test_a_full_node_that_stands_still_is_not_waited_for_at_each_lookup(host):
     with Worker(host) as first, Worker(host, first.address) as second:
-        first.process.send_signal(signal.SIGSTOP)
+        assert second("cache.wait_ready()")  # a follower that was not welcomed within a second asks nothing
+        first.freeze()
         try:
             eventually(lambda: second("cache.get(time.time_ns()) or cache.status()['host']['unanswered']"))
             assert second("[cache.get(number) for number in range(2_000)]") == [None] * 2_000
