@@ -36,6 +36,12 @@ def found(worker: Worker, count: int) -> int:
     return int(worker(f"sum(cache.get(f'key {{number}}') == 'x' * 1_000 for number in range({count}))"))
 
 
+def await_disk(worker: Worker) -> None:
+    """Wait until the saver has taken all changes by itself, and has written them."""
+    eventually(lambda: worker("not cache._parts.roles.replica.map.journal.unsaved"))
+    assert worker("cache._parts.life.disk.wait()") is None
+
+
 def test_a_write_in_one_worker_is_read_in_all(host):
     with Worker(host) as first, Worker(host, first.address) as second, Worker(host, first.address) as third:
         workers = first, second, third
@@ -179,8 +185,8 @@ def test_the_next_full_node_goes_on_from_the_disk(host):
     with Worker(host, path=folder) as first, Worker(host, first.address, path=folder) as second:
         fill(first, 2_000)
         eventually(lambda: first("cache.status()['disk']") == "saving")
-        time.sleep(1.5)  # it saves twice a second
-        assert second("cache.status()['conditions']") == []
+        await_disk(first)
+        assert second("cache.wait_ready() and cache.status()['conditions']") == []
         first.process.kill()
         eventually(lambda: second.role == "full" and found(second, 2_000) == 2_000)
 
@@ -206,7 +212,7 @@ def test_a_fetch_waits_for_the_next_full_node(host):
         fill(first, 12_000)
         for worker in others:
             assert worker("cache.wait_ready() and cache.get('key 11999') is not None")
-        time.sleep(1.5)  # it saves twice a second
+        await_disk(first)
         first.process.kill()
         first.process.wait()
         assert [worker("cache.fetch('session')") for worker in others] == ["Ada"] * 2
