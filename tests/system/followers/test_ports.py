@@ -162,7 +162,7 @@ def test_a_mounted_app_goes_on_when_its_worker_follows_and_when_it_takes_over(ho
     elsewhere = host / "elsewhere"
     elsewhere.mkdir()
     with Worker(elsewhere) as far, Worker(host, far.address) as first:
-        assert first("cache.wait_ready() and cache.set_many({'a': 'Ada', 'b': 'Bob'}) or cache.wait_replicated().ok")
+        assert first("cache.wait_ready() and cache.set_many({'a': 'Ada', 'b': 'Bob'}) and cache.wait_replicated().ok")
         worker = Node([far.address], listen=ANY, one_copy_per_host=True)
         app = worker.web_app(TOKEN)  # before it knows its role
         with worker:
