@@ -10,6 +10,7 @@ import pytest
 from tests.compat.release import TOP
 from tests.compat.service import Service
 from tests.compat.test_upgrade import eventually
+from tests.ports import free_port
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +28,8 @@ class Cluster(ExitStack):
 
     def add(self, tree):
         peers = [service("node.status()['address']") for service in self.services]
-        service = Service(tree, peers=peers or None, **LIMITS)
+        listen = f"127.0.0.1:{free_port()}"  # it stays a seed of the others after it has left
+        service = Service(tree, peers=peers or None, listen=listen, **LIMITS)
         self.callback(service.kill)
         assert service(f"node.wait_ready(60, min_peers={len(peers)})")
         self.services.append(service)

@@ -20,6 +20,7 @@ import trio
 
 from crdtcache import Node
 from crdtcache.testing.proxy import Relay
+from tests.ports import free_port
 
 __all__ = ["Worker", "address_of", "distant", "eventually", "following", "led", "upstream_of"]
 
@@ -40,7 +41,8 @@ class Worker:
     """A process with a node. Processes with the same folder `host` take each other for processes of one host."""
 
     def __init__(self, host: Path, *peers: str, **settings: Any) -> None:
-        arguments = {"peers": list(peers) or None, "listen": "127.0.0.1:0", "one_copy_per_host": True, **settings}
+        listen = f"127.0.0.1:{free_port()}"  # others go on calling their seed after it was killed
+        arguments = {"peers": list(peers) or None, "listen": listen, "one_copy_per_host": True, **settings}
         command = [sys.executable, "-c", PROGRAM, json.dumps(arguments)]
         streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         self.process = subprocess.Popen(command, env={"TMPDIR": str(host)}, **streams)

@@ -235,8 +235,8 @@ def test_a_small_node_follows_a_large_one_until_that_leaves():
 def test_a_deploy_may_lower_max_bytes():
     """The new nodes follow the old ones, and become replicas that keep their limit when the last of those leaves."""
     with ExitStack() as stack:
-        old = [stack.enter_context(Node(listen=ANY))]
-        old.append(stack.enter_context(Node([address_of(old[0])], listen=ANY)))
+        old = [stack.enter_context(Node(listen=f"127.0.0.1:{free_port()}"))]  # they stay seeds after they have left
+        old.append(stack.enter_context(Node([address_of(old[0])], listen=f"127.0.0.1:{free_port()}")))
         old[0].update(entries(3_000))
         assert old[1].wait_ready(20)
         addresses = [f"127.0.0.1:{free_port()}" for _ in range(2)]
