@@ -15,6 +15,7 @@ from crdtcache.follow.intake import Intake
 from crdtcache.follow.messages import LISTEN, USED
 from crdtcache.follow.queue import Queue
 from crdtcache.follow.served import Served
+from crdtcache.follow.showing import Showing
 from crdtcache.follow.upstream import Upstream
 from sim.bugs import Patch, bug
 
@@ -122,6 +123,12 @@ def leases_never_end() -> list[Patch]:
 def followers_are_not_waited_for() -> list[Patch]:
     """N7: a replica confirms a write before its followers have acknowledged it."""
     return [Patch(Served, "owes", _nothing)]
+
+
+@bug("frozen-at-a-takeover")
+def former_followers_are_not_waited_for() -> list[Patch]:
+    """N7: a replica that has taken over a host confirms writes while frozen followers of the former one have a lease."""
+    return [Patch(Showing, "expect", _nothing)]
 
 
 @bug("followers")

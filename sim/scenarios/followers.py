@@ -97,6 +97,24 @@ def frozen_writers(seed: int, nodes: int | None) -> Plan:
 
 
 @scenario
+def frozen_at_a_takeover(seed: int, nodes: int | None) -> Plan:
+    """A worker stands still with a session, and its replica is killed. The successor confirms no logout too early."""
+    rng, count = rng_of("frozen-at-a-takeover", seed), nodes or 2
+    killed_ms, frozen = rng.randrange(3_000, 4_000), rng.choice((1, 2, 3))
+    ops = [Op((killed_ms - rng.randrange(1, 100)) * 1_000, 0, "freeze", "", "", rng.randrange(500, 2_000), frozen)]
+    for number in range(4):
+        key = f"session{number}"
+        ops += [Op(1_500_000 + number, count - 1, "put", key, "in"), Op(2_000_000 + number, 0, "get", key, by=frozen)]
+        # Before and after the lease of the frozen worker ends, on its host and elsewhere.
+        ops.append(Op((killed_ms + rng.randrange(100, 1_200)) * 1_000, rng.randrange(count), "confirm", key))
+    crash = Fault("crash", killed_ms, killed_ms + 400, nodes=(0,))
+    machines = {0: {"workers": 3}}
+    return make(
+        "frozen-at-a-takeover", seed, nodes=count, calm_ms=7_000, machines=machines, faults=[crash], ops=ops, count=20
+    )
+
+
+@scenario
 def split_writers(seed: int, nodes: int | None) -> Plan:
     """Beyond a long split, workers set keys that the other side deletes afterwards. The deletes win at the heal."""
     rng, count = rng_of("split-writers", seed), nodes or 3

@@ -21,6 +21,7 @@ FOUND_BY = {
     "increments-are-sent-again": followers.CountedOnce,
     "leases-never-end": followers.WithinLease,
     "followers-are-not-waited-for": followers.Shown,
+    "former-followers-are-not-waited-for": followers.Shown,
     "origins-are-lent-while-in-use": Stamps,
     "second-stream-is-not-attached": followers.Understood,
     "hits-of-followers-are-no-use": followers.StaysInUse,
