@@ -9,13 +9,13 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.clock import Clock, Guard, Reading
-from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key, cleared
+from crdtcache.core.entry import DEAD, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, cleared
 from crdtcache.core.exchange import inbox, outbox, pruning, tombstone_gc
 from crdtcache.core.exchange.link import FrameTimes, Link
 from crdtcache.core.exchange.outbox import Outbox
 from crdtcache.core.exchange.sessions import Sessions
 from crdtcache.core.exchange.state import ReplicaState
-from crdtcache.core.map import slices
+from crdtcache.core.map import lwwmap, slices
 from crdtcache.core.map.context import Context
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
@@ -191,6 +191,24 @@ def watermark_ignored() -> list[Patch]:
     return [Patch(tombstone_gc, "watermark", broken)]
 
 
+@bug("split-brain")
+def g4_expired_wait_for_members() -> list[Patch]:
+    """G4: expired entries wait for the watermark, as deleted ones do. They pile up while a member is away."""
+    collect = tombstone_gc.collect
+
+    def broken(state: ReplicaState, reading: Reading) -> int:
+        dead, mark = state.map.tombstones, tombstone_gc.watermark(state, reading.mono_ns)
+        queues, first = dead.queues, next(iter(dead.lapsed), None)
+        if first is not None and state.map.table.entries[first][STAMP] > mark:
+            dead.queues = dead.aged, {}, dead.deleted
+        try:
+            return collect(state, reading)
+        finally:
+            dead.queues = queues
+
+    return [Patch(tombstone_gc, "collect", broken)]
+
+
 @bug("write-at-an-announced-row")
 def announced_now_not_issued() -> list[Patch]:
     """Clock: a later write may get the same stamp as the `now` of an announced row."""
@@ -314,6 +332,31 @@ def e1_eviction_forgets() -> list[Patch]:
         return True
 
     return [Patch(LWWMap, "evict", evict)]
+
+
+@bug("cache-pressure")
+def d4_ghost_loses_to_an_older_value() -> list[Patch]:
+    """D4: a ghost does not beat older writes. A value that arrives late takes its place, and reads go back."""
+    beats = vars(lwwmap)["beats"]
+
+    def broken(held: Entry, offered: Entry) -> bool:
+        return bool(beats(held, offered)) and not (held[STATE] == GHOST and offered[STATE] == LIVE)
+
+    return [Patch(lwwmap, "beats", broken)]
+
+
+@bug("calm-sea")
+def last_write_sent_again() -> list[Patch]:
+    """W1: with each context message, the cursor goes back before the last own write. An idle cluster never rests."""
+    tell = Outbox.tell
+
+    def broken(self: Outbox, link: Link, reading: Reading) -> None:
+        tell(self, link, reading)
+        own, cursors = self._held.origin, link.feed.cursors
+        if own in cursors and (last := self._held.context.last.get(own, 0)):
+            cursors[own] = min(cursors[own], last - 1)
+
+    return [Patch(Outbox, "tell", broken)]
 
 
 @bug("older-than-the-mark")

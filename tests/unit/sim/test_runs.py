@@ -9,6 +9,8 @@ import pytest
 
 from sim import bugs
 from sim.__main__ import main
+from sim.checks.ending import Bounded, Quiet
+from sim.checks.safety import Monotonic
 from sim.engine.plan import PlanError, read_plan
 from sim.engine.runs import run
 from sim.scenarios import find
@@ -110,6 +112,20 @@ def test_a_broken_rule_about_unequal_members_is_noticed(bug, scenario):
 def test_a_full_cache_that_is_useless_or_grows_is_noticed(bug, invariant):
     with bugs.planted(bug):
         assert run(find("full-cache").draw(0, None)).violation.invariant == invariant
+
+
+@pytest.mark.parametrize(
+    ("bug", "check"),
+    [
+        ("g4-expired-wait-for-members", Bounded),
+        ("d4-ghost-loses-to-an-older-value", Monotonic),
+        ("last-write-sent-again", Quiet),
+    ],
+)
+def test_a_check_with_exceptions_still_finds_its_fault(bug, check):
+    with bugs.planted(bug):
+        results = (run(find(bugs.BUGS[bug].scenarios[0]).draw(seed, None), [check]) for seed in range(12))
+        assert next(result.violation.invariant for result in results if result.violation) == check.name
 
 
 def test_each_planted_bug_replaces_a_function_that_its_module_has():
