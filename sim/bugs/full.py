@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.exchange.memory import MemoryLimits
-from crdtcache.core.exchange.rounds import Rounds
+from crdtcache.core.exchange.rounds import Rounds, is_note
 from crdtcache.core.map.horizon import Horizon
 from crdtcache.core.table.expiry import Wheel
 from crdtcache.core.table.reference import PythonTable
@@ -52,6 +52,20 @@ def reads_are_no_use() -> list[Patch]:
 def no_round_begins() -> list[Patch]:
     """F1: the keys of evicted values stay for ever."""
     return [Patch(Rounds, "_is_full", _nothing)]
+
+
+@bug("full-cache")
+def rounds_never_stop() -> list[Patch]:
+    """F1: a replica that was full once begins a round whenever the entries of the last one have been collected.
+
+    The nodes agree between two rounds, so each looks like the one late round that I14 allows.
+    """
+    is_full = vars(Rounds)["_is_full"]
+
+    def broken(self: Rounds) -> bool:
+        return bool(is_full(self)) or (self._latest != (0, 0) and not any(map(is_note, self._held.table.entries)))
+
+    return [Patch(Rounds, "_is_full", broken)]
 
 
 @bug("full-cache")

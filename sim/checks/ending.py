@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import takewhile
 
-from crdtcache.core.entry import LIVE, STATE, VALUE, Key, order_of
+from crdtcache.core.entry import LIVE, STAMP, STATE, VALUE, Key, order_of
+from crdtcache.core.exchange.rounds import is_note
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text_of
 from sim.checks.counters import Counted, KeptLease
@@ -19,7 +20,7 @@ from sim.checks.useful import Flat, KeptInUse, Outgrown
 from sim.engine.adapter import SimNode
 from sim.engine.timeline import MS, SECOND
 
-__all__ = ["ENDING", "Arrived", "Bounded", "Converges", "Digests", "NothingLost", "Quiet", "equal_maps"]
+__all__ = ["ENDING", "Arrived", "Bounded", "Converges", "Digests", "NothingLost", "Quiet", "equal_maps", "latest_round"]
 
 Shown = dict[Key, tuple[int, ...]]
 
@@ -36,6 +37,12 @@ def equal_maps(nodes: Sequence[SimNode]) -> bool:
     full = [shown_map(node.full) for node in nodes if node.full is not None]
     parts = [shown_map(node.replica) for node in nodes if node.replica is not None and node.full is None]
     return all(other == full[0] for other in full[1:]) and all(part.items() <= full[0].items() for part in parts)
+
+
+def latest_round(nodes: Sequence[SimNode]) -> int:
+    """The greatest stamp of the entries of rounds that these nodes hold; 0 if there are none."""
+    tables = [node.replica.table for node in nodes if node.replica is not None]
+    return max((table.entries[key][STAMP] for table in tables for key in table.entries if is_note(key)), default=0)
 
 
 class Converges(Check):
@@ -292,6 +299,7 @@ class Quiet(Check):
       - An entry expires that late, at a different time on each clock. A session may then be running.
       - A clock is corrected. Its node tells again the writes that it had stamped ahead of time.
       - Rows are pruned. A dot of a later tombstone makes a writer known again, and its writes are pulled.
+      - A timer begins a round. The world then lets all agree again, and the quiet phase starts anew.
     """
 
     name = "I14"
@@ -303,10 +311,11 @@ class Quiet(Check):
         self._dead: dict[int, set[tuple[int, int]]] = {}
         self._rows: list[tuple[tuple[int, int], set[int]]] = []
         self._digests: dict[int, int] = {}
+        self._round = 0
 
     def converged(self) -> None:
         """Remember all counters, so that only later changes count."""
-        self._rows = self._rows_now()
+        self._rows, self._round = self._rows_now(), latest_round(self.world.nodes)
         for node in self.world.nodes:
             if node.replica is not None:
                 stats = node.replica.report.stats()
@@ -316,6 +325,9 @@ class Quiet(Check):
 
     def final(self) -> None:
         """No counter may have moved since all nodes agreed."""
+        # The counters do not show this: a round sends fewer entries than the last one has left to collect.
+        if latest_round(self.world.nodes) > self._round:
+            raise self.fail("a second round in the quiet phase, when all had agreed")
         left = [_dead(node.replica) for node in self.world.nodes if node.replica is not None]
         same = self._rows_now() == self._rows
         for node in self.world.nodes:

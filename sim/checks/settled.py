@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crdtcache.core.entry import STAMP
 from crdtcache.core.exchange.rounds import is_note
 from crdtcache.core.replica import Replica
 from sim.checks.ending import equal_maps
 from sim.engine.adapter import SimNode
 
-__all__ = ["disagree_on_time", "latest_round", "unsettled"]
+__all__ = ["disagree_on_time", "unsettled"]
 
 
 def unsettled(nodes: Sequence[SimNode]) -> str:
@@ -37,12 +36,6 @@ def unsettled(nodes: Sequence[SimNode]) -> str:
         if not replica.report.caught_up():
             return f"n{node.index} knows that it is missing something, or a session still runs"
     return "" if equal_maps(nodes) else "maps differ"
-
-
-def latest_round(nodes: Sequence[SimNode]) -> int:
-    """The greatest stamp of the entries of rounds that these nodes hold; 0 if there are none."""
-    tables = [node.replica.table for node in nodes if node.replica is not None]
-    return max((table.entries[key][STAMP] for table in tables for key in table.entries if is_note(key)), default=0)
 
 
 def disagree_on_time(nodes: Sequence[SimNode], limit_ms: int) -> bool:

@@ -9,11 +9,11 @@ from crdtcache.core.entry import AS_OF, Entry, Key, Version
 from crdtcache.core.map.keys import space_of
 from crdtcache.core.outcome import Anew, Change
 from sim.checks.base import Check, Violation
-from sim.checks.ending import ENDING, Converges
+from sim.checks.ending import ENDING, Converges, latest_round
 from sim.checks.losses import is_unrecorded
 from sim.checks.oracle import Oracle, Write
 from sim.checks.safety import SAFETY
-from sim.checks.settled import disagree_on_time, latest_round, unsettled
+from sim.checks.settled import disagree_on_time, unsettled
 from sim.engine import faults
 from sim.engine.adapter import SimNode
 from sim.engine.clocks import EPOCH_MS

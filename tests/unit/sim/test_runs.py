@@ -120,6 +120,7 @@ def test_a_full_cache_that_is_useless_or_grows_is_noticed(bug, invariant):
         ("g4-expired-wait-for-members", Bounded),
         ("d4-ghost-loses-to-an-older-value", Monotonic),
         ("last-write-sent-again", Quiet),
+        ("rounds-never-stop", Quiet),
     ],
 )
 def test_a_check_with_exceptions_still_finds_its_fault(bug, check):
