@@ -127,7 +127,7 @@ def followers_are_not_waited_for() -> list[Patch]:
 
 @bug("frozen-at-a-takeover")
 def former_followers_are_not_waited_for() -> list[Patch]:
-    """N7: a replica that has taken over a host confirms writes while frozen followers of the former one have a lease."""
+    """N7: after taking over a host, a replica confirms writes while frozen followers of the former one have a lease."""
     return [Patch(Showing, "expect", _nothing)]
 
 

@@ -9,16 +9,17 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.clock import Clock, Guard, Reading
-from crdtcache.core.entry import DEAD, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, cleared
+from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, cleared
 from crdtcache.core.exchange import inbox, outbox, pruning, tombstone_gc
 from crdtcache.core.exchange.link import FrameTimes, Link
 from crdtcache.core.exchange.outbox import Outbox
 from crdtcache.core.exchange.sessions import Sessions
 from crdtcache.core.exchange.state import ReplicaState
-from crdtcache.core.map import lwwmap, slices
+from crdtcache.core.map import slices
 from crdtcache.core.map.context import Context
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
+from crdtcache.core.operations import Operations
 from crdtcache.core.replica import Replica
 from crdtcache.core.upkeep import Upkeep
 from crdtcache.core.wire.messages import Item, Ready, Row
@@ -335,14 +336,25 @@ def e1_eviction_forgets() -> list[Patch]:
 
 
 @bug("cache-pressure")
-def d4_ghost_loses_to_an_older_value() -> list[Patch]:
-    """D4: a ghost does not beat older writes. A value that arrives late takes its place, and reads go back."""
-    beats = vars(lwwmap)["beats"]
+def d4_ghost_read_as_an_older_value() -> list[Patch]:
+    """D4: the first evicted value of a key is kept aside, and read in the place of its ghost, whatever its version.
 
-    def broken(held: Entry, offered: Entry) -> bool:
-        return bool(beats(held, offered)) and not (held[STATE] == GHOST and offered[STATE] == LIVE)
+    The table stays right, so only reads show it.
+    """
+    evict, entry = LWWMap.evict, Operations.entry
 
-    return [Patch(lwwmap, "beats", broken)]
+    def keeps(self: LWWMap, key: Key, reading: Reading) -> bool:
+        held = self.table.entries.get(key)
+        if held is not None and held[STATE] == LIVE and not held[EXPIRES]:
+            vars(self).setdefault("aside", {}).setdefault(key, held)
+        return evict(self, key, reading)
+
+    def broken(self: Operations, key: Key, reading: Reading) -> Entry | None:
+        found = entry(self, key, reading)
+        aside: dict[Key, Entry] = vars(self._held).get("aside", {})
+        return aside.get(key, found) if found is not None and found[STATE] == GHOST else found
+
+    return [Patch(LWWMap, "evict", keeps), Patch(Operations, "entry", broken)]
 
 
 @bug("calm-sea")

@@ -118,7 +118,7 @@ def test_a_full_cache_that_is_useless_or_grows_is_noticed(bug, invariant):
     ("bug", "check"),
     [
         ("g4-expired-wait-for-members", Bounded),
-        ("d4-ghost-loses-to-an-older-value", Monotonic),
+        ("d4-ghost-read-as-an-older-value", Monotonic),
         ("last-write-sent-again", Quiet),
         ("rounds-never-stop", Quiet),
     ],
