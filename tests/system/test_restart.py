@@ -32,10 +32,10 @@ def close(nodes: list[Node]) -> None:
 def test_all_nodes_restart_at_once_and_deleted_keys_stay_deleted(tmp_path):
     nodes = cluster(tmp_path, "a", "b", "c")
     nodes[0].update({n: [n] for n in range(500)})
-    assert nodes[0].wait_replicated(to="all", timeout=30)
+    assert nodes[0].wait_replicated(to="all", timeout=30).ok
     close(nodes[2:])  # it misses the deletes
     nodes[1].delete_many(range(100))
-    assert nodes[1].wait_replicated(to="one", timeout=30)
+    assert nodes[1].wait_replicated(to="one", timeout=30).ok
     close(nodes[:2])
     nodes = cluster(tmp_path, "a", "b", "c")
     end = time.monotonic() + 30
