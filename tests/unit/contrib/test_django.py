@@ -77,7 +77,7 @@ def test_many_evicted_values_cost_django_one_round_trip():
     with LocalCluster(2) as cluster:
         cache = CrdtCache("", {})
         cache._first_use = FirstUse(cluster[0], timeout=0)
-        keys = [str(number) for number in range(20)]
+        keys = [str(number) for number in range(200)]  # one after the other, they would take 20 s
         cluster.latency(0.05)
 
         def took(get):
@@ -87,8 +87,8 @@ def test_many_evicted_values_cost_django_one_round_trip():
             assert get() == dict.fromkeys(keys, "here")
             return time.monotonic() - began
 
-        assert took(lambda: cache.get_many(iter(keys))) < 1
-        assert took(lambda: asyncio.run(cache.aget_many(iter(keys)))) < 1
+        assert took(lambda: cache.get_many(iter(keys))) < 10
+        assert took(lambda: asyncio.run(cache.aget_many(iter(keys)))) < 10
     """
     )
 

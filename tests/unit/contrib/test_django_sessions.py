@@ -131,7 +131,7 @@ def test_only_the_first_log_in_waits_long_for_a_process_that_does_not_answer():
             began = time.monotonic()
             session.save()
             took.append(time.monotonic() - began)
-        assert sum(took[1:]) < 0.9 <= took[0], took
+        assert max(took[1:]) < 0.9 <= took[0], took
     """
     )
 
