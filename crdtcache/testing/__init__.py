@@ -136,6 +136,8 @@ class LocalCluster(Sequence[Node[Any, Any]]):
 
         if not wait_until(lambda: all(map(met, self)), _MEET_S):
             raise TimeoutError(f"the nodes have not met within {_MEET_S:g} s: {self}")
+        # Two nodes first hear of each other from a third one. In a large cluster some never link (W4): no error.
+        wait_until(lambda: all(peer.connected for node in self for peer in node.peers), _MEET_S / 4)
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:
         self._close()

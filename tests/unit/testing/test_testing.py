@@ -18,6 +18,11 @@ from crdtcache.testing import FakeClock, LocalCluster
 both_loops = pytest.mark.parametrize("run", [trio.run, lambda main: asyncio.run(main())], ids=["trio", "asyncio"])
 
 
+def test_all_nodes_are_linked_when_the_block_begins():
+    with LocalCluster(5) as cluster:
+        assert [sum(peer.connected for peer in node.peers) for node in cluster] == [4] * 5
+
+
 def test_a_write_is_everywhere_and_a_cut_keeps_it_where_it_is():
     with LocalCluster(3, regions=["eu", "us"]) as cluster:
         eu, us, eu2 = cluster
