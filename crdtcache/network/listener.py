@@ -143,13 +143,14 @@ class Doors:
         local, exposed = self._seeds.loopback, self._exposed
         asked_until = trio.current_time() + _ENDING_S
         while True:
+            last = trio.current_time() > asked_until  # not after the probe: the owner may end during a slow one
             try:
                 return await self._transport.bind(listen, local=local, exposed=exposed, share=bool(self._parent))
             except PortTaken as taken:
                 ours = await self._is_ours(taken.address)
                 if ours or WORKER:
                     break
-                if trio.current_time() > asked_until:
+                if last:
                     if ours is None:
                         raise
                     why = f"{taken}. If a crdtcache node has it, that node has another secret= or cluster="

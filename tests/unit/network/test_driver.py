@@ -464,13 +464,15 @@ async def test_workers_that_all_ask_for_one_port_find_each_other_and_inherit_it(
         pass  # the heir has closed it too
 
 
-async def test_a_port_whose_owner_is_just_ending_is_taken_over():
+@pytest.mark.parametrize("silent_s", [0, 0.6], ids=["at once", "after a slow probe"])
+async def test_a_port_whose_owner_is_just_ending_is_taken_over(silent_s):
     """A worker that starts while the former one ends was refused: "port 7000 is in use"."""
 
     async def end(listener):
         stream = await listener.accept()
+        await trio.sleep(silent_s)
         await stream.aclose()
-        await trio.sleep(0.1)
+        await trio.sleep(0 if silent_s else 0.1)
         await listener.aclose()
 
     async with trio.open_nursery() as nursery:
