@@ -98,13 +98,15 @@ class NetworkThread:
 
     def close(self, timeout: float = 10.0) -> None:
         """Say goodbye and end the thread; returns after at most `timeout` seconds. Calling it again does nothing."""
-        thread, self._thread = self._thread, None
-        not_at_exit(self._at_exit)
-        if thread is None or self._pid != os.getpid() or thread is threading.current_thread():
+        thread = self._thread if self._pid == os.getpid() and self._thread is not threading.current_thread() else None
+        if thread is not None:
+            self._goodbye_s = timeout - min(0.6 * timeout, 1.2)  # the rest is for a thread that is slow to end
+            self._closing.set()
+            self._call(self._stop.set)
+        self._thread = None
+        not_at_exit(self._at_exit)  # only now: if a signal handler raises before, the end of the process closes it
+        if thread is None:
             return
-        self._goodbye_s = timeout - min(0.6 * timeout, 1.2)  # the rest is for a thread that is slow to end
-        self._closing.set()
-        self._call(self._stop.set)
         await_end(thread, self._ended, timeout)
         if thread.is_alive():
             _log.warning("the network thread did not end within %g s and is left behind", timeout)

@@ -300,6 +300,22 @@ def held(party):
 
 
 @pytest.mark.skipif(os.name != "posix", reason="writes to the descriptor of a socket")
+def test_a_close_that_is_interrupted_before_it_has_told_the_thread_can_be_repeated(monkeypatch):
+    """The end of the process repeats it. It found nothing to close, and unsent writes were lost."""
+
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    party = Party("a")
+    with started(party) as thread:
+        with monkeypatch.context() as patch:
+            patch.setattr(thread, "_call", interrupt)
+            with pytest.raises(KeyboardInterrupt):
+                thread.close()
+        thread._at_exit()
+        assert not party.driver.running
+
+
 def test_a_write_on_an_idle_link_needs_no_network_thread_at_the_writer():
     first = Party("a")
     with started(first):
