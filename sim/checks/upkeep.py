@@ -74,7 +74,7 @@ class StaysForgotten(Check):
     """I14: a tombstone that was forgotten is not stored again. Otherwise it would go round for ever (O4).
 
     Exceptions: an older entry may have taken its place meanwhile. Then the tombstone has to remove that one. The
-    delete of a counter that was dropped early has to remove the registers that came since.
+    delete of a counter has to remove the registers that came since, from a member that was away and kept adding.
     """
 
     name = "I14"
@@ -100,10 +100,9 @@ class StaysForgotten(Check):
                     self._forgotten[*place, key] = before[key], self.world.now
             for key in dead.keys() - before.keys():
                 version, since = self._forgotten.pop((*place, key), ((0, 0), 0))
-                counts = node.replica.map.journal.unsafe_gc and key in self._counters
                 if (
                     version == dead[key]
-                    and not counts
+                    and key not in self._counters
                     and not any(
                         w.order < (version[0], *version) and max(w.at, w.applied_at) > since
                         for w in self.world.oracle.writes.get(str(key), ())
