@@ -142,19 +142,20 @@ class Doors:
     async def _bind(self, listen: str) -> Listening:
         local, exposed = self._seeds.loopback, self._exposed
         asked_until = trio.current_time() + _ENDING_S
+        ours, last = None, False
         while True:
-            last = trio.current_time() > asked_until  # not after the probe: the owner may end during a slow one
             try:
                 return await self._transport.bind(listen, local=local, exposed=exposed, share=bool(self._parent))
             except PortTaken as taken:
-                ours = await self._is_ours(taken.address)
-                if ours or WORKER:
-                    break
                 if last:
                     if ours is None:
                         raise
                     why = f"{taken}. If a crdtcache node has it, that node has another secret= or cluster="
                     raise PortTaken(why, taken.address) from None
+                ours = await self._is_ours(taken.address)
+                if ours or WORKER:
+                    break
+                last = trio.current_time() > asked_until  # one more attempt: the owner may have ended during the probe
             await trio.sleep(_ENDING_S / 10)  # the former worker may be closing the port
         return await self._transport.bind(listen, local=local, exposed=exposed, share=True)
 
