@@ -210,6 +210,7 @@ class Sessions:
             self._on_better(link, message, reading)
             return
         if session is None or not isinstance(message, EXPECTED[session.phase]) or message.session != session.number:
+            self._on_stray(link, message)
             return
         session.active_ns = reading.mono_ns
         match message:
@@ -239,6 +240,11 @@ class Sessions:
                 session.comparison.limited = session.comparison.limited or message.limited
                 session.answers.window(session.number, [], [], message.window, session.complete)  # with what it listed
         self.settle(link, reading)
+
+    def _on_stray(self, link: Link, message: wire.InSession) -> None:
+        """READY shows that the peer has begun a session that was given up here. It would wait, and refuse others."""
+        if isinstance(message, wire.Ready):
+            self._state.say(link, wire.Busy(message.session, self._held.tuning.busy_ms))
 
     def _on_equal(self, link: Link, session: Session, reading: Reading) -> None:
         link.session = None

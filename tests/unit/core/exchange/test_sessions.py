@@ -264,6 +264,17 @@ def test_who_is_busy_when_both_ask_at_once_gives_up_its_own_as_well() -> None:
     assert session_of(world, great) is None
 
 
+def test_the_answer_to_a_question_that_was_given_up_leaves_no_session_behind() -> None:
+    """It would make its node BUSY for all others until `session_idle_ms` is over."""
+    world = World("ab")
+    world.link_all()
+    world.run(60)
+    world.inject("b", "a", Open(2, 0, 0, (0, 0), 7, 40))
+    assert session_of(world, "a") is not None
+    world.carry()
+    assert session_of(world, "a") is None
+
+
 @pytest.mark.parametrize(("size", "most"), [(40, 1), (0, 2)])
 def test_who_is_busy_with_a_session_says_so_but_fills_two_joiners_at_once(size: int, most: int) -> None:
     world = World("abcd")
