@@ -318,7 +318,7 @@ class Monotonic(Check):
     Exceptions: the newer one, or a write that had beaten it, has expired. Or the newer one was deleted,
     and the older write arrived after the delete was forgotten, which had not seen it. That is possible if the writer of
     the older one was away for longer than `gc_hold`, was known to no other process, or is gone. A wrong clock may let
-    the newer one expire early.
+    the newer one expire early, or give a low order to a load that really began after the newer one was written.
     """
 
     name = "I13"
@@ -357,6 +357,8 @@ class Monotonic(Check):
         if any(w.may_lapse if lied else w.may_lapse_by(now_ms) for w in above):
             return True  # it has expired, or a write that had beaten it has, perhaps before it came here
         older = world.oracle.by_version.get(order[1:])
+        if lied and older is not None and newer is not None and older.kind == "load" and older.began > newer.at:
+            return True
         gone = older is not None and (world.nodes[older.node].process != older.process or world.alone(older))
         if world.tuning.gc_hold_ms >= world.plan.calm_ms and not gone:
             return False
