@@ -57,6 +57,18 @@ def test_it_arrives_whole(value: Value) -> None:
     world.check()
 
 
+def test_a_value_that_is_evicted_before_the_link_is_free_is_still_sent() -> None:
+    """A node that reads many values from its disk for a joiner evicts each one again at once."""
+    world, value = linked(), LARGE[:5_000]
+    version = world.put("a", "page", value)
+    world.run(100)
+    count = parts_between(world)
+    world.inject("b", "a", Fetch("page", *version, 0, QUIET.inline_bytes))
+    assert world["a"].operations.evict("page", world.reading("a"))
+    world.carry()
+    assert count["a", "b"] == 1
+
+
 def test_readers_see_the_old_value_until_the_new_one_is_whole() -> None:
     world = linked()
     world.put("a", "page", "old")

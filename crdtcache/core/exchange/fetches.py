@@ -15,7 +15,7 @@ that it has not answered. So a transfer goes on with another source after a link
 from __future__ import annotations
 
 from crdtcache.core.clock import MS, NEVER, Reading
-from crdtcache.core.content import part_of, value_of, wire_size
+from crdtcache.core.content import part_of, value_of
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Key
 from crdtcache.core.exchange.link import Link
 from crdtcache.core.exchange.transfer import Transfer
@@ -31,7 +31,6 @@ _UNREAD = Reading(0, 0)  # for changes that need no clock
 _ABSENT = 255  # the kind of a part that says: the value is not here
 _MOST_REQUESTS = 1_024  # of one peer that are not answered yet; it loses its link if it has more
 _MOST_LOST = 4_096
-_SMALL = 4_096
 _ROUNDS = 3  # of asking all members, after which an awaited value counts as lost
 _MOST_ROUNDS = 8
 _SLOWEST = 3  # the pause between two rounds is doubled so often
@@ -311,8 +310,8 @@ class Fetches:
 
     def _answer_soon(self, link: Link, fetch: Fetch) -> None:
         entry = self._held.table.entries.get(fetch.key)
-        small = entry is not None and entry[STATE] == LIVE and wire_size(entry[VALUE]) <= _SMALL
-        link.values.requests.append(self._part(fetch) if small else fetch)  # it may be evicted before the link is free
+        here = entry is not None and entry[STATE] == LIVE
+        link.values.requests.append((fetch, entry if here else None))  # it may be evicted before the link is free
         self._ready[link.number] = None
 
     def _follow(self, transfer: Transfer, *, ends: bool = False) -> None:
@@ -327,12 +326,8 @@ class Fetches:
         """The answer to the first request of a link. There must be one."""
         link.values.requested -= 1
         self.answers += 1
-        first = link.values.requests.popleft()
-        return first if isinstance(first, Part) else self._part(first)
-
-    def _part(self, fetch: Fetch) -> Part:
-        key, stamp, origin, offset, length = fetch
-        entry, transfer = self._held.table.entries.get(key), self._transfers.get(key)
+        (key, stamp, origin, offset, length), entry = link.values.requests.popleft()
+        entry, transfer = entry or self._held.table.entries.get(key), self._transfers.get(key)
         if entry is not None and entry[:2] == (stamp, origin) and entry[STATE] == LIVE:
             length = min(length, self._held.tuning.inline_bytes)
             kind, size, data = part_of(entry[VALUE], offset, length)

@@ -6,13 +6,13 @@ from collections import OrderedDict, deque
 from collections.abc import Container
 
 from crdtcache.core.clock import MS
-from crdtcache.core.entry import Key
+from crdtcache.core.entry import Entry, Key
 from crdtcache.core.exchange.pace import FetchPace
 from crdtcache.core.exchange.session import Session
 from crdtcache.core.exchange.topology import Tell
 from crdtcache.core.members.connection import ControlLink
 from crdtcache.core.wire.frames import encode
-from crdtcache.core.wire.messages import Fetch, Gone, Hello, Part, Question, Row
+from crdtcache.core.wire.messages import Fetch, Gone, Hello, Question, Row
 
 __all__ = ["DIRECT", "FrameTimes", "Link"]
 
@@ -88,7 +88,7 @@ class ValueRequests:
     def __init__(self, times: FrameTimes) -> None:
         self.fetches: dict[Key, None] = {}  # values of which parts are requested on this link, in this order
         self.pace = FetchPace()  # of these requests
-        self.requests: deque[Fetch | Part] = deque()  # of the peer, to be answered now; or the answers
+        self.requests: deque[tuple[Fetch, Entry | None]] = deque()  # of the peer, to be answered now, with the value
         self.requested = 0  # the same, and those that wait until the part is here
         self.takes: dict[Key, tuple[tuple[int, int], int]] = {}  # values that it fetches here: version, when
         self._times = times
