@@ -69,6 +69,12 @@ class Attachment:
         follower.lease_ms, follower.attached = NEVER, False
         self._requests, self.welcomed, self.ready = None, False, False
 
+    @property
+    def upstream_name(self) -> str:
+        """The name of the upstream; "" without one. It needs no lock: the peers are told after the WELCOME."""
+        peers = self.peers
+        return peers[0].name if self.welcomed and peers else ""
+
     def siblings(self) -> list[Identity]:
         """The other followers of the host, as the last upstream has told them."""
         others = [peer for peer in self.peers if peer.indirect and not peer.address]

@@ -222,7 +222,7 @@ class Following:
             self._attempted.set()
             self.conditions.end("host", "this node follows a replica again")
         elif attachment.is_silent(self._clock.reading()):
-            name = attachment.peers[0].name if attachment.welcomed else "the replica"
+            name = attachment.upstream_name or "the replica"
             self.conditions.begin("host", f"{name}, which this node follows, does not answer: keys are missing here")
         self.conditions.note_clock(self._line.follower.correction.reason)
         self._note_losses()
