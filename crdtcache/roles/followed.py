@@ -176,9 +176,11 @@ class Followed:
 
     def is_settled(self) -> bool:
         """Whether a key that was not found is missing."""
-        if self.successor is not None:
-            return self.successor.is_settled()
-        if not self.line.running or self._is_ready():
+        with self.lock:  # a takeover stops the line long before it has a successor
+            successor, running = self.successor, self.line.running
+        if successor is not None:
+            return successor.is_settled()
+        if not running or self._is_ready():
             return True
         if not self._is_fresh():
             return self._unsure_for() >= _TAKEOVER_S

@@ -107,19 +107,22 @@ class Roles:
         if self._place is None and line is None:
             return None
         role = "stopped" if self._parts.life.driver is None else "partial" if line is not None else "full"
-        followed = line.attachment.peers[0].name if line is not None and line.attachment.welcomed else ""
+        followed = line.attachment.upstream_name if line is not None else ""
         asked = {"asked": line.asked if line else 0, "unanswered": line.unanswered if line else 0}
         return {"role": role, "full_node": followed or (self._place.holder() if self._place else ""), **asked}
 
     # ---- backends, under the lock ---------------------------------------------------------------------------------
 
-    def _use_replica(self, replica: Replica) -> Local:
+    def _use_replica(self, replica: Replica, killed: str = "", *, was_ready: bool = False) -> Local:
+        """After a takeover, the other arguments are those of `Readiness.take_over`."""
         parts, settings, saver = self._parts, self.settings, None
         if settings.path is not None:
             from crdtcache.storage.saver import Saver
 
             saver = Saver(Path(settings.path), replica, parts.lock, parts.clock, settings.max_disk_bytes, parts.changed)
+            saver.succeeds = bool(killed)
         readiness = Readiness(replica, parts.lock, parts.life, parts.clock, has_seeds=bool(settings.peers))
+        readiness.take_over(killed, was_ready=was_ready)  # first: lookups ask `cluster` without the lock
         self.cluster = self._local = Local(
             replica,
             parts.lock,
@@ -177,8 +180,7 @@ class Roles:
             replica.links.meet([_row(peer) for peer in peers[bool(killed) :] if _is_member(peer)], reading)
             if peers and peers[0].name == killed:
                 replica.links.note_ended(peers[0].origin)
-            local = self._use_replica(replica)
-            local.readiness.take_over(killed, was_ready=attachment.was_ready)
+            local = self._use_replica(replica, killed, was_ready=attachment.was_ready)
             self.parent = peers[0].address if peers and not killed and self._place is not None else ""
             upstream = self._serve(self._place) or Upstream(replica, random.Random(), {}, lambda: None)
             replica.operations.listening = False  # the follower has told its own writes

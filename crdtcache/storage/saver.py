@@ -17,6 +17,7 @@ import logging
 import os
 import sqlite3
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from itertools import chain, islice
@@ -54,6 +55,7 @@ _log = logging.getLogger("crdtcache")
 _READ_S = 60.0  # a start waits so long for the file
 _SAVE_S = 0.5
 _RETRY_S = 5.0
+_DYING_S = 3.0  # the system releases the locks of a killed process one after the other
 _LAST_S = 10.0  # at the end of the process, for the last changes
 _ASIDE_S = 3_600.0  # how long `status()` tells of a file that was set aside
 
@@ -62,6 +64,7 @@ class Saver:
     """Keeps the entries of `replica` in a file in `folder`. `lock` is that of the node.
 
     `max_disk_bytes`: the room for evicted values. `changed`: called after a change of the replica (`Overflow`).
+    `succeeds`: the process that saved here was just killed, and may hold the folder for another moment.
     """
 
     def __init__(
@@ -74,6 +77,7 @@ class Saver:
         changed: Callable[[], object] = bool,
     ) -> None:
         self.conditions = Conditions()
+        self.succeeds = False
         self._state = "loading"
         self._folder = folder
         self._replica = replica
@@ -190,6 +194,8 @@ class Saver:
         closing, loaded = self._closing, self._loaded
         former.wait()  # no join: Python 3.11 counts a thread as ended once a join was interrupted
         last = False  # after `close`, there is one more attempt
+        patient_until = time.monotonic() + _DYING_S if self.succeeds else 0.0
+        self.succeeds = False
         while True:
             pause_s = _RETRY_S
             try:
@@ -197,6 +203,8 @@ class Saver:
                     self._keep(closing, loaded)
                     return
             except BlockingIOError:
+                if time.monotonic() < patient_until and not closing.wait(_DYING_S / 100):
+                    continue
                 pause_s = _SAVE_S  # if the other process ends, the changes since then are on no disk
                 self._state = "standby"
                 self.conditions.end("disk", f"another process saves its cache in {self._folder}")

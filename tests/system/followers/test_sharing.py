@@ -10,6 +10,7 @@ import stat
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -20,6 +21,7 @@ import pytest
 from crdtcache.cli.commands import main
 from crdtcache.errors import ConfigError
 from crdtcache.node import Node
+from crdtcache.roles import roles
 from crdtcache.roles.place import Place
 from tests.system.followers.support import Worker, eventually
 from tests.system.frameworks.stage import free_port
@@ -201,6 +203,43 @@ def test_a_confirmed_log_out_outlives_the_only_replica(host):
         first.process.kill()
         eventually(lambda: second.role == "full" and second("cache.fetch('other')") == 1)
         assert second("cache.fetch('session')") is None
+
+
+def test_no_key_counts_as_missing_while_a_follower_builds_its_replica(host, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(host))
+
+    def build_slowly(*arguments):
+        asking.start()
+        asking.join(0.2)
+        return build(*arguments)
+
+    with Worker(host, one_copy_per_host=False) as far, Worker(host, far.address) as first:
+        assert first("cache.wait_ready()")
+        with Node([far.address], listen="127.0.0.1:0", one_copy_per_host=True) as second:
+            assert second.wait_ready(20, min_peers=2)
+            settled, build = [], roles.new_replica
+            asking = threading.Thread(target=lambda: settled.append(second._waiting.is_settled()))
+            monkeypatch.setattr(roles, "new_replica", build_slowly)
+            far.freeze()
+            first.process.kill()
+            eventually(lambda: settled)
+            far.process.send_signal(signal.SIGCONT)
+            assert settled == [False]
+
+
+def test_a_fetch_waits_until_the_killed_full_node_has_let_go_of_its_disk(host):
+    """The system releases the locks of a killed process one after the other. Here another node has the last one."""
+    folder = str(host / "saved")
+    with Node(listen=None, path=folder) as dying, Worker(host) as first:
+        dying["session"] = "Ada"
+        with Worker(host, first.address, path=folder) as second:
+            assert second("cache.wait_ready()")
+            first.process.kill()
+            first.process.wait()
+            closing = threading.Timer(0.2, dying.close)
+            closing.start()
+            assert second("cache.fetch('session')") == "Ada"
+            closing.join()
 
 
 def test_a_fetch_waits_for_the_next_full_node(host):
