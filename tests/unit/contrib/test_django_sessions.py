@@ -117,21 +117,24 @@ def test_only_the_first_log_in_waits_long_for_a_process_that_does_not_answer():
         DJANGO
         + """
     import time
+    from crdtcache import Tuning
     from crdtcache.contrib.django import CrdtCache
     from crdtcache.contrib.django_sessions import SessionStore
     from crdtcache.contrib.first_use import FirstUse
     from crdtcache.testing import LocalCluster
-    with LocalCluster(3) as cluster:
+    with LocalCluster(3, tuning=Tuning(silent_ms=60_000)) as cluster:
         cluster.cut(2)
         took = []
-        for _ in range(4):
+        for wait_s in (1, 40, 40, 40):
             session = SessionStore()
             session._cache = CrdtCache("", {})
             session._cache._first_use = FirstUse(cluster[0], timeout=0)
+            session._cache._wait_s = wait_s
             began = time.monotonic()
             session.save()
             took.append(time.monotonic() - began)
-        assert max(took[1:]) < 0.9 <= took[0], took
+        assert took[0] >= 0.9 and sum(took[1:]) < 20, took
+        assert [peer.standing for peer in cluster[0].peers if not peer.connected] in (["alive"], ["suspect"])
     """
     )
 
