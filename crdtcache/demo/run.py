@@ -92,17 +92,21 @@ def run(options: Options) -> int:
 async def _until_done_or_signalled(conductor: Conductor) -> int | None:
     """Run the script. Returns the signal that interrupted it, or None. All children have ended by then."""
     caught: int | None = None
+
+    async def listen(scope: trio.CancelScope) -> None:
+        nonlocal caught
+        caught = await anext(aiter(signals))
+        scope.cancel()
+
     with trio.open_signal_receiver(*_SIGNALS) as signals:
-        async with trio.open_nursery() as nursery:
-
-            async def listen() -> None:
-                nonlocal caught
-                caught = await anext(aiter(signals))
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(listen, nursery.cancel_scope)
+                await conductor.run()
                 nursery.cancel_scope.cancel()
-
-            nursery.start_soon(listen)
-            await conductor.run()
-            nursery.cancel_scope.cancel()
+        except* ChildGone:  # the signal closes the pipes, also under a command that is being sent
+            if caught is None:
+                raise
     return caught
 
 

@@ -12,6 +12,10 @@ import time
 from pathlib import Path
 
 import pytest
+import trio
+
+from crdtcache.demo.crew import ChildGone
+from crdtcache.demo.run import _until_done_or_signalled
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -101,7 +105,7 @@ def test_ctrl_c_gives_the_terminal_back_and_leaves_no_process(tmp_path):
             if not chunk:
                 break
             shown += chunk
-        assert demo.wait(60) == 130
+        assert demo.wait(60) == 130, shown[-2_000:]
     finally:
         demo.kill()
         demo.wait()
@@ -113,6 +117,18 @@ def test_ctrl_c_gives_the_terminal_back_and_leaves_no_process(tmp_path):
         assert time.monotonic() < deadline, left
         time.sleep(0.05)
     assert not list(tmp_path.iterdir())
+
+
+def test_a_command_that_ctrl_c_cuts_off_is_no_failure():
+    class Sending:
+        async def run(self):
+            signal.raise_signal(signal.SIGINT)
+            try:
+                await trio.sleep(60)
+            finally:
+                raise ChildGone("eu-1 is gone")
+
+    assert trio.run(_until_done_or_signalled, Sending()) == signal.SIGINT
 
 
 @pytest.mark.slow
