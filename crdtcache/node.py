@@ -1505,7 +1505,7 @@ class Node(MutableMapping[K, V]):
             resp=driver.clients.address("resp") if driver is not None else "",
             http=driver.clients.address("http") if driver is not None else "",
             advertise=replica.profile.advertise if replica is not None else "",
-            disk=self._life.disk.state if self._life.disk is not None else None,
+            disk=disk.state if (disk := self._life.disk) is not None else None,
             conditions=self._conditions(),
             clock=self._state.backend.correction,
             settings=self._parts.settings.shown(),
@@ -1533,8 +1533,8 @@ class Node(MutableMapping[K, V]):
         faults = [(name, fault) for name, fault in list(self._loads.faults.items()) if fault]
         handlers += [f"results of {name} are never cached: {fault}; the log says more" for name, fault in faults]
         handlers += [*self._parts.roles.cluster.conditions(), *filter(None, [self._parts.roles.apart])]
-        if self._life.disk is not None:
-            handlers += self._life.disk.conditions.texts()
+        if (disk := self._life.disk) is not None:
+            handlers += disk.conditions.texts()
         if driver is None:
             alone = (
                 self._life.began or not self._parts.settings.peers

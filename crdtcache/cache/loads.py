@@ -137,7 +137,7 @@ class Loads:
     def begin_fetch(self, key: Any) -> bool:
         """Ask the disk or other nodes for a value that was evicted here, or that is on its way. Whether it may come."""
         own = self.forms.as_key(key)
-        if self._state.overflow is not None and self._state.overflow.bring(own):
+        if (overflow := self._state.overflow) is not None and overflow.bring(own):
             return True
         if own not in self._state.table.entries and self._state.line is None:
             return False  # the usual miss, without waking the driver
@@ -146,7 +146,7 @@ class Loads:
     def is_fetching(self, key: Any) -> bool:
         """Whether the value of `key` may still come from the disk or another node."""
         own = self.forms.as_key(key)
-        if self._state.overflow is not None and self._state.overflow.is_reading(own):
+        if (overflow := self._state.overflow) is not None and overflow.is_reading(own):
             return True
         return self._state.change_now(lambda now: self._state.backend.asks(own, now), False)
 

@@ -152,6 +152,25 @@ class Waiting:
 
     def fetch_missing(self, key: Any, default: object, timeout: Seconds) -> object:
         """The rest of `fetch`, after `get` has found nothing."""
+        began = now()
+        value = self._fetch(key, timeout)
+        if value is MISSING and (left_s := self._left_to_repeat(began, timeout)) > 0:
+            value = self._fetch(key, left_s)
+        return default if value is MISSING else value
+
+    async def afetch_missing(self, key: Any, default: object, timeout: Seconds) -> object:  # noqa: ASYNC109
+        """As `fetch_missing`, in trio or asyncio."""
+        began = now()
+        value = await self._afetch(key, timeout)
+        if value is MISSING and (left_s := self._left_to_repeat(began, timeout)) > 0:
+            value = await self._afetch(key, left_s)
+        return default if value is MISSING else value
+
+    def _left_to_repeat(self, began: float, timeout: Seconds) -> float:
+        """The seconds for a second attempt, if the upstream was lost during the first one; else 0."""
+        return 0.0 if self.is_settled() else began + seconds(timeout) - now()
+
+    def _fetch(self, key: Any, timeout: Seconds) -> object:
         value: object = MISSING
         if not self.is_settled():
             wait_until(self.is_settled, seconds(timeout))
@@ -161,10 +180,9 @@ class Waiting:
                 with span("fetch"):
                     wait_until(lambda: not self._loads.is_fetching(key), seconds(timeout))
             value = self._mapping.peek(key, MISSING)  # also if it came by itself a moment ago
-        return default if value is MISSING else value
+        return value
 
-    async def afetch_missing(self, key: Any, default: object, timeout: Seconds) -> object:  # noqa: ASYNC109
-        """As `fetch_missing`, in trio or asyncio."""
+    async def _afetch(self, key: Any, timeout: Seconds) -> object:  # noqa: ASYNC109
         value: object = MISSING
         if not self.is_settled():
             await await_until(self.is_settled, seconds(timeout))
@@ -174,4 +192,4 @@ class Waiting:
                 with span("fetch"):
                     await await_until(lambda: not self._loads.is_fetching(key), seconds(timeout))
             value = self._mapping.peek(key, MISSING)  # also if it came by itself a moment ago
-        return default if value is MISSING else value
+        return value

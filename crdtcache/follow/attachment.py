@@ -246,7 +246,7 @@ class Attachment:
 
     def _found(self, number: int, told: Entry, reading: Reading) -> None:
         follower = self.follower
-        call = follower.calls.end(number)
+        call = follower.calls.open.get(number)
         if call is None:
             return
         key = call.arguments[0]
@@ -259,6 +259,7 @@ class Attachment:
             follower.near.dropped[key] = None
             if follower.lease_ms != NEVER:  # it was true at some moment of the call
                 call.result = self._shown(key, told, reading)
+        follower.calls.end(number, call.result)  # last: the thread that waits for it looks without the lock
 
     def _hold(self, key: Key, told: Entry, reading: Reading, *, used: bool) -> Entry:
         follower = self.follower

@@ -131,8 +131,13 @@ class Followed:
 
     def _unsure_for(self) -> float:
         """For how many seconds it has not been ready, as far as anybody has looked."""
-        self._unsure_s = self._unsure_s or now()
-        return now() - self._unsure_s
+        since_s = self._unsure_s = self._unsure_s or now()  # another thread may find it ready meanwhile
+        return now() - since_s
+
+    def note_frames(self) -> None:
+        """Frames have come. If it is ready again, the next loss of its upstream counts from its own beginning."""
+        if self._unsure_s is not None:
+            self._is_ready()
 
     def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
         """N8: a follower is ready as soon as it is attached to a ready replica."""

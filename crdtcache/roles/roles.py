@@ -143,16 +143,18 @@ class Roles:
             if line.missed and line.attachment.welcomed:
                 line.missed = False
                 parts.tell_gap()
+            followed.note_frames()
             parts.waiters.ring()
             parts.handle()
 
         def refusal() -> str:
-            return parts.life.driver.refusal if parts.life.driver is not None else ""
+            driver = parts.life.driver
+            return driver.refusal if driver is not None else ""
 
         follower.inherit(writes)
         identity = identity_of(self.settings, parts.clock.reading())
         self.line = line = Line(follower, identity, parts.lock, parts.clock, arrived)
-        self.cluster = Followed(line, parts.lock, parts.clock, parts.change, refusal)
+        self.cluster = followed = Followed(line, parts.lock, parts.clock, parts.change, refusal)
         self.replica, self._local, parts.life.disk, follower.tell = None, None, None, parts.tell
         parts.adopt(follower, line, None)
 
@@ -343,9 +345,10 @@ class Roles:
         )
         disk = self._parts.life.disk
         self._stop_serving()
-        self._follow()
-        assert self.line is not None
-        self.line.missed = True
+        with self._parts.lock:
+            self._follow()
+            assert self.line is not None
+            self.line.missed = self.line.running = True  # lookups wait for the driver that comes next
         if disk is not None:
             disk.close()
 

@@ -71,7 +71,7 @@ class Shifts:
     @property
     def running(self) -> bool:
         """Whether the network is up, or is so again in a moment."""
-        return self.driver.running or self._changing
+        return self._changing or self.driver.running or self._changing  # a change may end or begin between two reads
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """As `Driver.run`."""

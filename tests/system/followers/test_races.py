@@ -1,0 +1,174 @@
+"""A user's thread reads without the lock while another thread changes the role or processes a frame.
+
+Each test forces one order, by a hook at the place where the user's thread could be descheduled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import signal
+import tempfile
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from crdtcache.cache.loads import Loads
+from crdtcache.cache.state import State
+from crdtcache.cluster.waiting import Waiting
+from crdtcache.core.entry import VALUE
+from crdtcache.follow.calls import Calls
+from crdtcache.network.lifecycle import Life
+from crdtcache.node import Node, parts_of
+from crdtcache.roles import followed
+from crdtcache.roles.roles import Roles
+from crdtcache.roles.shifts import Shifts
+from tests.system.followers.support import Worker, address_of, eventually, led
+
+pytestmark = pytest.mark.usefixtures("patient")
+
+
+def test_a_lookup_has_its_entry_as_soon_as_it_is_done(monkeypatch):
+    """Another thread that waits may process the answer. The one that has asked returns when it sees `done`."""
+    end, results = Calls.end, []
+
+    def end_and_look(*arguments):
+        call = end(*arguments)
+        if call is not None and not call.name:
+            results.append(call.result)
+        return call
+
+    with led() as (replica, follower):
+        replica["session"] = "Ada"
+        monkeypatch.setattr(Calls, "end", end_and_look)
+        assert follower.fetch("session") == "Ada"
+        assert [entry and entry[VALUE] for entry in results[:1]] == ["Ada"]
+
+
+def test_a_fetch_goes_on_if_another_thread_finds_the_follower_ready(monkeypatch):
+    with led() as (replica, follower):
+        replica["session"] = "Ada"
+        cluster, now, back = parts_of(follower).roles.cluster, followed.now, threading.Event()
+
+        def come_back():
+            back.set()
+            cluster.can_serve()
+            return now()
+
+        monkeypatch.setattr(cluster, "_is_fresh", back.is_set)
+        monkeypatch.setattr(followed, "now", come_back)
+        assert follower.fetch("session") == "Ada"
+
+
+def test_the_wait_for_an_upstream_does_not_count_from_an_earlier_loss(monkeypatch):
+    with led() as (_, follower):
+        cluster, fresh, at_s = parts_of(follower).roles.cluster, False, 1.0
+        monkeypatch.setattr(cluster, "_is_fresh", lambda: fresh)
+        monkeypatch.setattr(followed, "now", lambda: at_s)
+        assert not cluster.is_settled()
+        fresh = True
+        eventually(lambda: cluster._unsure_s is None)  # by a keepalive, without any lookup
+        fresh, at_s = False, 3_600.0
+        assert not cluster.is_settled()
+
+
+def test_wait_ready_goes_on_while_another_thread_closes_the_follower(monkeypatch):
+    driver_of, closing = Life.driver.fget, {threading.get_ident()}
+
+    def read_and_close(life):
+        driver = driver_of(life)
+        if threading.get_ident() in closing:
+            closing.clear()
+            follower.close()
+        return driver
+
+    with led() as (_, follower):
+        monkeypatch.setattr(Life, "driver", property(read_and_close))
+        assert not follower.wait_ready(0, min_peers=5)
+        assert not closing
+
+
+@pytest.mark.parametrize("changing", [True, False], ids=["ends", "begins"])
+def test_a_node_runs_while_a_change_of_role_ends_or_begins(changing):
+    """An heir that is once seen not to run counts missing keys as settled from then on, before it is filled."""
+
+    class Between:
+        @property
+        def running(self):
+            shifts._changing = not changing
+            return False
+
+    shifts = Shifts(SimpleNamespace(make_driver=lambda _: Between()))
+    shifts._changing = changing
+    assert shifts.running
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork and no Unix sockets here")
+@pytest.mark.parametrize("in_loop", [False, True], ids=["fetch", "afetch"])
+def test_a_fetch_that_is_under_way_outlives_the_full_node(host, monkeypatch, in_loop):
+    monkeypatch.setattr(tempfile, "tempdir", str(host))
+    begin_fetch, is_settled = Loads.begin_fetch, Waiting.is_settled
+
+    def begin_and_kill(loads, key):
+        if first.process.returncode is not None:
+            return begin_fetch(loads, key)
+        far.freeze()
+        first.freeze()
+        comes = begin_fetch(loads, key)
+        first.process.kill()
+        first.process.wait()
+        return comes
+
+    def fill_if_awaited(waiting):
+        settled = is_settled(waiting)
+        if not settled:
+            far.process.send_signal(signal.SIGCONT)
+        return settled
+
+    with Worker(host, one_copy_per_host=False) as far, Worker(host, far.address) as first:
+        far("cache.set('session', 'Ada') and None")
+        eventually(lambda: first("cache.wait_ready() and cache.evict('session')"))
+        with Node([far.address], listen="127.0.0.1:0", one_copy_per_host=True) as second:
+            assert second.wait_ready(20, min_peers=2)
+            monkeypatch.setattr(Loads, "begin_fetch", begin_and_kill)
+            monkeypatch.setattr(Waiting, "is_settled", fill_if_awaited)
+            value = asyncio.run(second.afetch("session", None, 30)) if in_loop else second.fetch("session", None, 30)
+            far.process.send_signal(signal.SIGCONT)
+            assert (value, first.process.returncode) == ("Ada", -signal.SIGKILL)
+
+
+def test_no_key_counts_as_missing_while_a_small_node_begins_to_follow(monkeypatch):
+    make_driver, settled = Roles.make_driver, []
+
+    def look_and_make(roles, tick):
+        if roles.line is not None:
+            settled.append(roles.cluster.is_settled())
+        return make_driver(roles, tick)
+
+    monkeypatch.setattr(Roles, "make_driver", look_and_make)
+    with Node(listen="127.0.0.1:0", control=False) as large:
+        large.set_many({f"key {number}": number for number in range(3_000)})
+        with Node([address_of(large)], listen="127.0.0.1:0", control=False, max_bytes=200_000):
+            eventually(lambda: settled)
+    assert settled == [False]
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "call"),
+    [
+        (Life, "disk", lambda node: node.status()),
+        (Life, "disk", lambda node: node._conditions()),
+        (State, "overflow", lambda node: parts_of(node).loads.begin_fetch("key")),
+        (State, "overflow", lambda node: parts_of(node).loads.is_fetching("key")),
+    ],
+    ids=["status", "conditions", "begin_fetch", "is_fetching"],
+)
+def test_a_small_node_may_give_up_its_disk_between_two_reads(tmp_path, monkeypatch, owner, name, call):
+    node = Node(listen=None, path=tmp_path)
+    part = getattr(parts_of(node).life if owner is Life else parts_of(node).state, name)
+    reads = itertools.chain([part], itertools.repeat(None))
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, name, property(lambda _: next(reads)), raising=False)
+        call(node)
