@@ -55,7 +55,7 @@ _log = logging.getLogger("crdtcache")
 _READ_S = 60.0  # a start waits so long for the file
 _SAVE_S = 0.5
 _RETRY_S = 5.0
-_DYING_S = 3.0  # the system releases the locks of a killed process one after the other
+_DYING_S = 1.0  # the system releases the locks of a killed process one after the other
 _LAST_S = 10.0  # at the end of the process, for the last changes
 _ASIDE_S = 3_600.0  # how long `status()` tells of a file that was set aside
 
