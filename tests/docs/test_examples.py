@@ -14,6 +14,7 @@ import pytest
 from prometheus_client import REGISTRY, generate_latest
 
 from crdtcache import Node
+from crdtcache.contrib import first_use
 from sim.__main__ import main
 from sim.__main__ import parser as commandline
 from sim.engine.faults import KINDS, SHAPES
@@ -28,12 +29,14 @@ def world(monkeypatch):
         monkeypatch.setenv("CRDTCACHE_PEERS", peer.status()["address"])
         monkeypatch.setenv("CRDTCACHE_LISTEN", "127.0.0.1:0")
         monkeypatch.setenv("CRDTCACHE_SECRET", "k3-Vq8_example_secret_of_the_tests")
+        monkeypatch.setattr(first_use, "_shared", {})
         variables = {"__name__": "readme"}
         collectors = set(REGISTRY._collector_to_names)
         yield variables
         for collector in set(REGISTRY._collector_to_names) - collectors:
             REGISTRY.unregister(collector)
-        for value in variables.values():
+        # The node of an adapter would call the port of `peer` for the rest of the run, whoever has it by then.
+        for value in [*variables.values(), *(each._node for each in first_use._shared.values())]:
             if isinstance(value, Node):
                 value.close()
 
