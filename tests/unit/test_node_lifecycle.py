@@ -386,7 +386,7 @@ def test_a_probe_takes_no_node_out_of_service_because_a_write_is_on_its_way(monk
 
 
 def test_who_was_ready_stays_so_when_the_last_peer_leaves():
-    with make() as first:
+    with make(listen=f"127.0.0.1:{free_port()}") as first:
         first["a"] = 1
         second = make([address(first)])
         assert second.status()["ready"] is False
@@ -442,7 +442,7 @@ def test_started_again_it_says_where_it_is_now():
 
 def test_a_port_that_is_taken_starts_nothing():
     with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
+        taken.bind(("127.0.0.1", free_port()))
         taken.listen()
         port = taken.getsockname()[1]
         node = make(listen=f"127.0.0.1:{port}", tuning=Tuning(keepalive_ms=100, silent_ms=300))

@@ -134,7 +134,7 @@ async def test_a_node_that_only_dials_out_is_reached_over_its_own_link():
 
 
 async def test_after_the_listener_was_away_the_link_comes_back_and_so_does_what_was_written():
-    first = Party("a")
+    first = Party("a", listen=f"127.0.0.1:{free_port()}")
     async with running(first.driver):
         address = first.driver.address
         second = Party("b", peers=[address])
@@ -368,7 +368,7 @@ async def test_another_cluster_at_the_address_of_a_former_member_is_no_problem()
     first = Party("a")
     second = Party("b")
     async with running(first.driver), running(second.driver):
-        third = Party("c", peers=[first.driver.address, second.driver.address])
+        third = Party("c", listen=f"127.0.0.1:{free_port()}", peers=[first.driver.address, second.driver.address])
         async with running(third.driver):
             await until(lambda: first.links() == second.links() == 2)
             address = third.driver.address
@@ -443,7 +443,7 @@ async def test_a_port_that_no_node_has_is_an_error_at_the_start(answer):
 
 async def test_workers_that_all_ask_for_one_port_find_each_other_and_inherit_it(caplog):
     caplog.set_level(logging.INFO, "crdtcache")
-    first = Party("a")
+    first = Party("a", listen=f"127.0.0.1:{free_port()}")
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(running(first.driver))
         wanted = first.driver.address
@@ -476,7 +476,7 @@ async def test_a_port_whose_owner_is_just_ending_is_taken_over(silent_s):
         await listener.aclose()
 
     async with trio.open_nursery() as nursery:
-        [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        [listener] = await trio.open_tcp_listeners(free_port(), host="127.0.0.1")
         nursery.start_soon(end, listener)
         port = listener.socket.getsockname()[1]
         party = Party("a", listen=f"127.0.0.1:{port}")
@@ -528,7 +528,7 @@ async def test_seeds_without_addresses_are_one_warning_and_asked_for_again(caplo
 
 async def test_when_a_member_goes_the_names_are_asked_again(monkeypatch):
     """Behind one name another pod has come: it is met soon, though somebody else is still there."""
-    first, stays, up, goes = Party("a"), Party("b"), trio.Event(), trio.Event()
+    first, stays, up, goes = Party("a", listen=f"127.0.0.1:{free_port()}"), Party("b"), trio.Event(), trio.Event()
 
     async def comes_and_goes():
         async with running(first.driver):
@@ -1003,7 +1003,7 @@ async def test_a_call_that_is_wanted_while_the_doors_close_is_a_failed_call(turn
 
 async def test_nothing_is_left_open():
     gc.collect()
-    first = Party("a")
+    first = Party("a", listen=f"127.0.0.1:{free_port()}")
     async with running(first.driver):
         stranger = await raw(first.driver.address)
         second = Party("b", peers=[first.driver.address])

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 import trio
 
 from crdtcache.network.thread import running
+from tests.ports import free_port
 from tests.unit.network.support import Party, until
 
 STEPS = [(b"old", b"new"), (b"new", b"old"), (b"new",)]
@@ -20,7 +21,7 @@ async def test_a_secret_is_changed_under_writes_without_a_loss():
 
         async def start(name, secret):
             peers = [node.driver.address for node in nodes.values()]
-            node = Party(name, secret=secret, peers=peers or None)
+            node = Party(name, listen=f"127.0.0.1:{free_port()}", secret=secret, peers=peers or None)
             await stack.enter_async_context(running(node.driver))
             await until(lambda: node.links() == len(peers), 10)
             await until(lambda: all(node.get(key) for key in written), 10)  # as a service does that waits until ready

@@ -23,6 +23,7 @@ from crdtcache.errors import ConfigError
 from crdtcache.network import supervisor
 from crdtcache.network import transport as discovery
 from crdtcache.network.thread import NetworkThread
+from tests.ports import free_port
 from tests.unit.network.support import QUICK, Party
 
 
@@ -35,6 +36,15 @@ def started(party):
     finally:
         thread.close()
         assert not thread.running
+
+
+@contextmanager
+def started_at_any_port():
+    """A party that has asked for port 0. No other test gets its port while its network is down."""
+    party = Party("a", listen=f"127.0.0.1:{free_port()}")
+    with started(party):
+        party.driver._doors._listen = "127.0.0.1:0"
+        yield party
 
 
 def wait_for(true, seconds=30.0):
@@ -87,7 +97,7 @@ def test_a_single_write_of_another_thread_needs_no_timer_to_leave():
 
 
 def test_a_port_in_use_is_raised_in_the_caller_and_nothing_is_left():
-    first = Party("a")
+    first = Party("a", listen=f"127.0.0.1:{free_port()}")
     with started(first):
         second = Party("b", listen=first.driver.address, cluster="another")
         thread = NetworkThread(second.driver)
@@ -210,8 +220,7 @@ def test_a_thread_that_cannot_end_is_left_behind_in_time(caplog):
 
 
 def test_a_driver_that_fails_starts_again_and_a_condition_says_why(caplog):
-    first, second = Party("a"), None
-    with started(first):
+    with started_at_any_port() as first:
         address = first.driver.address
         second = Party("b", peers=[address])
         with started(second):
@@ -260,10 +269,9 @@ def test_a_run_that_trio_gives_up_half_way_is_left_behind():
     script = """
         import time, trio
         from tests.unit.network.support import Party
-        from tests.unit.network.test_thread import started, wait_for
+        from tests.unit.network.test_thread import started, started_at_any_port, wait_for
 
-        first = Party("a")
-        with started(first):
+        with started_at_any_port() as first:
             address = first.driver.address
             second = Party("b", peers=[address])
             with started(second):
@@ -536,7 +544,7 @@ def test_a_port_that_is_taken_when_nobody_waits_for_it_any_more_is_asked_for_aga
         return real(*args, **kwargs)
 
     monkeypatch.setattr(trio, "run", run)
-    with socket.create_server(("127.0.0.1", 0)) as other:
+    with socket.create_server(("127.0.0.1", free_port())) as other:
         party = Party("a", listen=f"127.0.0.1:{other.getsockname()[1]}")
         thread = NetworkThread(party.driver)
         thread.start()

@@ -139,7 +139,8 @@ def test_a_node_that_is_made_in_a_child_is_no_copy_of_one_in_its_parent():
 
 def test_a_child_that_does_not_use_the_node_opens_nothing_and_holds_no_socket_open():
     told = run("""
-        node, peer = Node(listen="127.0.0.1:0"), None
+        from tests.ports import free_port
+        node, peer = Node(listen=f"127.0.0.1:{free_port()}"), None
         node.start()
         peer = Node([node.status()["address"]], listen="127.0.0.1:0", name="peer")
         peer.start()

@@ -370,7 +370,7 @@ class TestConnections:
                 eventually(lambda: all(f"k{number}" in there for number in range(count)))
 
     def test_a_closed_node_closes_its_port_and_may_open_it_again(self):
-        with door() as (node, port), Peer(port) as client:
+        with door(resp=f"127.0.0.1:{free_port()}") as (node, port), Peer(port) as client:
             assert client.ask("PING") == b"PONG"
             node.close()
             assert client.read() == "closed"
