@@ -307,7 +307,6 @@ def held(party):
         go_on.set()
 
 
-@pytest.mark.skipif(os.name != "posix", reason="writes to the descriptor of a socket")
 def test_a_close_that_is_interrupted_before_it_has_told_the_thread_can_be_repeated(monkeypatch):
     """The end of the process repeats it. It found nothing to close, and unsent writes were lost."""
 
@@ -324,6 +323,7 @@ def test_a_close_that_is_interrupted_before_it_has_told_the_thread_can_be_repeat
         assert not party.driver.running
 
 
+@pytest.mark.skipif(os.name != "posix", reason="writes to the descriptor of a socket")
 def test_a_write_on_an_idle_link_needs_no_network_thread_at_the_writer():
     first = Party("a")
     with started(first):
