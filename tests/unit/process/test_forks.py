@@ -43,13 +43,19 @@ PRELUDE = """
     def fork_in_c():
         # As uWSGI does it: no hook of Python runs, in the parent or in the child. CPython leaves the child without a
         # usable GIL if another thread waits for the GIL at that moment. So the network threads sleep until it is over.
-        go_on = threading.Event()
+        # Each writes more than a pipe holds: once a byte has come, that thread is in the system call, without the GIL.
+        plenty, pipes = bytes(1 << 21), []
         for thread in gc.get_objects():
-            if type(thread) is NetworkThread:
-                thread._call(go_on.wait)
-        time.sleep(0.1)
+            if type(thread) is NetworkThread and thread.running:
+                reader, writer = os.pipe()
+                thread._call(lambda writer=writer: (os.write(writer, plenty), os.close(writer)))
+                pipes.append(open(reader, "rb"))
+                pipes[-1].read(1)
+        time.sleep(0.1)  # for other threads that are about to sleep
         pid = ctypes.PyDLL(None).fork()
-        go_on.set()
+        for pipe in pipes if pid else ():
+            with pipe:
+                pipe.read(len(plenty) - 1)
         return pid
 
     def check(node):
