@@ -19,6 +19,7 @@ from crdtcache.process.wait import wait_until
 from crdtcache.testing import LocalCluster
 from crdtcache.tuning import LONGEST_KEY, Tuning
 from tests.node_clock import FakeClock
+from tests.unit.evicting import UNCOMPARED
 
 
 @pytest.fixture
@@ -216,7 +217,7 @@ def test_inspect_names_a_region_that_cannot_be_reached():
 
 
 def test_who_has_seen_a_key_and_who_cannot_be_asked():
-    with LocalCluster(3) as cluster:
+    with LocalCluster(3, tuning=UNCOMPARED) as cluster:
         one, other, cut_off = cluster
         cluster.cut(cut_off)
         one["a"] = one["b"] = 1

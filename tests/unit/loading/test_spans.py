@@ -15,6 +15,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from crdtcache import Node
 from crdtcache.testing import LocalCluster
+from tests.unit.evicting import UNCOMPARED
 
 
 @pytest.fixture(scope="module")
@@ -65,7 +66,7 @@ def test_an_async_load_that_fails_is_a_span_with_its_exception(spans, exporter):
 
 
 def test_a_fetch_from_another_node_is_a_span(spans):
-    with LocalCluster(2) as (one, two):
+    with LocalCluster(2, tuning=UNCOMPARED) as (one, two):
         one["a"] = "text"
         assert two.wait_seen(one.version("a"), 10)
         assert two.fetch("a") == "text"

@@ -10,11 +10,12 @@ import trio
 from crdtcache import WouldBlock
 from crdtcache.process.wait import wait_until
 from crdtcache.testing import LocalCluster
+from tests.unit.evicting import UNCOMPARED
 
 
 def test_an_evicted_value_is_fetched_and_not_loaded_again() -> None:
     runs = []
-    with LocalCluster(2) as cluster:
+    with LocalCluster(2, tuning=UNCOMPARED) as cluster:
         one, other = cluster
 
         @other.cached(key="user:{number}")

@@ -22,6 +22,7 @@ from crdtcache import ConfigError, Node, register
 from crdtcache.config.ports import read_redis
 from crdtcache.testing import FakeClock, LocalCluster
 from tests.ports import free_port
+from tests.unit.evicting import UNCOMPARED
 from tests.unit.network.test_certificates import Authority
 from tests.unit.server.support import Peer, door, encoded, hear
 
@@ -90,7 +91,7 @@ class TestValues:
             assert cache["n"] == least
 
     def test_an_evicted_value_is_missing_but_a_counter_goes_on_with_it(self):
-        with LocalCluster(2, resp="127.0.0.1:0") as cluster:
+        with LocalCluster(2, tuning=UNCOMPARED, resp="127.0.0.1:0") as cluster:
             cluster[0].update(text="a", number=5)
             assert cluster.converged()
             for key in ("text", "number"):

@@ -32,6 +32,7 @@ from crdtcache.server.http.metrics import metrics
 from crdtcache.testing import LocalCluster
 from tests.ports import free_port
 from tests.unit.network.test_certificates import Authority
+from tests.unit.network.test_thread import held
 from tests.unit.server.support import hear
 from tests.unit.server.test_redis_port import eventually
 
@@ -307,8 +308,9 @@ class TestDashboard:
             ask = Client(workers[0].status()["http"])
             workers[0]["user:42"] = "Ada"
             assert workers.converged()
-            workers[1].evict("user:42")
-            assert [worker.get("user:42") for worker in workers] == ["Ada", None, "Ada"]
+            with held(workers[1]._life):  # or a second copy may arrive in between
+                workers[1].evict("user:42")
+                assert [worker.get("user:42") for worker in workers] == ["Ada", None, "Ada"]
             shown = json.loads(ask("/live").body)
             assert sorted(shown["workers"]) == sorted(worker.name for worker in workers)
             assert (shown["hits"], shown["misses"]) == (2, 1)
