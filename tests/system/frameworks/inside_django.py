@@ -8,6 +8,7 @@ import time
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from importlib import import_module
+from types import SimpleNamespace
 
 import django
 import pytest
@@ -26,10 +27,11 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.cache import cache_page
 from django.views.decorators.clickjacking import xframe_options_exempt
 
-from crdtcache import ConfigError, EncodeError
+from crdtcache import ConfigError, EncodeError, Node
+from crdtcache.contrib import django_redis_methods
 from crdtcache.contrib.django import CrdtCache, ReadYourWritesMiddleware
 from crdtcache.contrib.first_use import FirstUse
-from crdtcache.testing import LocalCluster
+from crdtcache.testing import FakeClock, LocalCluster
 from tests.unit.cluster.test_election import at_once
 
 ALONE = "crdtcache:///tests?listen=none&max_value_bytes=32kB"
@@ -69,6 +71,13 @@ def backend(node=None, **options):
     if node is not None:
         made._first_use = FirstUse(node, timeout=0)
     return made
+
+
+@pytest.fixture
+def still():
+    """A cache whose clock stands still. `ttl` rounds, so half a second would change it."""
+    with Node(listen=None, clock=FakeClock()) as node:
+        yield backend(node)
 
 
 @pytest.fixture
@@ -122,12 +131,12 @@ def test_wrong_options_are_named():
         backend(WAIT="never")
 
 
-def test_what_the_local_memory_cache_accepts():
+def test_what_the_local_memory_cache_accepts(still):
     for timeout in (float("inf"), 10**30):
         cache.set("k", 1.5, timeout)
         assert cache.ttl("k") is None
-    cache.set("k", 1.5, "60")
-    assert (cache.incr("k"), cache.decr("k", 0.25), cache.get("k"), cache.ttl("k")) == (2.5, 2.25, 2.25, 60)
+    still.set("k", 1.5, "60")
+    assert (still.incr("k"), still.decr("k", 0.25), still.get("k"), still.ttl("k")) == (2.5, 2.25, 2.25, 60)
     for value in (Decimal("0.1"), 1 << 70, (1 << 63) - 1):
         cache.set("k", value)
         assert cache.incr("k") == cache.get("k") == value + 1
@@ -292,13 +301,15 @@ def test_patterns():
     assert (starred.keys("*"), starred.delete_pattern("page*", prefix="")) == ([], 1)
 
 
-def test_timeouts_and_conditions():
+def test_timeouts_and_conditions(still, monkeypatch):
+    cache, now = still, datetime.now(UTC)
+    monkeypatch.setattr(django_redis_methods, "time", SimpleNamespace(time=now.timestamp))
     assert (cache.ttl("k"), cache.expire("k", 5), cache.persist("k"), cache.set("k", 1, xx=True)) == (0, *[False] * 3)
     assert (cache.set("k", 1, 30, nx=True), cache.set("k", 2, nx=True), cache.ttl("k")) == (True, False, 30)
     assert (cache.persist("k"), cache.persist("k"), cache.ttl("k")) == (True, False, None)
     assert (cache.expire("k", timedelta(minutes=1)), cache.ttl("k")) == (True, 60)
     assert (cache.pexpire("k", 20_000), cache.ttl("k")) == (True, 20)
-    assert (cache.expire_at("k", datetime.now(UTC) + timedelta(hours=1)), cache.ttl("k")) == (True, 3_600)
+    assert (cache.expire_at("k", now + timedelta(hours=1)), cache.ttl("k")) == (True, 3_600)
     assert (cache.set("k", 3, xx=True), cache.get("k")) == (True, 3)
 
 

@@ -9,6 +9,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.cache.long_keys import short_key
 from crdtcache.errors import KeyTypeError
+from tests.node_clock import FakeClock
 from tests.unit.server.support import Peer, door
 
 TOO_LONG = "search:" + "lorem " * 300
@@ -21,7 +22,7 @@ NOT_UTF_8 = b"caf\xe9.txt".decode("utf-8", "surrogateescape")
     ids=lambda key: ascii(key)[:20],
 )
 def test_every_call_takes_any_text_as_a_key(key):
-    node = Node(listen=None, ttl=60)
+    node = Node(listen=None, ttl=60, clock=FakeClock())
     assert (node.get(key, "none"), key in node, node.version(key), node.delete(key)) == ("none", False, None, False)
     node[key] = ["value"]
     assert (node[key], node.get(key), node.peek(key), key in node, len(node)) == (

@@ -31,10 +31,12 @@ def test_flasks_views_and_functions():
     script("""
     from flask import Flask, abort, jsonify
     from flask_caching import Cache
+    from crdtcache.testing import FakeClock
 
     app = Flask("shop")
     cache = Cache(app, config={"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache", "CACHE_DEFAULT_TIMEOUT": 60,
-                               "CACHE_CRDTCACHE_URL": "crdtcache:///shop?listen=none", "CACHE_OPTIONS": {"maxsize": 9}})
+                               "CACHE_CRDTCACHE_URL": "crdtcache:///shop?listen=none",
+                               "CACHE_OPTIONS": {"maxsize": 9, "clock": FakeClock()}})
     runs = []
 
     @app.get("/page")

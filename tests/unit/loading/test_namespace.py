@@ -89,7 +89,7 @@ def test_its_loader_gets_the_key_as_it_is_called_there(node, clock):
     assert loaded == [7, 0]
 
 
-def test_a_default_buries_no_write_that_came_meanwhile():
+def test_a_default_buries_no_write_that_came_meanwhile(clock):
     class Meanwhile:
         tag = 200
 
@@ -100,7 +100,7 @@ def test_a_default_buries_no_write_that_came_meanwhile():
         def decode(self, data):
             raise AssertionError("it was never stored")
 
-    users = Node(codec=Meanwhile()).namespace("user", ttl=5)
+    users = Node(codec=Meanwhile(), clock=clock).namespace("user", ttl=5)
     assert users.setdefault(1, []) == users[1] == "meanwhile"
     assert users.setdefault(2, "default") == users[2] == "default"
     assert 4 < users.ttl(2) <= 5

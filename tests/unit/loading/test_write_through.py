@@ -47,7 +47,9 @@ def test_a_disk_that_fails_prevents_no_invalidation(node, caplog):
     assert "the disk is full" in caplog.text
 
 
-def test_what_a_function_returns_is_written_through(node):
+def test_what_a_function_returns_is_written_through():
+    node = Node(clock=FakeClock())
+
     @node.writes("user:{user.id}", ttl=60)
     def save(user: User, name: str = "Ada") -> dict[str, str]:
         """Its docstring."""
