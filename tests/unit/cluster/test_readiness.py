@@ -14,6 +14,7 @@ import pytest
 from crdtcache import JoinRefused, Node, Tuning
 from crdtcache.config.security import new_secret
 from crdtcache.core.report import Report
+from crdtcache.network import listener
 from tests.ports import free_port
 from tests.unit.cluster.support import Relay
 from tests.unit.test_node_lifecycle import until
@@ -40,7 +41,8 @@ class Site(ExitStack):
 
 
 @pytest.fixture
-def site():
+def site(monkeypatch):
+    monkeypatch.setattr(listener, "_ENDING_S", 4.0)  # with QUICK, a pause ends the probe of a sibling's port
     with Site() as made:
         yield made
 
