@@ -467,6 +467,7 @@ async def test_workers_that_all_ask_for_one_port_find_each_other_and_inherit_it(
 @pytest.mark.parametrize("silent_s", [0, 0.6], ids=["at once", "after a slow probe"])
 async def test_a_port_whose_owner_is_just_ending_is_taken_over(silent_s, autojump_clock):
     """A worker that starts while the former one ends was refused: "port 7000 is in use"."""
+    autojump_clock.autojump_threshold = 0.05  # loopback may take a moment
 
     async def end(listener):
         stream = await listener.accept()
