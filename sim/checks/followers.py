@@ -212,8 +212,8 @@ class WithinLease(FollowerCheck):
 class Shown(FollowerCheck):
     """N7: once a replica has confirmed a write, none of its followers shows what the write has replaced.
 
-    A follower may show a write of its own that was still on its way when the wait began. A clock that is set back
-    prolongs a lease.
+    A follower may show a write of its own that was still on its way when the wait began. Until it is attached, that
+    includes one that its full queue has given up. A clock that is set back prolongs a lease.
     """
 
     name = "N7"
@@ -231,6 +231,8 @@ class Shown(FollowerCheck):
             here = process.shows(key) if process.server is server and process.trusted and not waits else None
             if here is None or order_of(here) >= order or here[STATE] == COUNT or self._is_set_back(process):
                 continue
+            if not process.follower.attached and here[:2] not in self.world.oracle.by_version:
+                continue  # no upstream has ever had it
             own = [made for made in process.owed.values() if made.version == here[:2]]
             if not (own and (not own[0].servers or own[0].applied_at >= self.world.oracle.by_version[order[1:]].at)):
                 text = f"has confirmed {text_of(order[1:])}, and f{process.number} still shows {text_of(here[:2])}"
