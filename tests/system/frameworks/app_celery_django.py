@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 from celery import Celery
+from celery.signals import worker_process_init
 from django.conf import settings
 from django.core.cache import cache
 
@@ -17,6 +18,11 @@ app.conf.broker_transport_options = {
     "data_folder_out": str(folder),
     "control_folder": str(folder / "control"),
 }
+
+
+@worker_process_init.connect
+def note_child(**_: object) -> None:
+    (folder / "children" / str(os.getpid())).touch()
 
 
 @app.task

@@ -23,6 +23,7 @@ def test_each_child_delivers_its_writes_and_leaves(tmp_path):
     subprocess.run(
         [sys.executable, "-c", tasks], cwd=TOP, env={**os.environ, "TASKS": str(tmp_path)}, timeout=60, check=True
     )
+    (children := tmp_path / "children").mkdir()
     variables = {"TASKS": str(tmp_path), "CRDTCACHE_CLUSTER": "default", "PYTHONWARNINGS": AS_ROOT}
     with (
         Node(listen="127.0.0.1:0") as web,
@@ -30,4 +31,6 @@ def test_each_child_delivers_its_writes_and_leaves(tmp_path):
     ):
         assert wait_until(lambda: [peer.standing for peer in web.peers] == ["left"] * 2, 60), (web.peers, host.said())
         assert wait_until(lambda: all(web.get(f":1:report:{item}") == "x" * 1_000_000 for item in (0, 1)), 60)
+        # Both have ended, and are replaced. A Ctrl-C in the middle of that has left Celery waiting for ever.
+        assert wait_until(lambda: len([*children.iterdir()]) == 4, 60), host.said()
         host.stop()
