@@ -197,7 +197,7 @@ class Session:
 
     def _to_offer(self) -> Iterator[list[Key]]:
         """Groups of keys: entries found to differ, up to the limit; dead ones for a peer that adopts; streamed ones."""
-        found, most = iter(list(self.comparison.found)), self._held.tuning.window_entries
+        found, most = iter(sorted(self.comparison.found, key=self._may_be_collected)), self._held.tuning.window_entries
         while batch := list(islice(found, most)):
             yield batch  # first, so that each session makes progress
             if self.sent_bytes > self._held.tuning.session_bytes:
@@ -216,6 +216,11 @@ class Session:
                     batch = []
         if batch:
             yield batch
+
+    def _may_be_collected(self, key: Key) -> bool:
+        """Whether `key` has a tombstone here and nothing at the peer. It changes no digest there, so it goes last."""
+        entry = self._held.table.entries.get(key)
+        return entry is not None and entry[STATE] == DEAD and self.comparison.found[key] is None
 
     def _by_use(self, sent: dict[Key, None]) -> Iterator[list[Key]]:
         """The values that a joiner gets first, the most recently used first. Their keys are added to `sent`."""

@@ -54,6 +54,20 @@ def until_the_session_begins(world: World, name: str) -> Session:
     raise AssertionError("no session")
 
 
+def test_tombstones_that_the_peer_lacks_do_not_keep_a_limited_session_from_its_differences() -> None:
+    """The peer may have collected them. Each session offered the same ones, and reached its limit with that."""
+    world = World("a", tuning=replace(FAST, window_entries=2))
+    for key in "wxy":
+        world.delete("a", key)
+    world.put("a", "z", 1)
+    session = Session(2, Ready(2, [], 0, (0, 0), 0, ()), world["a"].map, opener=True, now_ns=0)
+    session.begin(session.own)
+    session.comparison.find(["w", "x", "z"])
+    session.comparison.find(["y"], (1, 1))  # the peer shows an older value
+    session.turn(Turn(2, (), True))
+    assert [key for key, _ in session.next_message(4_096).entries] == ["z", "y"]
+
+
 def test_who_was_away_beyond_the_log_gets_everything_by_a_session() -> None:
     world = away_beyond_the_log()
     world.run(300)
