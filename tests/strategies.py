@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from crdtcache.core.entry import DEAD, GHOST, LIVE, Entry, Packed
 from crdtcache.core.table.digest import apart
 from crdtcache.core.wire.messages import (
+    Ahead,
     Answer,
     Answered,
     Busy,
@@ -25,6 +26,7 @@ from crdtcache.core.wire.messages import (
     Item,
     Leaving,
     List,
+    Mark,
     MemberRow,
     Nodes,
     Offer,
@@ -171,6 +173,8 @@ messages = st.one_of(
     st.builds(Reached, st.booleans()),
     st.builds(HasFollowers, st.booleans()),
     st.builds(InUse, st.lists(keys, max_size=3)),
+    st.builds(Mark, words64, words64, words64, st.booleans()),
+    st.builds(Ahead, origins, stamps, offered, st.booleans()),
 )
 
 

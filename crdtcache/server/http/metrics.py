@@ -58,6 +58,7 @@ _COUNTERS: Final = {
     "slices_made": "Batches of entries sent",
     "slices_received": "Batches of entries received",
     "too_old": "Requested batches that the log no longer had",
+    "versions_ahead": "Writes whose version was sent ahead of the value, on a slow connection to another region",
     "unsafe_gc": "Deletes forgotten too early, for want of room",
     "rounds": "Rounds in which old keys of evicted values were forgotten",
     "forgotten": "Keys forgotten in rounds",

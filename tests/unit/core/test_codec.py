@@ -22,6 +22,7 @@ from crdtcache.core.entry import DEAD, GHOST, LIVE, LOADING, Packed, dead_entry,
 from crdtcache.core.wire import columns
 from crdtcache.core.wire.frames import FrameError, Limits, decode, encode, frame
 from crdtcache.core.wire.messages import (
+    Ahead,
     Answer,
     Answered,
     Busy,
@@ -38,6 +39,7 @@ from crdtcache.core.wire.messages import (
     ItemColumns,
     Leaving,
     List,
+    Mark,
     MemberRow,
     Message,
     Nodes,
@@ -139,6 +141,8 @@ SAMPLES: dict[str, Message] = {
     "reached": Reached(True),
     "followed": HasFollowers(True),
     "in use": InUse(["k", 1]),
+    "mark": Mark(70_000, 65_536, 1_234, returned=False),
+    "ahead": Ahead(A, S, [("k", live_entry(S, A, 0, "v"))], gateway=True),
 }
 
 

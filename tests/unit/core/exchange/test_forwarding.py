@@ -68,7 +68,7 @@ def test_where_the_gateway_is_silent_the_second_notices_pulls_and_acts() -> None
     quiet = [(a, b) for a, b in world.pipes if first not in (a, b)]
     world.carry(*quiet)
     assert [name for name in (second, *others) if world.get(name, "k")] == []
-    for _ in range(3):
+    for _ in range(3 + TREE.keepalive_ms // TREE.graft_delay_ms):  # X3: the first has its turn
         world.step(TREE.graft_delay_ms)
         world.carry(*quiet)
     assert all(world.get(name, "k") == "v" for name in (second, *others))
@@ -101,9 +101,9 @@ def test_what_lies_behind_a_gap_is_not_passed_on() -> None:
     assert world.get(first, "lost") is None
     assert not world.get(second, "k")
     assert not world.get(third, "k")
-    world.step(TREE.graft_delay_ms)
-    world.step(TREE.graft_delay_ms)
-    world.carry()
+    for _ in range(3):  # X2: the first pull is answered by an empty slice
+        world.step(TREE.graft_delay_ms)
+        world.carry()
     assert all(world.get(name, key) == "v" for name in (first, second, third) for key in ("lost", "k"))
 
 

@@ -135,6 +135,8 @@ def test_c2_what_lies_behind_a_gap_is_taken_at_once_and_the_gap_is_pulled_after_
     assert [m for m in sent(world, "b", "a") if isinstance(m, Pull)] == []  # one in flight per origin
     world.inject("b", "a", *pulls)
     world.carry()
+    assert world.get("b", "one") is None  # X2: `a` has sent that write, and waits for a second pull
+    world.run(10)
     assert world.get("b", "one") == 1
     assert world["b"].map.context.frontier[origin] >= second.stamp
 
@@ -220,6 +222,9 @@ def test_a_pull_is_answered_by_the_slice_or_by_too_old() -> None:
     world.carry()
     sent(world, "a", "b")
     origin = world["a"].origin
+    world.inject("b", "a", Pull(origin, versions[1].stamp))
+    [empty] = [m for m in sent(world, "a", "b") if isinstance(m, Slice)]
+    assert not empty.items  # X2: these writes may still be in flight
     world.inject("b", "a", Pull(origin, versions[1].stamp))
     [part] = [m for m in sent(world, "a", "b") if isinstance(m, Slice)]
     assert [item.key for item in part.items] == [2, 3, 4]
