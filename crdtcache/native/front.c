@@ -1,19 +1,35 @@
 /* The type `Front`: what the lookups and the writes of one node share, and their clock. */
 #include "front.h"
+#include <dlfcn.h>
 #include <time.h>
 
 #define TRUSTED_MS 100 /* after so long, or if the clock goes back, Python looks whether it has jumped */
 
-/* Whether `time.time_ns` is the function that it was at first. freezegun replaces it, and time-machine its code. */
+/* Whether `function` has its code in the same binary as the definition of its module. */
+static bool is_own_code(PyObject *function)
+{
+    PyObject *module = PyCFunction_GET_SELF(function);
+    Dl_info code, home;
+    if (module == NULL || !PyModule_Check(module))
+        return false;
+    if (!dladdr(PyModule_GetDef(module), &home)) /* a static program, which can load no other code */
+        return true;
+    return dladdr((void *)PyCFunction_GET_FUNCTION(function), &code) && code.dli_fbase == home.dli_fbase;
+}
+
+/* Whether `time.time_ns` is CPython's. freezegun replaces it, and time-machine its code, perhaps before any lookup. */
 static bool is_time_untouched(const Front *front)
 {
-    static PyCFunction original;
+    static PyCFunction judged;
+    static bool is_original;
     PyObject *function = PyDict_GetItemWithError(front->objects[TIME_GLOBALS], front->objects[TIME_NAME]);
     if (function == NULL || !PyCFunction_CheckExact(function))
         return false;
-    if (original == NULL)
-        original = PyCFunction_GET_FUNCTION(function);
-    return original == PyCFunction_GET_FUNCTION(function);
+    if (judged != PyCFunction_GET_FUNCTION(function)) {
+        judged = PyCFunction_GET_FUNCTION(function);
+        is_original = is_own_code(function);
+    }
+    return is_original;
 }
 
 bool front_now(Front *front, int64_t *now_ms)
