@@ -4,7 +4,8 @@ A stamp has 64 bits of hybrid logical time: Unix milliseconds << 16, and a 16-bi
 borrows the next millisecond. This module never reads the time; each call brings a `Reading`.
 
 Stamps are multiples of `STEP`. A load counts as begun between the latest change that its node knew and the next one
-that any node may make. The numbers between two stamps are for that (`map.loads`).
+that any node may make. The numbers between two stamps are for that (`map.loads`). The one exception is the stamp of a
+pinned write, which is `PIN` above such a multiple (`table.pins`).
 
 Decision: a stamp that is too far ahead of local time is parked until its time has come. One that is absurdly far ahead
 is rejected: the clock of its writer is broken. So a wrong stamp stops at the first node with a correct clock.
@@ -18,10 +19,11 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import NamedTuple
 
-__all__ = ["COUNTER_BITS", "MS", "NEVER", "STEP", "Clock", "Guard", "Reading", "stamp_ms"]
+__all__ = ["COUNTER_BITS", "MS", "NEVER", "PIN", "STEP", "Clock", "Guard", "Reading", "stamp_ms"]
 
 COUNTER_BITS = 16
 STEP = 64
+PIN = 32
 MS = 1_000_000  # a millisecond of monotonic time, which is in ns
 NEVER = 1 << 63
 """A monotonic time, in ns, that is never reached."""
@@ -72,6 +74,11 @@ class Clock:
             stamp = wall
         self.last = stamp
         return stamp
+
+    def pin(self) -> int:
+        """Turn the stamp that was just issued into that of a pinned write, and return it."""
+        self.last |= PIN
+        return self.last
 
     def announce(self, wall_ms: int) -> int:
         """The `now` for this replica's own row. It counts as issued, so every later write is above it."""

@@ -25,6 +25,7 @@ from typing import Final, NamedTuple, TypeAlias
 import msgpack
 import xxhash
 
+from crdtcache.core.clock import PIN, STEP
 from crdtcache.errors import EncodeError, KeyTypeError
 
 __all__ = [
@@ -53,6 +54,7 @@ __all__ = [
     "dead_entry",
     "expired_entry",
     "is_key",
+    "is_pinned",
     "key_bytes",
     "live_entry",
     "merge",
@@ -169,6 +171,15 @@ def version_of(entry: Entry) -> Version:
 def order_of(entry: Entry) -> Order:
     """The order of `entry` among all entries of its key."""
     return entry[AS_OF], entry[STAMP], entry[ORIGIN]
+
+
+def is_pinned(entry: Entry) -> bool:
+    """Whether the writer of `entry` has asked that no replica evicts it (`table.pins`).
+
+    >>> is_pinned(live_entry(64, 1, 0, "page")), is_pinned(live_entry(64 + PIN, 1, 0, "lock"))
+    (False, True)
+    """
+    return entry[STAMP] % STEP == PIN
 
 
 def beats(a: Entry, b: Entry) -> bool:

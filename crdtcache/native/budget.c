@@ -32,16 +32,25 @@ static int64_t evictable(const Table *table)
     return table->group_size[YOUNG] + table->group_size[OLD] + table->group_size[UNUSED];
 }
 
-int64_t budget_live(const Table *table) { return evictable(table) + PyDict_GET_SIZE(table->pinned); }
+static int64_t in_groups(const Table *table) { return evictable(table) + table->group_size[PINS]; }
+
+int64_t budget_live(const Table *table) { return in_groups(table) + PyDict_GET_SIZE(table->pinned); }
 
 int64_t budget_value_bytes(const Table *table) { return table->bytes_of[LIVE]; }
 
-bool budget_over(const Table *table) { return evictable(table) > table->maxsize || table->bytes > table->max_bytes; }
+bool budget_over(const Table *table) { return in_groups(table) > table->maxsize || table->bytes > table->max_bytes; }
+
+bool budget_evicts_pins(const Table *table)
+{
+    int64_t pins = table->group_size[PINS];
+    return pins > 0 && (4 * (pins - 1) >= 3 * table->maxsize || 4 * table->pin_bytes > 3 * table->max_bytes);
+}
 
 bool budget_evicts(const Table *table)
 {
-    int64_t live = evictable(table), most = table->max_bytes;
-    return live > table->maxsize || (table->bytes > most && live > 0 && 4 * budget_value_bytes(table) > most);
+    int64_t most = table->max_bytes, values = budget_value_bytes(table) - table->pin_bytes;
+    return in_groups(table) > table->maxsize
+           || (table->bytes > most && ((evictable(table) > 0 && 4 * values > most) || budget_evicts_pins(table)));
 }
 
 bool budget_is_filled(const Table *table, int64_t eighths)
@@ -59,6 +68,10 @@ static PyObject *get_value_bytes(PyObject *self, void *unused)
 {
     return PyLong_FromLongLong(budget_value_bytes(TABLE_OF(self)));
 }
+
+static PyObject *get_pins(PyObject *self, void *unused) { return PyLong_FromLongLong(TABLE_OF(self)->group_size[PINS]); }
+
+static PyObject *get_pin_bytes(PyObject *self, void *unused) { return PyLong_FromLongLong(TABLE_OF(self)->pin_bytes); }
 
 static PyObject *get_sizes(PyObject *self, void *unused)
 {
@@ -100,7 +113,8 @@ PyTypeObject BudgetType = {
     .tp_base = &PartType,
     .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE,
     .tp_getset = (PyGetSetDef[]){{"bytes", get_bytes}, {"overhead", get_overhead}, {"live", get_live},
-                                 {"value_bytes", get_value_bytes}, {"sizes", get_sizes}, {NULL}},
+                                 {"value_bytes", get_value_bytes}, {"sizes", get_sizes}, {"pins", get_pins},
+                                 {"pin_bytes", get_pin_bytes}, {NULL}},
     .tp_methods = (PyMethodDef[]){{"over", over, METH_NOARGS}, {"evicts", evicts, METH_NOARGS},
                                   {"reserve", reserve, METH_O}, {"_set_limits", set_limits, METH_VARARGS}, {NULL}},
 };

@@ -92,6 +92,8 @@ int table_put(Table *table, PyObject *key, Record *held, const Entry *entry, boo
         *grown += budget_count(table, held->state, of_key + of_old, -1);
     if (record->group == UNUSED)
         table->unused_bytes += of_new - of_old;
+    else if (record->group == PINS)
+        table->pin_bytes += of_new - of_old;
     write_fields(record, entry);
     expiry_set(table, record, entry->expires, is_scheduled);
     if (entry->state == LIVE) {

@@ -2,6 +2,7 @@
  *
  * A shown record is in one of three groups. With SIEVE it is also in one of two queues, ahead of the hand or behind it.
  * A hidden record is in no queue, so its `BY_HAND` links hold the generation in which its value was evicted, or 0.
+ * Pinned records are in a fourth group and in no queue. Neither policy sees them.
  */
 #include "parts.h"
 
@@ -21,6 +22,9 @@ static void move_to_group(Table *table, Record *record, Group group, bool at_fro
     }
     if ((group == UNUSED) != (record->group == UNUSED))
         table->unused_bytes += (group == UNUSED ? 1 : -1) * weight(record_value(record));
+    if ((group == PINS) != (record->group == PINS))
+        table->pin_bytes += (group == PINS ? 1 : -1)
+                            * (table->index_bytes[LIVE] + weight(record->key) + weight(record_value(record)));
     record->group = group;
     if (group != HIDDEN) {
         List *list = &table->groups[group];
@@ -69,6 +73,8 @@ void order_grew(Table *table, int64_t count, int64_t size)
 
 void order_promote(Table *table, Record *record)
 {
+    if (record->group == PINS)
+        return;
     make_young(table, record);
     if (++table->new_values % AGING == 0 && budget_is_filled(table, 7))
         age(table);
@@ -109,9 +115,23 @@ static void turn_hand(Table *table)
     table->ahead = !table->ahead;
 }
 
+/* Put a pinned record among the pins, and take any other out of them. Returns whether it is pinned. */
+static bool sort_pin(Table *table, Record *record)
+{
+    if (record_is_pinned(record)) {
+        order_hide(table, record, false);
+        move_to_group(table, record, PINS, false);
+    } else if (record->group == PINS) {
+        move_to_group(table, record, HIDDEN, false);
+    }
+    return record->group == PINS;
+}
+
 /* Show a record that was just written. The write of another node is no use: a value in use keeps its place. */
 void order_enter(Table *table, Record *record, bool used)
 {
+    if (sort_pin(table, record))
+        return;
     if (table->is_sieve && record->group == HIDDEN) {
         used = used && EVICTED_IN(record) && table->generation - EVICTED_IN(record) <= 1;
         join_queue(table, record, table->ahead);
@@ -126,6 +146,8 @@ void order_enter(Table *table, Record *record, bool used)
 /* Show a record as one that was just used. */
 void order_show(Table *table, Record *record)
 {
+    if (sort_pin(table, record))
+        return;
     if (table->is_sieve && record->group == HIDDEN)
         join_queue(table, record, table->ahead);
     make_young(table, record);
@@ -140,7 +162,7 @@ bool order_hide(Table *table, Record *record, bool evicted)
             table->generation++;
             table->noted = 1;
         }
-        if (was_shown)
+        if (was_shown && record->group != PINS)
             leave_queue(table, record);
         EVICTED_IN(record) = evicted ? table->generation : 0;
         if (!table->queue_size[table->ahead])
@@ -152,9 +174,9 @@ bool order_hide(Table *table, Record *record, bool evicted)
 
 void order_hide_all(Table *table)
 {
-    int64_t shown = table->group_size[YOUNG] + table->group_size[OLD] + table->group_size[UNUSED];
+    int64_t shown = budget_live(table) - PyDict_GET_SIZE(table->pinned);
     if (shown < table->count / 8) { /* a series of clears must not look at all records each time */
-        for (List *group = &table->groups[YOUNG]; group <= &table->groups[UNUSED]; group++)
+        for (List *group = &table->groups[YOUNG]; group <= &table->groups[PINS]; group++)
             while (group->first)
                 order_hide(table, first_of(table, *group), false);
     } else { /* in the order of memory, which is several times as fast */
@@ -169,14 +191,14 @@ void order_hide_all(Table *table)
     memset(table->group_size, 0, sizeof table->group_size);
     memset(table->queues, 0, sizeof table->queues);
     memset(table->queue_size, 0, sizeof table->queue_size);
-    table->unused_bytes = table->noted = 0;
+    table->unused_bytes = table->pin_bytes = table->noted = 0;
     table->generation += 2; /* so no eviction is recent */
 }
 
 /* A shown value came from another table, and is to be evicted before all that came earlier. */
 void order_inherit(Table *table, Record *record, bool used)
 {
-    if (!table->is_sieve) {
+    if (!table->is_sieve || record->group == PINS) {
         if (record->group == UNUSED)
             move_to_group(table, record, used ? OLD : UNUSED, true);
     } else if (used) {
@@ -213,14 +235,17 @@ static Record *oldest_by_hand(Table *table)
 static bool has_many_unused(const Table *table)
 {
     int64_t count = table->group_size[UNUSED];
+    int64_t values = budget_value_bytes(table) - table->pin_bytes;
     if (table->bytes > table->max_bytes)
-        return count > 1 && 4 * (table->unused_bytes + table->index_bytes[LIVE] * count) > budget_value_bytes(table);
+        return count > 1 && 4 * (table->unused_bytes + table->index_bytes[LIVE] * count) > values;
     return count > 1 && 3 * count > table->group_size[YOUNG] + table->group_size[OLD];
 }
 
 Record *order_oldest(Table *table)
 {
     int64_t young = table->group_size[YOUNG], old = table->group_size[OLD];
+    if (budget_evicts_pins(table) || young + old + table->group_size[UNUSED] == 0)
+        return first_of(table, table->groups[PINS]);
     if (young + old == 0 || has_many_unused(table))
         return first_of(table, table->groups[UNUSED]);
     if (table->is_sieve)

@@ -141,8 +141,8 @@ static PyObject *keys_by_use(Table *table, PyObject *arguments)
     Py_ssize_t most;
     int backwards;
     PyObject *keys = PyArg_ParseTuple(arguments, "np", &most, &backwards) ? PyList_New(0) : NULL;
-    for (int i = 0; keys != NULL && i <= UNUSED - YOUNG; i++)
-        if (keys_append(table, keys, table->groups[backwards ? YOUNG + i : UNUSED - i], BY_USE, backwards, most) < 0)
+    for (int i = 0; keys != NULL && i <= PINS - YOUNG; i++)
+        if (keys_append(table, keys, table->groups[backwards ? YOUNG + i : PINS - i], BY_USE, backwards, most) < 0)
             Py_CLEAR(keys);
     return keys;
 }

@@ -30,7 +30,7 @@ typedef struct { Number earlier, later; } Links;
 typedef struct { Number first, last; } List;
 
 typedef enum { BY_USE, BY_EXPIRY, BY_ARRIVAL, BY_DIGEST, BY_HAND } Order; /* only SIEVE has the last one */
-typedef enum { HIDDEN, YOUNG, OLD, UNUSED, GROUPS } Group;                /* see `crdtcache.core.table.lru` */
+typedef enum { HIDDEN, YOUNG, OLD, UNUSED, PINS, GROUPS } Group;          /* see `crdtcache.core.table.lru`, `.pins` */
 typedef enum { NO_RING, NEAR_RING, FAR_RING, RINGS } RingName;            /* see `crdtcache.core.table.expiry` */
 
 /* What few entries have. */
@@ -47,7 +47,7 @@ typedef struct {
     Number chain; /* the next record in the same bucket of the index */
     uint64_t expires;
     uint8_t state;
-    uint8_t group : 2, ring : 2, has_annex : 1, side : 1; /* `side`: which of SIEVE's two queues it is in */
+    uint8_t group : 3, ring : 2, has_annex : 1, side : 1; /* `side`: which of SIEVE's two queues it is in */
     uint16_t leaf;                                        /* its bucket in the digest */
     Number number;
     uint64_t stamp, origin, as_of;
@@ -73,7 +73,7 @@ typedef struct {
     /* order.c */
     bool is_sieve, is_exact;
     List groups[GROUPS];
-    int64_t group_size[GROUPS], unused_bytes, new_values;
+    int64_t group_size[GROUPS], unused_bytes, pin_bytes, new_values;
     List queues[2];
     int64_t queue_size[2], noted;
     uint8_t ahead; /* the queue that is ahead of the hand */
@@ -114,6 +114,9 @@ static inline PyObject *record_value(const Record *record)
     return record->has_annex ? record->annex->value : record->value;
 }
 
+/* `crdtcache.core.entry.is_pinned`, for a live record. */
+static inline bool record_is_pinned(const Record *record) { return record->state == LIVE && record->stamp % 64 == 32; }
+
 void record_read(const Record *record, Entry *entry);
 
 /* Count a use of a record that is not `HIDDEN`: what `young[key]` does for a young one, and `promote` for others. */
@@ -130,8 +133,9 @@ int table_forget(Table *table, Record *record);
  * (the index of prefixes), it runs Python code. 0, or -1 with an exception. */
 int table_tell(Table *table, PyObject *key, bool is_new);
 
-bool budget_over(const Table *table);   /* `Budget.over` */
-bool budget_evicts(const Table *table); /* `Budget.evicts` */
+bool budget_over(const Table *table);        /* `Budget.over` */
+bool budget_evicts(const Table *table);      /* `Budget.evicts` */
+bool budget_evicts_pins(const Table *table); /* `Budget.evicts_pins` */
 
 /* `Table.oldest`; NULL if no value is shown. It may reorder values, as in Python. */
 Record *order_oldest(Table *table);

@@ -8,6 +8,7 @@ from collections.abc import Sequence, Sized
 from typing import Final, cast
 
 from crdtcache.core.entry import COUNT, DEAD, GHOST, LIVE, LOADING, STATE, VALUE, Entry, Key, Packed, Value
+from crdtcache.core.table.pins import Pins
 
 __all__ = ["INDEX_BYTES", "Budget", "PythonBudget", "weight", "weights"]
 
@@ -72,6 +73,16 @@ class Budget(ABC):
     def value_bytes(self) -> int:
         """The accounted bytes of the live entries."""
 
+    @property
+    @abstractmethod
+    def pins(self) -> int:
+        """How many of the live values are pinned (`pins`)."""
+
+    @property
+    @abstractmethod
+    def pin_bytes(self) -> int:
+        """The part of `value_bytes` that these take."""
+
     @abstractmethod
     def reserve(self, size: int) -> None:
         """Account for `size` more bytes in an index beside the entries."""
@@ -82,11 +93,23 @@ class Budget(ABC):
 
     @abstractmethod
     def evicts(self) -> bool:
-        """Whether a value is to be evicted. Values may always take a quarter of `max_bytes` (V2)."""
+        """Whether a value is to be evicted. Those without a pin may always take a quarter of `max_bytes` (V2)."""
 
     def size_of(self, key: Key, entry: Entry) -> int:
         """The accounted bytes of an entry, with its key and its part of the index."""
         return self.index.get(entry[STATE], self.index_bytes) + weight(key) + weight(entry[VALUE])
+
+    def admits_pin(self, size: int) -> bool:
+        """Whether this node may write one more pinned entry, of `size` bytes. Pins have half of each limit (V4)."""
+        if self.maxsize is not None and 2 * self.pins >= self.maxsize:
+            return False
+        return self.max_bytes is None or 2 * (self.pin_bytes + size) <= self.max_bytes
+
+    def evicts_pins(self) -> bool:
+        """Whether pins exceed three quarters of a limit, so that they go first. Only other nodes can write so many."""
+        if self.maxsize is not None and self.pins and 4 * (self.pins - 1) >= 3 * self.maxsize:
+            return True
+        return self.max_bytes is not None and 4 * self.pin_bytes > 3 * self.max_bytes
 
     def has_room(self, coming: int) -> bool:
         """Whether one more value would fit, besides `coming` others that are on their way."""
@@ -107,10 +130,10 @@ class Budget(ABC):
 class PythonBudget(Budget):
     """The budget of the Python table. `groups` are the values that can be evicted; the eviction policy sets them."""
 
-    def __init__(self, maxsize: int | None, max_bytes: int | None, index_bytes: int, pinned: Sized) -> None:
+    def __init__(self, maxsize: int | None, max_bytes: int | None, index_bytes: int, pinned: Sized, pins: Pins) -> None:
         super().__init__(maxsize, max_bytes, index_bytes)
         self.groups: tuple[Sized, Sized, Sized] = ((), (), ())
-        self._pinned = pinned
+        self._pinned, self._pins = pinned, pins
         self.reset()
 
     def reset(self) -> None:
@@ -146,7 +169,15 @@ class PythonBudget(Budget):
     @property
     def live(self) -> int:
         young, old, unused = self.groups
-        return len(young) + len(old) + len(unused) + len(self._pinned)
+        return len(young) + len(old) + len(unused) + len(self._pins) + len(self._pinned)
+
+    @property
+    def pins(self) -> int:
+        return len(self._pins)
+
+    @property
+    def pin_bytes(self) -> int:
+        return self._pins.bytes
 
     @property
     def value_bytes(self) -> int:
@@ -154,14 +185,16 @@ class PythonBudget(Budget):
 
     def over(self) -> bool:
         young, old, unused = self.groups
-        if self.maxsize is not None and len(young) + len(old) + len(unused) > self.maxsize:
+        if self.maxsize is not None and len(young) + len(old) + len(unused) + len(self._pins) > self.maxsize:
             return True
         return self.max_bytes is not None and self.bytes > self.max_bytes
 
     def evicts(self) -> bool:
         young, old, unused = self.groups
         live = len(young) + len(old) + len(unused)
-        if self.maxsize is not None and live > self.maxsize:
+        if self.maxsize is not None and live + len(self._pins) > self.maxsize:
             return True
         most = self.max_bytes
-        return most is not None and self.bytes > most and live > 0 and 4 * self.value_bytes > most
+        if most is None or self.bytes <= most:
+            return False
+        return (live > 0 and 4 * (self.value_bytes - self._pins.bytes) > most) or self.evicts_pins()

@@ -198,7 +198,8 @@ class Lru:
         """Whether unused values have more than a quarter of the limit that is reached. One may have just come."""
         count, budget = len(self.unused), self._budget
         if budget.crowded():
-            return count > 1 and 4 * (self._unused_bytes + budget.index_bytes * count) > budget.value_bytes
+            values = budget.value_bytes - budget.pin_bytes
+            return count > 1 and 4 * (self._unused_bytes + budget.index_bytes * count) > values
         return count > 1 and 3 * count > len(self.young) + len(self.old)
 
     def check(self) -> None:

@@ -24,7 +24,7 @@ __all__ = ["IS_SIEVE", "NATIVE_INDEX_BYTES", "NativeTable"]
 NATIVE_INDEX_BYTES: Final = 110
 """The memory of one entry besides its key and value: 96 bytes of record, 5 of index, and what `malloc` rounds up."""
 
-_YOUNG, _OLD, _ENTRIES, _FORMER = 1, 2, 4, 5  # the parts of a `View`, as in views.c
+_YOUNG, _OLD, _ENTRIES, _FORMER = 1, 2, 5, 6  # the parts of a `View`, as in views.c
 IS_SIEVE: Final = {"lru": False, "sieve": True}  # the policies that exist in C
 
 

@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice
 from typing import Any
 
-from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STATE, VALUE, Entry, Key, Packed
+from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STATE, VALUE, Entry, Key, Packed, is_pinned
 from crdtcache.core.table.budget import INDEX_BYTES, PythonBudget, weight, weights
 from crdtcache.core.table.digest import Digest
 from crdtcache.core.table.expiry import Wheel
+from crdtcache.core.table.pins import Pins
 from crdtcache.core.table.policies import POLICIES
 from crdtcache.core.table.prefixes import Prefixes
 from crdtcache.core.table.table import Table, no_text
@@ -38,7 +39,8 @@ class PythonTable(Table):
         self._entries: dict[Key, Entry] = {}
         self._pinned = {}
         self._former: dict[Key, Entry] = {}
-        self.budget = PythonBudget(maxsize, max_bytes, index_bytes, self._pinned)
+        self._pins = Pins()
+        self.budget = PythonBudget(maxsize, max_bytes, index_bytes, self._pinned, self._pins)
         self._order = POLICIES[policy](self.budget)
         self._digest = Digest(self._entries, seed) if seed is not None else None
         self.expiring = Wheel()
@@ -69,7 +71,8 @@ class PythonTable(Table):
             grown = self.budget.recount(key, entry, old)
         self._entries[key] = entry
         if state == LIVE:
-            self._order.enter(key, entry, used)
+            if not self._sort_pin(key, entry):
+                self._order.enter(key, entry, used)
             if self._former:
                 self._drop_former(key)
             if old is None or old[STATE] or grown > self.budget.index_bytes:
@@ -77,7 +80,7 @@ class PythonTable(Table):
         elif old is not None and (old[STATE] == LIVE or (state != GHOST and key in self._former)):
             if self._former:
                 self._drop_former(key)
-            self._order.hide(key, state == GHOST)
+            self._hide(key, evicted=state == GHOST)
         expires, was = entry[EXPIRES], old[EXPIRES] if old is not None and old[STATE] != DEAD else 0
         if expires and state != DEAD:
             self.expiring.add(key, expires, was)
@@ -86,12 +89,25 @@ class PythonTable(Table):
         if old is None and self.prefixes.levels:
             self.prefixes.change([key], new=True)
 
+    def _sort_pin(self, key: Key, entry: Entry) -> bool:
+        """Show a live entry among the pins if it is pinned, and otherwise take its key out. Returns whether it is."""
+        if is_pinned(entry):
+            self._order.hide(key)
+            self._pins.put(key, entry, self.budget.size_of(key, entry))
+            return True
+        if self._pins:
+            self._pins.remove(key)
+        return False
+
+    def _hide(self, key: Key, *, evicted: bool = False) -> bool:
+        return self._order.hide(key, evicted) or self._pins.remove(key)
+
     def _forget(self, key: Key, old: Entry) -> None:
         del self._entries[key]
         self.budget.count(old[STATE], -self.budget.size_of(key, old))
         if self._former:
             self._drop_former(key)
-        self._order.hide(key)
+        self._hide(key)
         if old[EXPIRES]:
             self.expiring.discard(key, old[EXPIRES])
         if self.prefixes.levels:
@@ -102,7 +118,12 @@ class PythonTable(Table):
             self._digest.add(entries)
         keys, values = [key for key, _ in entries], weights([entry[VALUE] for _, entry in entries])
         self.budget.count(LIVE, self.budget.index_bytes * len(entries) + weights(keys) + values)
-        self._order.enter_all(entries, values)
+        if any([is_pinned(entry) for _, entry in entries]):  # noqa: C419 - a generator takes longer
+            for key, entry in entries:
+                if not self._sort_pin(key, entry):
+                    self._order.enter(key, entry, used=False)
+        else:
+            self._order.enter_all(entries, values)
         for key, entry in entries:
             if entry[EXPIRES]:
                 self.expiring.add(key, entry[EXPIRES])
@@ -133,7 +154,7 @@ class PythonTable(Table):
         for key, entry in self._entries.items():
             self.budget.count(entry[STATE], self.budget.size_of(key, entry))
             if entry[STATE] == LIVE and shows is not None and shows(key, entry):
-                self._order.show(key, entry)
+                self.show(key, entry)
             if expires := self.expiry_of(key):
                 self.expiring.add(key, expires)
         if self._digest is not None:
@@ -142,28 +163,31 @@ class PythonTable(Table):
     # ---- what lookups find ----------------------------------------------------------------------------------------
 
     def shown(self, key: Key) -> Entry | None:
-        return self.young.get(key) or self.old.get(key) or self._order.unused.get(key) or self._pinned.get(key)
+        in_order = self.young.get(key) or self.old.get(key) or self._order.unused.get(key)
+        return in_order or self._pins.get(key) or self._pinned.get(key)
 
     def keys(self) -> list[Key]:
-        return [*self._order.unused, *self.old, *self.young, *self._pinned]
+        return [*self._pins, *self._order.unused, *self.old, *self.young, *self._pinned]
 
     def show(self, key: Key, entry: Entry) -> None:
         if self._entries[key][STATE] == GHOST:
             if key not in self._former:
                 self._former[key] = entry
                 self.budget.count(LIVE, weight(entry[VALUE]))
-            entry = self._former[key]
-        self._order.show(key, entry)
+            self._order.show(key, self._former[key])
+        elif not self._sort_pin(key, entry):
+            self._order.show(key, entry)
 
     def hide(self, key: Key) -> bool:
         if self._former:
             self._drop_former(key)
-        return self._order.hide(key)
+        return self._hide(key)
 
     def hide_all(self) -> None:
         for key in list(self._former):
             self._drop_former(key)
         self._order.hide_all()
+        self._pins.clear()
         self._pinned.clear()
 
     def _drop_former(self, key: Key) -> None:
@@ -174,7 +198,7 @@ class PythonTable(Table):
     # ---- order of use ---------------------------------------------------------------------------------------------
 
     def promote(self, key: Key) -> Entry | None:
-        return self._order.promote(key) or self._pinned.get(key)
+        return self._order.promote(key) or self._pins.get(key) or self._pinned.get(key)
 
     def is_used(self, key: Key) -> bool:
         return self._order.is_used(key)
@@ -182,9 +206,12 @@ class PythonTable(Table):
     def recent(self, count: int | None = None) -> list[Key]:
         order = self._order
         young = [*order.young]  # a copy: a reader may change the order between two steps
-        return list(islice(chain(reversed(young), reversed(order.old), reversed(order.unused)), count))
+        groups = reversed(young), reversed(order.old), reversed(order.unused), reversed(self._pins)
+        return list(islice(chain(*groups), count))
 
     def oldest(self) -> Key:
+        if self._pins and (self.budget.evicts_pins() or not any(self.budget.groups)):
+            return next(iter(self._pins))
         return self._order.oldest()
 
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:

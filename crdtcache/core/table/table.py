@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol
 
-from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, LOADING, STATE, VALUE, Entry, Key
+from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, LOADING, STATE, VALUE, Entry, Key, is_pinned
 from crdtcache.core.table.budget import Budget, weight
 from crdtcache.core.table.digest import Tree
 from crdtcache.core.table.expiry import Expiring
@@ -129,7 +129,7 @@ class Table(ABC):
 
     @abstractmethod
     def recent(self, count: int | None = None) -> list[Key]:
-        """The keys of up to `count` values: those in use, the latest first, and then the unused ones."""
+        """The keys of up to `count` values: those in use, the latest first, then the unused ones, then the pins."""
 
     @abstractmethod
     def oldest(self) -> Key:
@@ -175,6 +175,9 @@ class Table(ABC):
             assert entry[STATE] == LIVE, f"{key!r} is shown in state {entry[STATE]}"
             assert self.shown(key) == entry, f"{key!r} shows an entry that is not held"
             assert key not in self.pinned, f"{key!r} is pinned, and could be evicted"
+        shown = [(key, self.entries[key]) for key in self.recent() if key not in self.former]
+        pins = [budget.size_of(key, entry) for key, entry in shown if is_pinned(entry)]
+        assert (budget.pins, budget.pin_bytes) == (len(pins), sum(pins)), "the accounting of pins"
         self.prefixes.check()
         if self._digest is not None:
             self._digest.check()

@@ -5,6 +5,7 @@ Each step is a method that takes its choices from a `random.Random`. So hypothes
 
 from __future__ import annotations
 
+from crdtcache.core.clock import PIN
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, LOADING, STAMP, STATE, VALUE, Packed
 from crdtcache.core.map.keys import text_of
 from crdtcache.core.table.choice import new_table
@@ -34,6 +35,7 @@ class Twins:
         self.native = new_table(maxsize, max_bytes, policy, **options)
         assert type(self.native) is not PythonTable
         self.has_digest, self.keys, self.now = seed is not None, keys, START_MS
+        self.pin_share = 0.1
 
     def same(self, call):
         """The answer of both tables to `call`."""
@@ -50,6 +52,7 @@ class Twins:
 
     def entry(self, rng, state=LIVE, *, plain=False):
         stamp, origin = rng.choice([self.now << 16 | rng.randrange(99), MOST, 1]), rng.choice([1, 2, MOST])
+        stamp = self.now << 16 | PIN if rng.random() < self.pin_share else stamp
         lease = (stamp, origin) if plain or rng.random() < 0.8 else (rng.choice([stamp, 5]), rng.choice([origin, 3]))
         ttl = rng.choice(TTLS)
         expires = ttl and rng.choice([self.now + ttl, self.now + rng.randrange(ttl), self.now - ttl])
@@ -143,6 +146,7 @@ class Twins:
     def reorder_all(self, rng):
         choice, size = rng.randrange(6), rng.choice([0, 100])
         shows = None if choice == 3 else lambda _, entry: entry[VALUE] != "v"
+        self.pin_share = rng.choice([0, 0.1, 0.9])
         self.same(lambda table: table.budget.reserve(size))
         self.same(
             lambda table: table.rest() if choice < 2 else table.hide_all() if choice == 2 else table.rebuild(shows)
@@ -154,6 +158,7 @@ class Twins:
         def figures(table):
             budget = table.budget
             taken = budget.bytes, budget.overhead, budget.sizes, budget.live, budget.value_bytes
+            taken += budget.pins, budget.pin_bytes
             limits = budget.over(), budget.evicts(), budget.crowded(), budget.has_room(1), budget.is_filled(4)
             sizes = [len(part) for part in (table.entries, table.young, table.old, table.former, table.expiring)]
             return taken, limits, sizes, table.expiring.next_ms(), self.has_digest and table.digest.root()

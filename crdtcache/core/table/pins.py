@@ -1,0 +1,48 @@
+"""V4: pinned values, which eviction passes over. They are locks, one-time codes and revocations.
+
+A pin is a property of the write: its stamp is `clock.PIN` above a multiple of `clock.STEP`. So it travels wherever the
+version does, in slices, sessions and the queue of a follower, to the disk and through a touch. It ends with the
+version: when the key expires, is deleted, or is written again without a pin.
+
+A node writes pins until they take half of one of its limits (`Budget.admits_pin`). It keeps those of other nodes until
+they take three quarters (`Budget.evicts_pins`). The difference is room for nodes that write at the same time, and for
+nodes with somewhat different limits.
+
+Decision: a mark in the stamp. Neither the wire nor the disk changes, and a node of an earlier release reads the value
+and passes the mark on, although it may evict its own copy. Refused: a state of the entry, or an envelope around the
+value. Such a node would show neither, so it would grant a lock that is held.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+from crdtcache.core.entry import Entry, Key
+
+__all__ = ["Pins"]
+
+
+class Pins(OrderedDict[Key, Entry]):
+    """The pinned values of a Python table, in the order of their last change. No eviction policy sees them."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.bytes = 0  # accounted, with keys and index
+        self._sizes: dict[Key, int] = {}
+
+    def put(self, key: Key, entry: Entry, size: int) -> None:
+        """Make `entry`, which takes `size` bytes, the last one."""
+        self.bytes += size - self._sizes.get(key, 0)
+        self._sizes[key], self[key] = size, entry
+        self.move_to_end(key)
+
+    def remove(self, key: Key) -> bool:
+        """Take `key` out. Returns whether it was there."""
+        self.bytes -= self._sizes.pop(key, 0)
+        return self.pop(key, None) is not None
+
+    def clear(self) -> None:
+        """Take every key out."""
+        super().clear()
+        self._sizes.clear()
+        self.bytes = 0
