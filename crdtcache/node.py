@@ -119,7 +119,8 @@ class Node(MutableMapping[K, V]):
     and inherits the other when that worker ends. `advertise`: the "host:port" at which other nodes reach this one.
     `secret`: text that all nodes share, for encrypted links (`crdtcache secret` prints one), or the `Path` of a file
     with it. During a change it is a list: the node accepts all. `tls`: a `TLS` with certificates of your own instead.
-    `start()` requires one of them if the node listens beyond loopback, unless `insecure=True`.
+    `start()` requires one of them if the node listens beyond loopback, unless `insecure=True`. `compress`: values of
+    1 KiB or more cross between regions compressed, each by itself, unless their keys contain "session".
 
     `path`: a folder in which the node keeps its entries, so that they are there again after a restart. Changes are
     written twice a second, and no call waits for them. Of several processes with the same folder, the first one writes.
@@ -194,6 +195,7 @@ class Node(MutableMapping[K, V]):
         secret: str | bytes | os.PathLike[str] | Sequence[str | bytes | os.PathLike[str]] | None = None,
         tls: TLS | None = None,
         insecure: bool = False,
+        compress: bool = True,
         path: str | os.PathLike[str] | None = None,
         durability: Literal["fast", "safe"] = "fast",
         max_disk_bytes: int | str | None = "1GB",

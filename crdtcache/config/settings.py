@@ -108,6 +108,7 @@ class Settings:
     secret: tuple[bytes, ...] = argument(read_secrets, none=(), show=_masked)
     tls: TLS | None = argument(checks.tls, read=checks.files, none=None, show=_as_text)
     insecure: bool = argument(checks.flag, read=checks.true_or_false)
+    compress: bool = argument(checks.flag, read=checks.true_or_false)
     path: str | None = argument(checks.folder, read=checks.unless_off, none=None)
     durability: str = argument(checks.durability, read=checks.word)
     max_disk_bytes: int = argument(checks.disk_bytes, none=1 << 62)

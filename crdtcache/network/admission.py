@@ -17,6 +17,7 @@ import trio
 
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
+from crdtcache.network.compression import Compression
 from crdtcache.network.conditions import PASSING_S, Conditions
 from crdtcache.network.handshake import FOREIGN, WRONG_SECRET, NotAPeer, Refused, check_opening, greet
 from crdtcache.network.link import FrameStream, LinkLost, hung_up, tune
@@ -47,7 +48,7 @@ class Admission:
     """Greets for one node. Belongs to the thread of the driver.
 
     `met`: is called with each connection before this node says what it is; its address may come from there.
-    `connect`: makes another connection to an address, or says why there is none.
+    `connect`: makes another connection to an address, or says why there is none. `compress`: as in `Node`.
     """
 
     def __init__(
@@ -60,6 +61,8 @@ class Admission:
         conditions: Conditions,
         met: Callable[[trio.abc.Stream], None],
         connect: Callable[[str], Awaitable[trio.abc.Stream | str]],
+        *,
+        compress: bool,
     ) -> None:
         self.refused: dict[str, str] = {}  # by called address: why the two do not belong together
         self.streams: weakref.WeakSet[trio.abc.Stream] = weakref.WeakSet()  # all that were greeted on and are open
@@ -72,13 +75,14 @@ class Admission:
         self._conditions = conditions
         self._met = met
         self._connect = connect
+        self._compress = compress
         self._failures = 0  # of accepted connections
 
     def _hello(self, stream: trio.abc.Stream, calling: str | None = None) -> Hello:
         """The HELLO of this node on a connection, with the time. `calling`: the address that was dialled."""
         at = ends(stream)[0]
         with self._lock:
-            return self._replica.links.hello(self._clock.reading(), calling)._replace(at=at)
+            return self._replica.links.hello(self._clock.reading(), calling)._replace(at=at, compresses=self._compress)
 
     async def call(self, stream: trio.abc.Stream, address: str, advice: Callable[[], str]) -> Greeted | str:
         """Greet the node at `address`, which was dialled. Returns why if there is no link. `advice` ends a refusal."""
@@ -277,6 +281,8 @@ def _checked(link: FrameStream, own: Hello, hello: Hello, where: str) -> Greeted
     if not (hello.origin or hello.follows):
         raise LinkLost("it only asked whether a node is here")
     link.raise_limit(LARGEST_FRAME)
+    if own.compresses and hello.compresses and own.region != hello.region:
+        link.compression = Compression()
     return Greeted(link, f"{hello.name} at {where}", own, hello)
 
 

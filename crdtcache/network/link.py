@@ -20,6 +20,7 @@ from collections.abc import Iterable
 
 import trio
 
+from crdtcache.network.compression import SHORTEST, Compression
 from crdtcache.process.system import POSIX
 
 __all__ = [
@@ -168,15 +169,17 @@ class FrameStream:
 
     `limit` is the greatest accepted frame in bytes. It may be raised when the peer is trusted.
     `direct`: whether `send_now` can be used. It needs a socket, with or without a layer.
+    `compression`: that of the values in both directions, if the handshake has agreed on it.
     """
 
-    __slots__ = ("_below", "_layer", "_ready", "_splitter", "direct", "stream", "traffic", "unsent")
+    __slots__ = ("_below", "_layer", "_ready", "_splitter", "compression", "direct", "stream", "traffic", "unsent")
 
     def __init__(self, stream: trio.abc.Stream, limit: int) -> None:
         self.stream = stream
         self._layer = stream if isinstance(stream, Layer) else None
         self._below = stream if self._layer is None else self._layer.stream
         self.direct = POSIX and isinstance(self._below, trio.SocketStream)
+        self.compression: Compression | None = None
         self.traffic = Traffic()
         self.unsent = b""  # the rest of what `send_now` could not send; the next `send` begins with it
         self._splitter = Splitter(limit)
@@ -195,19 +198,27 @@ class FrameStream:
         """The next frame. Raises `LinkLost` at the end of the stream, `FrameTooLong` for a bad length."""
         while not self._ready:
             self._ready.extend(await self._read())
-        return self._ready.popleft()
+        return self._expanded(self._ready.popleft())
 
-    async def receive_some(self) -> list[bytes]:
+    async def receive_some(self) -> Iterable[bytes]:
         """The frames that one read completes, perhaps none. Other tasks always get a turn.
 
-        Raises `LinkLost` at the end of the stream, `FrameTooLong` for a bad length.
+        Raises `LinkLost` at the end of the stream, `FrameTooLong` for a bad length. Compressed frames are expanded one
+        at a time while the caller iterates, which raises `LinkLost` for a malformed one.
         """
         if self._ready:
             frames = list(self._ready)
             self._ready.clear()
             await trio.lowlevel.checkpoint()
-            return frames
-        return await self._read()
+        else:
+            frames = await self._read()
+        return frames if self.compression is None else map(self._expanded, frames)
+
+    def _expanded(self, frame: bytes) -> bytes:
+        try:
+            return frame if self.compression is None else self.compression.expand(frame, self._splitter.limit)
+        except ValueError as error:
+            raise LinkLost(f"a malformed compressed frame: {error}") from None
 
     @property
     def held(self) -> int:
@@ -232,7 +243,7 @@ class FrameStream:
         try:
             if unsent:
                 await self._below.send_all(unsent)
-            data = joined(frames)
+            data = joined(frames if self.compression is None else map(self.compression.compress, frames))
             self.traffic.sent += len(data)
             await self.stream.send_all(data)
         except _NETWORK as error:
@@ -243,6 +254,8 @@ class FrameStream:
 
         No `send` may be under way, and nothing may be `unsent`. What the kernel does not take goes there.
         """
+        if self.compression is not None and len(frame) > SHORTEST:  # the caller holds the replica's lock
+            return False
         plain = len(frame).to_bytes(HEADER) + frame
         data = plain if self._layer is None else self._layer.encode_now(plain)
         if data is None:

@@ -57,8 +57,8 @@ _log = logging.getLogger("crdtcache")
 class Doors:
     """The listeners, the calls and the resolved names of one node. Belongs to the thread of the driver.
 
-    `listen` and `peers` are as in `Node`, `exposed` as in `transport.bind`. `parent`: in a forked child, where its
-    parent listens. Raises `ConfigError` for errors that show without the network.
+    `listen`, `peers` and `compress` are as in `Node`, `exposed` as in `transport.bind`. `parent`: in a forked child,
+    where its parent listens. Raises `ConfigError` for errors that show without the network.
     """
 
     def __init__(
@@ -72,6 +72,7 @@ class Doors:
         peers: SeedSource = None,
         credentials: CredentialSource | None = None,
         exposed: str = "",
+        compress: bool = True,
         parent: str = "",
         transport: Transport = discovery,
     ) -> None:
@@ -85,6 +86,7 @@ class Doors:
         self._seeds = Seeds(peers)
         self._credentials = credentials
         self._exposed = exposed
+        self._compress = compress
         self._parent = parent
         self._tuning = tuning
         self._transport = transport
@@ -102,7 +104,16 @@ class Doors:
     def _new_admission(self) -> Admission:
         credentials = self._credentials or (lambda: NONE)
         calls = self._learn_own_address, self._connect
-        return Admission(self._replica, self._lock, self._clock, credentials, self._tuning, self.conditions, *calls)
+        return Admission(
+            self._replica,
+            self._lock,
+            self._clock,
+            credentials,
+            self._tuning,
+            self.conditions,
+            *calls,
+            compress=self._compress,
+        )
 
     async def _connect(self, address: str) -> trio.abc.Stream | str:
         return await self._transport.call(address, self._tuning.dial_timeout_ms / 1_000, self._limiter)

@@ -46,6 +46,7 @@ def driver(
         peers=settings.peers,
         credentials=parts.credentials(),
         exposed=settings.exposed,
+        compress=settings.compress,
         tuning=settings.tuning,
         parent=parent,
         control=parts.control(),

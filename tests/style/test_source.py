@@ -24,6 +24,7 @@ DEPENDENCIES = (
     "trio",
     "msgpack",
     "xxhash",
+    "zstandard",
     "cryptography",
     "hiredis",
     "lupa",

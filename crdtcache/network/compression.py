@@ -1,0 +1,110 @@
+"""Compresses the values in frames between regions, each value by itself, with zstd.
+
+A compressed frame is the byte 0xC1, which msgpack never uses, and then a msgpack list of byte strings. Joined, they are
+the frame. Every second one is a zstd frame that states its own length. Nodes send such frames only if both handshakes
+offer it. The core never sees them, and the replica's lock is not held for this work.
+
+Decision: no state is shared between two values, and keys are never compressed. In a shared stream, the compressed
+length shows an eavesdropper whether text that was planted in one entry occurs in another (CRIME). That remains possible
+within one value, so sessions are left alone: short values, and all whose keys contain "session". Refused: one zstd
+stream for each link, although it saves up to a third more.
+
+Decision: one call of zstd for all values of a frame. Each call releases the GIL, and beside a busy thread it takes 5 ms
+to get it back: 112 ms for a frame of twenty values, against 4 ms.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgpack
+import zstandard
+
+from crdtcache.core.entry import pack
+from crdtcache.core.wire.messages import KINDS, Part, Slice
+
+__all__ = ["SHORTEST", "Compression"]
+
+SHORTEST = 1_024
+"""The bytes of the shortest value that is compressed. Shorter ones gain little, and are often tokens."""
+
+_MARK = b"\xc1"
+_LEVEL = 1  # higher levels gain 2 % on values of this size, in up to four times the time
+_GAIN = 16  # bytes that a compressed value must save, to pay for its place in the list
+_BATCHES = "multi_compress_to_buffer" in zstandard.backend_features  # builds against the system's libzstd lack it
+
+# Where the messages with entries have their keys, by the type's number. The columns of the entries come next.
+_KEYS_AT = {code: kind._fields.index("entries") + 1 for code, kind in enumerate(KINDS, 1) if "entries" in kind._fields}
+_KEYS_AT[KINDS.index(Slice) + 1] = Slice._fields.index("items") + 1
+_VALUES_AT = 7  # among the columns
+_PART, _PART_DATA_AT = KINDS.index(Part) + 1, Part._fields.index("data") + 1
+
+
+class Compression:
+    """The compression of one connection. One task may compress, and one may expand."""
+
+    __slots__ = ("_compressor", "_decompressor")
+
+    def __init__(self) -> None:
+        self._compressor = zstandard.ZstdCompressor(level=_LEVEL)
+        self._decompressor = zstandard.ZstdDecompressor()
+
+    def compress(self, frame: bytes) -> bytes:
+        """The bytes to send for a frame of the core. They are the frame itself if no value shrinks."""
+        values = [*_compressible(frame)] if len(frame) > SHORTEST else []
+        if not values:
+            return frame
+        if _BATCHES:
+            batch = self._compressor.multi_compress_to_buffer(values)  # type: ignore[arg-type]
+            shrunk = [batch[i].tobytes() for i in range(len(values))]
+        else:
+            shrunk = [*map(self._compressor.compress, values)]
+        pieces: list[bytes] = []
+        done = 0
+        for value, small in zip(values, shrunk, strict=True):
+            if len(small) + _GAIN < len(value):
+                start = frame.index(value, done)
+                pieces += frame[done:start], small
+                done = start + len(value)
+        return _MARK + pack([*pieces, frame[done:]]) if pieces else frame
+
+    def expand(self, data: bytes, limit: int) -> bytes:
+        """The frame that `data` stands for. Raises `ValueError` if it is malformed, or longer than `limit` bytes.
+
+        The length is checked before memory is reserved, and zstd writes no more than a value has stated.
+        """
+        if not data.startswith(_MARK):
+            return data
+        try:
+            # Only the outer list may have items, so nested heads reserve no memory.
+            reader = msgpack.Unpacker(max_buffer_size=len(data), max_array_len=0, max_map_len=0, max_ext_len=0)
+            reader.feed(data[1:])
+            pieces: list[Any] = [reader.unpack() for _ in range(reader.read_array_header())]
+            if not 3 <= len(pieces) <= 2 * (limit // SHORTEST) + 1 or {*map(type, pieces)} != {bytes}:
+                raise ValueError("it is no list of values and the bytes between them")
+            sizes = [*map(zstandard.frame_content_size, pieces[1::2])]
+            if min(sizes) < SHORTEST or sum(sizes) + sum(map(len, pieces[::2])) > limit:
+                raise ValueError(f"its values state no length, or more than the limit of {limit} bytes")
+            if _BATCHES:
+                batch = self._decompressor.multi_decompress_to_buffer(pieces[1::2])
+                pieces[1::2] = [batch[i] for i in range(len(sizes))]
+            else:
+                pieces[1::2] = map(self._decompressor.decompress, pieces[1::2])
+        except (zstandard.ZstdError, msgpack.UnpackException, OverflowError) as error:
+            raise ValueError(str(error) or type(error).__name__) from None
+        return b"".join(pieces)
+
+
+def _compressible(frame: bytes) -> Iterator[bytes]:
+    """The values of a frame that may be compressed, in their order."""
+    for message in msgpack.unpackb(frame, use_list=False, raw=True)[1:]:
+        if message[0] == _PART:
+            keys, values = message[1:2], (message[_PART_DATA_AT],)
+        elif at := _KEYS_AT.get(message[0]):
+            keys, values = message[at], message[at + 1][_VALUES_AT]
+        else:
+            continue
+        for key, value in zip(keys, values, strict=True):
+            if value.__class__ is bytes and len(value) >= SHORTEST and b"session" not in pack(key).lower():
+                yield value
