@@ -12,7 +12,8 @@ from typing import Any
 
 from tests.bench.measure import OURS, Figure, Results, started, take_turns
 from tests.bench.servers import redis_server
-from tests.system.frameworks.stage import free_port, until
+from tests.system.frameworks.stage import free_port
+from tests.waiting import eventually
 
 WORKER = "import sys, crdtcache\nwith crdtcache.Node.from_url(sys.argv[1]): sys.stdin.read()"
 SESSION = {"_auth_user_id": "42", "_auth_user_hash": "f" * 64, "cart": [1, 2, 3]}
@@ -26,7 +27,7 @@ def ours() -> Iterator[Any]:
     url = f"crdtcache://{address}/bench?listen={address}"
     cache = CrdtCache(url, {})
     with cache.node, subprocess.Popen([sys.executable, "-c", WORKER, url], stdin=subprocess.PIPE):
-        until(lambda: any(peer.connected for peer in cache.node.peers))
+        eventually(lambda: any(peer.connected for peer in cache.node.peers))
         yield cache
 
 

@@ -10,7 +10,8 @@ import pytest
 from crdtcache import Node
 from tests.compat.release import TOP
 from tests.compat.service import running
-from tests.system.followers.support import address_of, eventually, upstream_of
+from tests.system.followers.support import address_of, upstream_of
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import secrets
-import time
 from contextlib import ExitStack
 
 import pytest
 
 from tests.compat.release import TOP
 from tests.compat.service import Service
-from tests.system.frameworks.stage import until
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -18,11 +17,9 @@ pytestmark = pytest.mark.slow
 PLACES = ({"region": "eu", "path": "a"}, {"region": "eu", "path": "b", "maxsize": 200}, {"region": "us"})
 
 
-def eventually(service, expression, wanted):
-    deadline = time.monotonic() + 60
-    while (found := service(expression)) != wanted and time.monotonic() < deadline:
-        time.sleep(0.05)
-    assert found == wanted, expression
+def gives(service, expression, wanted):
+    """Wait until `expression` has the value `wanted` in `service`."""
+    eventually(lambda: service(expression) == wanted)
 
 
 class Cluster(ExitStack):
@@ -55,16 +52,16 @@ class Cluster(ExitStack):
             service(f"node.namespace('own{place}').clear()")
             service(f"node.set('own{place}:{now}', 'kept') and None")
             service("node.incr('rounds')")
-            eventually(service, "node.wait_replicated(to='all', timeout=5).ok", True)
+            gives(service, "node.wait_replicated(to='all', timeout=5).ok", True)
         for service in self.services.values():
             for place in places:
-                eventually(service, f"node.fetch('new:{place}:{now}') == [{now}] * 40_000", True)
-                eventually(service, f"node.fetch('new:{place}:{now - 1}') is None", True)
-                eventually(service, f"[node.fetch(f'own{place}:{{n}}') for n in ({now - 1}, {now})]", [None, "kept"])
-            eventually(service, "node.fetch('rounds')", now * len(PLACES))
+                gives(service, f"node.fetch('new:{place}:{now}') == [{now}] * 40_000", True)
+                gives(service, f"node.fetch('new:{place}:{now - 1}') is None", True)
+                gives(service, f"[node.fetch(f'own{place}:{{n}}') for n in ({now - 1}, {now})]", [None, "kept"])
+            gives(service, "node.fetch('rounds')", now * len(PLACES))
             assert service("contents.faults(node)") == []
             assert service("node.stats()['frames_bad']") == 0
-        until(lambda: len({service("node.digest()") for service in self.services.values()}) == 1)
+        eventually(lambda: len({service("node.digest()") for service in self.services.values()}) == 1)
 
 
 def test_a_rolling_upgrade_and_its_rollback_lose_nothing(released, tmp_path):

@@ -9,7 +9,7 @@ import pytest
 
 from tests.compat.release import TOP
 from tests.compat.service import Service
-from tests.compat.test_upgrade import eventually
+from tests.compat.test_upgrade import gives
 from tests.ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -50,10 +50,10 @@ def test_the_hot_keys_of_a_full_cluster_survive_its_upgrade(released):
         old = [cluster.add(released) for _ in range(3)]
         cluster.stream(1_500, reading=False)
         for service in old:
-            eventually(service, "node.status()['partial']", True)
+            gives(service, "node.status()['partial']", True)
         old[0](f"node.update(dict.fromkeys({HOT + ENDED}, 'in'))")
         for service in old:
-            eventually(service, f"all(node.fetch(key) for key in {HOT + ENDED})", True)
+            gives(service, f"all(node.fetch(key) for key in {HOT + ENDED})", True)
         old[1](f"[node.delete(key) for key in {ENDED}] and None")
         cluster.stream(300)
         for service, surge in zip(old, (False, True, False), strict=True):
@@ -63,10 +63,10 @@ def test_the_hot_keys_of_a_full_cluster_survive_its_upgrade(released):
             service.stop()
             if not surge:
                 cluster.add(TOP)
-            eventually(cluster.services[-1], FOUND, len(HOT))
+            gives(cluster.services[-1], FOUND, len(HOT))
             cluster.stream(300)
         cluster.stream(1_000)
         for service in cluster.services:
             assert service(FOUND.replace("fetch", "get")) == len(HOT)
             assert service(f"[key for key in {ENDED} if node.fetch(key)]") == []
-            eventually(service, "node.stats()['forgotten'] > 0", True)
+            gives(service, "node.stats()['forgotten'] > 0", True)

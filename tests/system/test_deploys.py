@@ -15,7 +15,7 @@ from tests.compat.release import TOP
 from tests.compat.service import Service
 from tests.ports import free_port
 from tests.unit.cluster.support import Relay
-from tests.unit.test_node_lifecycle import until
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs the addresses 127.0.x.1")]
 
@@ -63,13 +63,13 @@ def test_rolling_deploys_lose_no_key():
             writer = pod.workers[number % 2]
             writer(f"node.set_many({{f'{number}:{{n}}': n for n in range(50)}}) and None")
             keys += 50
-            until(lambda keys=keys: all(worker("len(node)") == keys for each in pods for worker in each.workers))
+            eventually(lambda keys=keys: all(worker("len(node)") == keys for each in pods for worker in each.workers))
 
 
 def test_a_pod_with_a_wrong_secret_never_passes_its_probe():
     """It is watched for 2 s, and in a longer run for more than the 30 s after which silent seeds are given up."""
     with Pod([], new_secret()) as old, Pod([old.seed], new_secret()) as new:
-        until(lambda: all(old.probe()))
+        eventually(lambda: all(old.probe()))
         end = time.monotonic() + min(45, 2 * DEPLOYS)
         while time.monotonic() < end:
             assert new.probe() == [False, False]

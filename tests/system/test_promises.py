@@ -14,6 +14,7 @@ import pytest
 
 from crdtcache import MISSING, Node, Tuning
 from crdtcache.testing import FakeClock, LocalCluster
+from tests.waiting import eventually
 
 
 def test_1_whatever_was_cut_and_delayed_all_end_with_the_same_map():
@@ -143,10 +144,3 @@ def test_7_who_has_little_memory_makes_nobody_forget():
             gone = next(n for n in range(500) if small.get(n, MISSING) is MISSING)
             assert "evicted" in small.inspect(gone)
             assert [node[gone] for node in cluster] == [gone, gone]
-
-
-def eventually(true, seconds=15.0):
-    end = time.monotonic() + seconds
-    while not true():
-        assert time.monotonic() < end
-        time.sleep(0.01)

@@ -27,6 +27,7 @@ from crdtcache.node import Node
 from crdtcache.tuning import Tuning
 from tests.ports import free_port
 from tests.unit.network.test_handshake import HELLO
+from tests.waiting import aeventually, eventually
 
 LOCAL = "127.0.0.1:0"
 
@@ -37,20 +38,6 @@ def make(peers=None, **settings) -> Node:
 
 def address(node: Node) -> str:
     return node.status()["address"]
-
-
-def until(condition, limit_s: float = 30.0) -> None:
-    end = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < end, f"it did not come to pass within {limit_s} s"
-        time.sleep(0.005)
-
-
-async def auntil(condition, sleep, limit_s: float = 30.0) -> None:
-    end = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < end, f"it did not come to pass within {limit_s} s"
-        await sleep(0.005)
 
 
 _EARLIER: list[threading.Thread] = []
@@ -83,11 +70,11 @@ def test_three_nodes_in_threads():
         others[0].on("set", "deleted", call=lambda e: events.append((e.kind, e.key, e.value, e.remote)))
         first["a"] = {"n": [1]}
         others[1]["b"] = 2
-        until(lambda: all(dict(node) == {"a": {"n": [1]}, "b": 2} for node in nodes))
+        eventually(lambda: all(dict(node) == {"a": {"n": [1]}, "b": 2} for node in nodes))
         del first["b"]
-        until(lambda: all(dict(node) == {"a": {"n": [1]}} for node in nodes))
-        until(lambda: equal(nodes))
-        until(lambda: "deleted" in others[1].inspect("b") and "seen by 2 of 2 peers" in others[1].inspect("a"))
+        eventually(lambda: all(dict(node) == {"a": {"n": [1]}} for node in nodes))
+        eventually(lambda: equal(nodes))
+        eventually(lambda: "deleted" in others[1].inspect("b") and "seen by 2 of 2 peers" in others[1].inspect("a"))
         assert "by one in default" in others[1].inspect("a")
         assert "one" in first._repr_html_()
         assert "<td>us</td>" in first._repr_html_()
@@ -116,10 +103,10 @@ def test_three_nodes_in_trio():
             assert all([await node.aready(min_peers=2) for node in nodes])
             assert {node.status()["mode"] for node in nodes} == {"trio"}
             nodes[1]["a"] = [1]
-            await auntil(lambda: all(node.get("a") == [1] for node in nodes), trio.sleep)
+            await aeventually(lambda: all(node.get("a") == [1] for node in nodes))
             nodes[2].clear()
-            await auntil(lambda: all(len(node) == 0 for node in nodes), trio.sleep)
-            await auntil(lambda: equal(nodes), trio.sleep)
+            await aeventually(lambda: all(len(node) == 0 for node in nodes))
+            await aeventually(lambda: equal(nodes))
         return nodes
 
     assert not any(node.running for node in trio.run(main))
@@ -135,9 +122,9 @@ def test_three_nodes_in_asyncio():
             assert all([await node.aready(min_peers=2) for node in nodes])
             assert {node.status()["mode"] for node in nodes} == {"thread"}
             nodes[1]["a"] = [1]
-            await auntil(lambda: all(node.get("a") == [1] for node in nodes), asyncio.sleep)
+            await aeventually(lambda: all(node.get("a") == [1] for node in nodes))
             nodes[0].set("a", 2, ttl=60)
-            await auntil(lambda: all(node.get("a") == 2 and node.ttl("a") > 50 for node in nodes), asyncio.sleep)
+            await aeventually(lambda: all(node.get("a") == 2 and node.ttl("a") > 50 for node in nodes))
             assert equal(nodes)
         return nodes
 
@@ -149,16 +136,16 @@ def test_nodes_of_all_three_kinds_share_a_key():
 
         async def in_trio(done):
             async with make([address(threaded)]) as node:
-                await auntil(lambda: len(node) >= 3, trio.sleep)
+                await aeventually(lambda: len(node) >= 3)
                 node["trio"] = 1
-                await auntil(lambda: len(node) == 5, trio.sleep)
+                await aeventually(lambda: len(node) == 5)
                 done.append(dict(node))
 
         async def in_asyncio(done):
             async with make([address(threaded)]) as node:
-                await auntil(lambda: len(node) >= 3, asyncio.sleep)
+                await aeventually(lambda: len(node) >= 3)
                 node["asyncio"] = 1
-                await auntil(lambda: len(node) == 5, asyncio.sleep)
+                await aeventually(lambda: len(node) == 5)
                 done.append(dict(node))
 
         done: list = []
@@ -202,12 +189,12 @@ def test_a_node_that_comes_back_hears_what_it_missed():
         with comes:
             assert comes.wait_ready()
             comes.update({i: i for i in range(50)})
-            until(lambda: len(stays) == 50)
+            eventually(lambda: len(stays) == 50)
         stays["missed"] = 1
         del stays[7]
         comes["offline"] = 2
         with comes:
-            until(lambda: equal([stays, comes]) and "offline" in stays and "missed" in comes)
+            eventually(lambda: equal([stays, comes]) and "offline" in stays and "missed" in comes)
             assert 7 not in comes
             assert len(stays) == 51
 
@@ -261,7 +248,7 @@ def test_workers_of_one_port_that_are_restarted_one_after_the_other_lose_nothing
     try:
         assert all(worker.wait_ready() for worker in workers)
         workers[0]["a"] = 1
-        until(lambda: "a" in workers[1])
+        eventually(lambda: "a" in workers[1])
         for place in (0, 1, 0):
             workers[place].close()
             workers[place] = make([own], listen=own, cluster=own).start()
@@ -282,12 +269,12 @@ def test_a_service_of_one_replica_is_ready_and_says_so_and_the_next_one_joins():
         with make([own], listen=own) as second:
             assert second.wait_ready()
             assert second["a"] == 1
-            until(lambda: first.status()["conditions"] == [])
+            eventually(lambda: first.status()["conditions"] == [])
             first.close()
             first.start()  # the port that was its own may be the other's now, or not yet
-            until(lambda: any(peer.connected for peer in first.peers))
+            eventually(lambda: any(peer.connected for peer in first.peers))
     with make([own, "127.0.0.1:1"], listen=own) as lonely:
-        until(lambda: len(lonely._parts.roles.replica.links.directory.book.seeds()) == 1)
+        eventually(lambda: len(lonely._parts.roles.replica.links.directory.book.seeds()) == 1)
         assert lonely.wait_ready(0.1) is False
 
 
@@ -298,7 +285,7 @@ def test_the_last_worker_inherits_the_port_of_its_seed_and_misses_no_other_node(
         assert second.wait_ready()
         first.close()
         alone = ["peers= names only this node: working alone until another one calls"]
-        until(lambda: second.status()["conditions"] == alone)
+        eventually(lambda: second.status()["conditions"] == alone)
 
 
 def test_what_keeps_it_from_being_ready_is_said_at_once():
@@ -307,7 +294,7 @@ def test_what_keeps_it_from_being_ready_is_said_at_once():
     assert lonely.status()["conditions"] == ["not started: call start(), or use `with`"]
     assert make().status()["conditions"] == []
     with lonely:
-        until(lambda: lonely.status()["conditions"] != [])  # and in the log once it lasts
+        eventually(lambda: lonely.status()["conditions"] != [])  # and in the log once it lasts
         assert "127.0.0.1:1: " in lonely.status()["conditions"][0]
 
 
@@ -348,7 +335,7 @@ def test_a_service_that_finds_the_port_of_another_one_is_told_to_take_its_own(mo
 def test_without_peers_the_second_of_a_host_says_that_it_calls_nobody(monkeypatch, caplog):
     monkeypatch.setattr(discovery, "DEFAULT_PORT", free_port())
     with Node() as one, Node() as two:
-        until(lambda: caplog.messages)
+        eventually(lambda: caplog.messages)
         assert one.status()["conditions"] == []
         assert caplog.messages == two.status()["conditions"]
         assert "do not share their cache" in caplog.text
@@ -392,7 +379,7 @@ def test_who_was_ready_stays_so_when_the_last_peer_leaves():
         assert second.status()["ready"] is False
         second.start()
         assert second.wait_ready(30)
-    until(lambda: not any(peer.connected for peer in second.peers))
+    eventually(lambda: not any(peer.connected for peer in second.peers))
     assert second.wait_ready(0) is second.status()["ready"] is True
     assert second.wait_ready(0, min_peers=1) is False
     second.close()
@@ -409,10 +396,10 @@ def test_the_last_machine_of_a_service_can_be_restarted(monkeypatch):
     with make(["127.0.0.1:1"]) as alone, monkeypatch.context() as patch:
         assert alone.status()["ready"] is False
         patch.setattr(joining, "IN_VAIN_MS", 300)
-        until(lambda: alone.status()["ready"])
+        eventually(lambda: alone.status()["ready"])
         assert alone.wait_ready(0) is True
     with make(secret=secret) as first, make([address(first)], secret=other) as refused:
-        until(lambda: any("refused" in text for text in refused.status()["conditions"]))
+        eventually(lambda: any("refused" in text for text in refused.status()["conditions"]))
         monkeypatch.setattr(joining, "IN_VAIN_MS", 300)  # not before: a slow refusal would come too late
         time.sleep(0.4)
         assert refused.status()["ready"] is False
@@ -423,8 +410,8 @@ def test_expiry_is_told_by_itself():
     with make() as node:
         node.on("expired", call=lambda event: gone.append((event.key, event.old)))
         node.set("k", [1], ttl=0.05)
-        until(lambda: gone == [("k", [1])])
-    until(lambda: threads() == [])  # after Django was imported, each start looks for its reloader for a moment
+        eventually(lambda: gone == [("k", [1])])
+    eventually(lambda: threads() == [])  # after Django was imported, each start looks for its reloader for a moment
 
 
 def test_started_again_it_says_where_it_is_now():
@@ -529,7 +516,7 @@ def test_those_who_do_not_belong_together_stay_apart(here, there):
 def test_who_is_refused_by_one_and_taken_in_by_another_is_ready():
     with make(cluster="a") as one, make(cluster="b") as other, make([address(other), address(one)], cluster="a") as two:
         assert two.wait_ready()
-        until(lambda: two.status()["conditions"] != [])
+        eventually(lambda: two.status()["conditions"] != [])
         assert two.wait_ready(0.2, min_peers=2) is False
 
 
@@ -538,7 +525,7 @@ def test_what_was_written_just_before_the_end_arrives():
         for i in range(20):
             with make([address(stays)]) as node:
                 node.update({(i, number): number for number in range(50)})
-        until(lambda: len(stays) == 1_000)
+        eventually(lambda: len(stays) == 1_000)
 
 
 def test_a_second_signal_while_it_closes_takes_no_write_along():
@@ -585,7 +572,7 @@ def test_where_there_is_nothing_to_wait_for_the_end_comes_at_once(writes, caplog
 def test_the_same_secret_joins():
     with make(secret="s") as one, make([address(one)], secret=b"s") as two:
         one["a"] = 1
-        until(lambda: "a" in two)
+        eventually(lambda: "a" in two)
         assert one.digest() == two.digest()
 
 
@@ -624,7 +611,7 @@ def test_a_with_block_inside_another_one_does_not_close_the_node(run):
                 with node:
                     node["b"] = 2
                 assert (node.running, node.status()["mode"]) == (True, mode)
-                await auntil(lambda: other.get("b") == 2, trio.sleep if run is trio.run else asyncio.sleep)
+                await aeventually(lambda: other.get("b") == 2, trio.sleep if run is trio.run else asyncio.sleep)
             assert not node.running
 
         run(main)
@@ -727,7 +714,7 @@ def test_a_cancelled_block_in_asyncio():
                 await asyncio.sleep(30)
 
         task = asyncio.create_task(body())
-        await auntil(lambda: node.running, asyncio.sleep)
+        await aeventually(lambda: node.running)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
@@ -872,7 +859,7 @@ def test_a_network_that_fails_is_started_again_and_the_block_never_notices(threa
     looked, run = threading.Event(), Driver.run
 
     async def run_later(driver, **arguments):
-        await auntil(looked.is_set, trio.sleep)
+        await aeventually(looked.is_set)
         await run(driver, **arguments)
 
     async def main():
@@ -887,7 +874,7 @@ def test_a_network_that_fails_is_started_again_and_the_block_never_notices(threa
 
             monkeypatch.setattr(Driver, "run", run_later)
             one._parts.roles.replica.advance = advance
-            await auntil(lambda: not one.running and one.status()["conditions"], trio.sleep)
+            await aeventually(lambda: not one.running and one.status()["conditions"])
             status = one.status()
             assert (status["state"], status["ready"]) == ("restarting", False)
             assert status["conditions"] == ["the network of this node failed and is started again: MemoryError"]
@@ -897,7 +884,7 @@ def test_a_network_that_fails_is_started_again_and_the_block_never_notices(threa
             assert one.start() is one  # it was started, and goes on
             looked.set()
             assert await one.aready(min_peers=1)
-            await auntil(lambda: two.get("a") == 1, trio.sleep)
+            await aeventually(lambda: two.get("a") == 1)
             assert one.status()["state"] == "running"
 
     trio.run(main)
@@ -910,7 +897,7 @@ def test_a_block_that_is_closed_while_its_network_waits_for_the_next_start_stays
         async with make() as node:
             node._parts.roles.replica.advance = lambda _: 1 // 0
             node.set("a", 1, ttl=0.01)
-            await auntil(lambda: not node.running, trio.sleep)
+            await aeventually(lambda: not node.running)
             await node.aclose()
             del node._parts.roles.replica.advance
             await trio.sleep(0.3)
@@ -936,7 +923,7 @@ def test_without_a_thread_a_node_works_alone_and_the_next_use_tries_again(monkey
             assert two.status()["ready"] is False
         time.sleep(0.1)
         two["b"] = 2
-        until(lambda: one.get("a") == 1 and one.get("b") == 2)
+        eventually(lambda: one.get("a") == 1 and one.get("b") == 2)
         two.close()
         assert two.running is False
 
@@ -976,7 +963,7 @@ def test_a_block_in_trio_that_closes_and_starts_a_thread_ends_both():
         return node.running
 
     assert trio.run(main) is False
-    until(lambda: threads() == [])  # after Django was imported, each start looks for its reloader for a moment
+    eventually(lambda: threads() == [])  # after Django was imported, each start looks for its reloader for a moment
 
 
 def test_a_cancelled_block_of_a_node_in_a_thread_of_its_own():
@@ -1015,9 +1002,9 @@ def test_events_of_peers_are_told_in_the_thread_of_the_handlers():
         )
         with make([address(one)], name="two", region="us") as two:
             assert two.wait_ready()
-            until(lambda: len(seen) == 1)
-            until(lambda: one.peers[0].lag_ms is not None)
-        until(lambda: len(seen) == 2)
+            eventually(lambda: len(seen) == 1)
+            eventually(lambda: one.peers[0].lag_ms is not None)
+        eventually(lambda: len(seen) == 2)
         assert one.peers[0].lag_ms is None  # nobody knows what it has written since
         assert one.regions["us"] == (0, 0, None)  # it was closed, so it is not missing
         assert one.status()["peers"][0]["lag_ms"] is None
@@ -1030,7 +1017,7 @@ def test_who_comes_and_goes_is_logged_once(caplog):
         for _ in range(2):
             with make([address(one)], name="two") as two:
                 assert two.wait_ready()
-            until(lambda: not one.peers[-1].connected)
+            eventually(lambda: not one.peers[-1].connected)
     told = [record.message for record in caplog.records if record.message.startswith("two (default)")]
     assert [line.split(":")[0] for line in told] == [
         "two (default) is connected",
@@ -1047,7 +1034,7 @@ def test_a_handler_that_fails_does_not_stop_replication():
         two.on(call=handler)
         for i in range(20):
             one[i] = i
-        until(lambda: len(two) == 20)
+        eventually(lambda: len(two) == 20)
         assert two.running
 
 
@@ -1056,7 +1043,7 @@ def test_a_handler_may_write_back():
         two.on("set", prefix="ask:", call=lambda e: two.set("answer:" + e.key[4:], e.value * 2) if e.remote else None)
         assert two.wait_ready()
         one["ask:x"] = 21
-        until(lambda: one.get("answer:x") == 42)
+        eventually(lambda: one.get("answer:x") == 42)
 
 
 def test_of_those_who_subscribe_with_scope_one_exactly_one_runs_the_handler():
@@ -1071,10 +1058,10 @@ def test_of_those_who_subscribe_with_scope_one_exactly_one_runs_the_handler():
             node.on("expired", call=lambda e: every.append(e.key))
         for i in range(60):
             nodes[i % 3][f"k{i}"] = i
-        until(lambda: all(len(node) == 60 for node in nodes))  # what arrives after its expiry is no event
+        eventually(lambda: all(len(node) == 60 for node in nodes))  # what arrives after its expiry is no event
         for i in range(60):
             assert nodes[i % 3].expire(f"k{i}", 0.1)
-        until(lambda: len(every) == 180)
+        eventually(lambda: len(every) == 180)
         assert sorted(key for key, _ in ran) == sorted(f"k{i}" for i in range(60))
         assert len({name for _, name in ran}) == 3  # the work is shared
     with pytest.raises(ValueError, match="scope"):
@@ -1098,9 +1085,9 @@ def test_refreshing_ahead_by_an_event():
         assert cached(7) == 1
         for count, node in enumerate((one, two, one), 1):
             # What arrives after its expiry is no event.
-            until(lambda count=count: one.get("load:7") == two.get("load:7") == count)
+            eventually(lambda count=count: one.get("load:7") == two.get("load:7") == count)
             assert node.expire("load:7", 0.05)
-        until(lambda: len(runs) >= 4)
+        eventually(lambda: len(runs) >= 4)
         assert set(runs) == {7}
 
 
@@ -1118,15 +1105,15 @@ def test_repair_brings_back_what_only_a_comparison_can_find():
         others = [stack.enter_context(make([address(first)], name=name, tuning=seldom)) for name in ("two", "three")]
         assert all(node.wait_ready(min_peers=2) for node in [first, *others])
         first.update({f"k{i}": i for i in range(2_000)})
-        until(lambda: equal([first, *others]))
+        eventually(lambda: equal([first, *others]))
         lose(others[0], "k7")
         assert first.digest() != others[0].digest()
         report = first.repair("two", timeout=10)
         assert (report.ok, report.peers) == (True, 1)
-        until(lambda: equal([first, others[0]]))
+        eventually(lambda: equal([first, others[0]]))
         report = first.repair()
         assert (report.ok, report.peers, report.elapsed < 10) == (True, 2, True)
-        until(lambda: equal([first, *others]))
+        eventually(lambda: equal([first, *others]))
         with pytest.raises(ValueError, match="four"):
             first.repair("four")
         assert first.repair(timeout=0).ok is False
@@ -1139,7 +1126,7 @@ def test_repair_in_an_event_loop(run):
         async with make() as one, make([address(one)]) as two:
             assert await two.aready()
             two["a"] = 1
-            await auntil(lambda: "a" in one, trio.sleep if run is trio.run else asyncio.sleep)
+            await aeventually(lambda: "a" in one, trio.sleep if run is trio.run else asyncio.sleep)
             with pytest.raises(WouldBlock, match="arepair"):
                 one.repair()
             return (await one.arepair(timeout=10)).ok
@@ -1158,10 +1145,10 @@ def test_a_cached_function_is_shared_and_invalidated_everywhere():
         here, there = one.cached(key="load:{x}")(load), two.cached(key="load:{x}")(load)
         assert two.wait_ready()
         assert here(1) == [1, 1]
-        until(lambda: "load:1" in two)
+        eventually(lambda: "load:1" in two)
         assert there(1) == [1, 1]
         there.invalidate(1)
-        until(lambda: "load:1" not in one)
+        eventually(lambda: "load:1" not in one)
         assert here(1) == [1, 2]
     assert runs == [1, 1]
 
@@ -1179,9 +1166,9 @@ def test_two_of_one_name_say_so_until_one_is_gone():
     with make(name="web") as elder:
         with make([address(elder)], name="web") as younger:
             assert younger.wait_ready()
-            until(lambda: all("the name web too" in str(node.status()["conditions"]) for node in (elder, younger)))
-            until(lambda: elder.status()["ready"])  # not for the moment in which it learns what the younger has
-        until(lambda: elder.status()["conditions"] == [])
+            eventually(lambda: all("the name web too" in str(node.status()["conditions"]) for node in (elder, younger)))
+            eventually(lambda: elder.status()["ready"])  # not for the moment in which it learns what the younger has
+        eventually(lambda: elder.status()["conditions"] == [])
     with make(name="web") as once, make([address(once)], name="web-2") as other:
         assert other.wait_ready()
         assert (once.status()["conditions"], other.status()["conditions"]) == ([], [])

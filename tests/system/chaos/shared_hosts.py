@@ -31,6 +31,7 @@ from tests.ports import free_port
 from tests.system.chaos.growth import Usage, growth, usage
 from tests.system.chaos.network import Network, unavailable
 from tests.system.chaos.shared_worker import HOT
+from tests.waiting import eventually
 
 __all__ = ["logouts", "soak"]
 
@@ -82,12 +83,17 @@ class Hosts:
         return [worker for worker in self.all if not worker.frozen]
 
     def replica_of(self, host: str) -> Process:
-        return _until(lambda: next((each for each in self.awake() if each.host == host and each.is_replica()), None))
+        return eventually(
+            lambda: next((each for each in self.awake() if each.host == host and each.is_replica()), None)
+        )
 
     def wait_connected(self) -> None:
         """Until each replica is ready and linked to all others, and each worker is ready."""
         members = "sum(peer.connected and not peer.indirect for peer in cache.peers)"
-        _until(lambda: all(self.replica_of(host)(members) == len(self._settings) - 1 for host in self._settings))
+        eventually(
+            lambda: all(self.replica_of(host)(members) == len(self._settings) - 1 for host in self._settings),
+            _PATIENCE_S,
+        )
         assert all(worker(f"cache.wait_ready({_PATIENCE_S})") for worker in self.all)
 
 
@@ -104,14 +110,6 @@ def _hosts(settings: Callable[[Path], dict[str, dict[str, Any]]]) -> Iterator[Ho
         finally:
             for worker in hosts.all:
                 worker.kill()
-
-
-def _until(find: Callable[[], Any]) -> Any:
-    end = time.monotonic() + _PATIENCE_S
-    while not (found := find()):
-        assert time.monotonic() < end, "it did not happen"
-        time.sleep(0.05)
-    return found
 
 
 def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None]) -> list[str]:
@@ -253,13 +251,16 @@ def soak(seconds: float, seed: int, say: Callable[[str], None]) -> list[str]:
         for worker in hosts.all:
             worker("cache.get_many(HOT) and load.start()")
         run = _Soak(hosts, network, rng)
-        _until(run.forgotten)  # the faults begin when the cache is full
+        eventually(run.forgotten, _PATIENCE_S)  # the faults begin when the cache is full
         run.suffer(seconds / 2, say)
         warm = run.usages()  # buffers and logs are full now
         run.suffer(seconds / 2, say)
         most = run.counted + sum(worker("load.halt()") for worker in hosts.all)
         hosts.wait_connected()
-        _until(lambda: len({(worker("cache.digest()"), worker("cache.get('hits')")) for worker in hosts.all}) == 1)
+        eventually(
+            lambda: len({(worker("cache.digest()"), worker("cache.get('hits')")) for worker in hosts.all}) == 1,
+            _PATIENCE_S,
+        )
         back = {key for worker in hosts.all for key in worker(f"cache.get_many({[*run.logged_out]!r})")}
         back |= {key for key in run.logged_out if hosts.all[0](f"cache.fetch({key!r})") is not None}
         cold = {key for worker in hosts.all for key in worker("[key for key in HOT if cache.fetch(key) != 'on']")}

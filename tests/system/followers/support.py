@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
@@ -21,6 +20,7 @@ import trio
 from crdtcache import Node
 from crdtcache.testing.proxy import Relay
 from tests.ports import free_port
+from tests.waiting import eventually
 
 __all__ = ["Worker", "address_of", "distant", "eventually", "following", "led", "upstream_of"]
 
@@ -122,11 +122,3 @@ def distant(address: str, delay_s: float) -> Iterator[str]:
     finally:
         end()
         thread.join()
-
-
-def eventually(done: Callable[[], object], limit_s: float = 20) -> None:
-    """Wait until `done` returns something true."""
-    end = time.monotonic() + limit_s
-    while not done():
-        assert time.monotonic() < end, "it did not happen"
-        time.sleep(0.01)

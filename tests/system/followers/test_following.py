@@ -12,8 +12,9 @@ import pytest
 from crdtcache import JoinRefused, Node, Tuning
 from crdtcache.config.security import new_secret
 from tests.ports import free_port
-from tests.system.followers.support import Worker, address_of, eventually, following, led, upstream_of
+from tests.system.followers.support import Worker, address_of, following, led, upstream_of
 from tests.unit.network.test_certificates import Authority
+from tests.waiting import eventually
 
 ANY = "127.0.0.1:0"
 needs_signals = pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork and no SIGSTOP here")

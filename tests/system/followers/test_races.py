@@ -25,7 +25,8 @@ from crdtcache.node import Node, parts_of
 from crdtcache.roles import followed
 from crdtcache.roles.roles import Roles
 from crdtcache.roles.shifts import Shifts
-from tests.system.followers.support import Worker, address_of, eventually, led
+from tests.system.followers.support import Worker, address_of, led
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.usefixtures("patient")
 

@@ -18,18 +18,10 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from tests.ports import free_port
+from tests.waiting import eventually
 
 TOP = Path(__file__).parents[3]
 LIMIT_S = 60
-
-
-def until(condition, limit_s: float = LIMIT_S):
-    """Wait until `condition()` is true; returns its result."""
-    end = time.monotonic() + limit_s
-    while not (true := condition()):
-        assert time.monotonic() < end, f"it did not come to pass within {limit_s} s"
-        time.sleep(0.02)
-    return true
 
 
 class Host:
@@ -86,7 +78,7 @@ class Host:
                 return True
             return False
 
-        until(answers)
+        eventually(answers)
         return self
 
     def ask_all(self, workers: int, expected: str, path: str, **query: str) -> dict[int, str]:
@@ -100,7 +92,7 @@ class Host:
                         found[told["pid"]] = told["origin"]
             return len(found) == workers
 
-        until(all_have)
+        eventually(all_have)
         return found
 
     def stop(self, how: signal.Signals = signal.SIGINT) -> float:

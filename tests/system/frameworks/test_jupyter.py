@@ -9,7 +9,7 @@ from traitlets.config import Config
 from crdtcache import Node
 from tests.pages import examples
 from tests.ports import free_port
-from tests.system.frameworks.stage import until
+from tests.waiting import eventually
 
 CELLS = """
 import os, signal, time, warnings
@@ -66,4 +66,4 @@ def test_a_node_lives_across_cells():
         shown, *said = notebook.cells[3:]
         assert "text/html" in shown.outputs[0]["data"]
         assert [cell.outputs[0]["text"] for cell in said] == ["True\n", "True 2\n", "False 2\n"]
-        until(lambda: outside.get("cell") == 2)
+        eventually(lambda: outside.get("cell") == 2)

@@ -12,7 +12,8 @@ import pytest
 
 from crdtcache import Node
 from tests.ports import free_port
-from tests.system.frameworks.stage import Host, until
+from tests.system.frameworks.stage import Host
+from tests.waiting import eventually
 
 UVICORN = (
     "uvicorn",
@@ -43,7 +44,7 @@ def test_a_write_in_one_worker_is_seen_in_all(command, workers, tmp_path):
         origins = host.ask_all(workers, "1", "get", key="a")
         assert len(set(origins.values())) == workers
         # Another one has the last word, and the first one hears it.
-        wrote |= {until(lambda: (told := host.ask("put", key="a", value="2"))["pid"] not in wrote and told["pid"])}
+        wrote |= {eventually(lambda: (told := host.ask("put", key="a", value="2"))["pid"] not in wrote and told["pid"])}
         assert host.ask_all(workers, "2", "get", key="a") == origins
         host.stop()
 
@@ -82,5 +83,5 @@ def test_a_node_of_a_module_leaves_when_uvicorn_ends():
             uvicorn.run(app, fd=server.fileno(), lifespan="off", log_level="warning")
         """
         assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == -signal.SIGTERM
-        until(lambda: [each.standing for each in peer.peers] == ["left"])
+        eventually(lambda: [each.standing for each in peer.peers] == ["left"])
         assert peer["a"] == 1

@@ -20,7 +20,8 @@ import pytest
 from tests.bench.servers import redis_server
 from tests.extras import missing
 from tests.ports import free_port
-from tests.system.frameworks.stage import TOP, Host, until
+from tests.system.frameworks.stage import TOP, Host
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -76,10 +77,12 @@ def answers(folder, **variables):
     variables |= {"SITE_FOLDER": str(folder), "CRDTCACHE_LISTEN": address, "PYTHONWARNINGS": "", "PYTHONDEVMODE": ""}
     variables["PYTHONHASHSEED"] = "0"  # django-csp lists its directives in the order of a set
     with Host(command, folder=folder, peers=address, **variables) as host:
-        until(lambda: host.said().count("Booting worker") == 2 or host.process.poll() is not None, 120)
+        eventually(lambda: host.said().count("Booting worker") == 2 or host.process.poll() is not None, 120)
         assert host.process.poll() is None, host.said()
         with closing(Browser(host.port)) as browser:
-            until(lambda: [browser.get("peers")[0] for _ in range(2)] == ["1", "1"] and len({*browser.workers}) == 2)
+            eventually(
+                lambda: [browser.get("peers")[0] for _ in range(2)] == ["1", "1"] and len({*browser.workers}) == 2
+            )
 
             def in_turn(path, times=2):
                 # By themselves, `set` and `incr` do not wait for the other worker.

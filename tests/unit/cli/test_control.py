@@ -11,7 +11,6 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
 from pathlib import Path
 
 import pytest
@@ -22,6 +21,7 @@ from crdtcache.network.local_nodes import NotRunning, ask, choose, follow, nodes
 from crdtcache.process.own_sockets import directory
 from crdtcache.storage.sqlite_file import SqliteFile
 from crdtcache.testing import LocalCluster
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="no Unix sockets here")
 
@@ -57,13 +57,6 @@ def run(capsys):
     return run
 
 
-def until(condition):
-    end = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.01)
-
-
 def test_each_forked_worker_of_a_service_can_be_asked(run):
     service = subprocess.Popen(
         [sys.executable, "-c", SERVICE],
@@ -72,17 +65,17 @@ def test_each_forked_worker_of_a_service_can_be_asked(run):
         env={**os.environ, "TMPDIR": tempfile.gettempdir()},
     )
     with service:
-        until(lambda: len(nodes()) == 4)
+        eventually(lambda: len(nodes()) == 4)
         listed = json.loads(run("nodes", "--json")[1])
         assert len({node["pid"] for node in listed}) == 4
         for node in listed:
             assert node["name"] == ("web" if node["pid"] == service.pid else f"web-{node['pid']}")
             assert run("get", "user:1", "--node", str(node["pid"])) == (0, "Ada", "")
-        until(lambda: run("keys") == (0, "user:1", ""))  # once all are connected
+        eventually(lambda: run("keys") == (0, "user:1", ""))  # once all are connected
         assert run("status")[1].count("web") >= 4
         service.stdin.close()
     # They end without a goodbye, and the sockets that they leave are removed.
-    until(lambda: nodes() == [] and list(directory().iterdir()) == [])
+    eventually(lambda: nodes() == [] and list(directory().iterdir()) == [])
 
 
 def test_one_of_several_connected_workers_answers_for_all(run):
@@ -106,7 +99,7 @@ def test_the_status_of_several_workers_names_only_the_peers_that_they_do_not_rea
         assert "lag" not in run("status")[1]
         assert run("status", "--node", workers[0].name)[1].count(" lag ") == 2
         workers.cut(workers[0])
-        until(lambda: run("status")[1].count("not connected, ") >= 4)  # two at the one, and it at the two others
+        eventually(lambda: run("status")[1].count("not connected, ") >= 4)  # two at the one, and it at the two others
 
 
 def test_another_user_is_told_whose_nodes_run_here(run, monkeypatch):
@@ -192,11 +185,11 @@ def test_a_paused_node_is_listed_with_the_reason(run):
     program = "from crdtcache import Node; Node(listen=None, name='slow').start(); input()"
     environment = {**os.environ, "TMPDIR": tempfile.gettempdir()}
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, env=environment) as process:
-        until(nodes)
+        eventually(nodes)
         path = choose("slow")
         process.send_signal(signal.SIGSTOP)
         try:
-            until(lambda: "does not answer: timed out" in run("nodes")[1])  # the signal needs a moment
+            eventually(lambda: "does not answer: timed out" in run("nodes")[1])  # the signal needs a moment
             assert path.exists()
         finally:
             process.send_signal(signal.SIGCONT)
@@ -252,7 +245,7 @@ def test_get_finds_a_value_that_any_node_here_has(run):
 
 def test_a_node_that_is_cut_off_says_so_when_a_key_is_missing(run):
     with Node(listen=None, peers=["127.0.0.1:1"]) as node:
-        until(lambda: node.status()["conditions"])
+        eventually(lambda: node.status()["conditions"])
         sentence, why = run("inspect", "user:42")[1].splitlines()
         assert sentence.startswith("'user:42' is not here")
         assert why.startswith("  this node is not ready: no other node can be reached")
@@ -263,7 +256,7 @@ def test_changes_can_be_watched_until_the_node_ends():
     environment = {**os.environ, "TMPDIR": tempfile.gettempdir()}
     with Node(listen=None) as node:
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment) as watching:
-            until(lambda: node._parts.state.listening)
+            eventually(lambda: node._parts.state.listening)
             node["other"] = 1
             node["user:42"] = ["Ada"]
             del node["user:42"]
@@ -272,9 +265,9 @@ def test_changes_can_be_watched_until_the_node_ends():
             assert changes[1]["kind"] == "deleted"
             watching.send_signal(signal.SIGINT)
             assert watching.wait() == 130
-        until(lambda: not node._parts.state.listening)  # the node does not go on telling nobody
+        eventually(lambda: not node._parts.state.listening)  # the node does not go on telling nobody
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment) as watching:
-            until(lambda: node._parts.state.listening)
+            eventually(lambda: node._parts.state.listening)
             node.close()
             assert watching.wait() == 1
             assert b"the node has ended" in watching.stderr.read()
@@ -301,11 +294,11 @@ def test_a_watcher_that_goes_is_no_error(caplog):
     with Node(listen="127.0.0.1:0") as node:
         [path] = directory().glob("*.sock")
         for _ in range(20):
-            until(lambda: not node._parts.state.listening)
+            eventually(lambda: not node._parts.state.listening)
             with socket.socket(socket.AF_UNIX) as watcher:
                 watcher.connect(str(path))
                 watcher.sendall(b'{"do": "watch"}\n')
-                until(lambda: node._parts.state.listening)
+                eventually(lambda: node._parts.state.listening)
                 node.update(dict.fromkeys(range(100), 1))
                 watcher.recv(1)
     assert [record for record in caplog.records if record.levelname == "ERROR"] == []

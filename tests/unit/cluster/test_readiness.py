@@ -17,7 +17,7 @@ from crdtcache.core.report import Report
 from crdtcache.network import listener
 from tests.ports import free_port
 from tests.unit.cluster.support import Relay
-from tests.unit.test_node_lifecycle import until
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the loopback addresses 127.0.x.1")
 
@@ -62,7 +62,7 @@ def test_a_refusal_outweighs_siblings(site, virtual):
     site.node(old, secret=new_secret())
     peers, wrong = [site.relay(new, new, old)] if virtual else [old, new], new_secret()
     workers = [site.node(new, peers, secret=wrong) for _ in range(2)]
-    until(lambda: all("refused by" in str(worker.status()["conditions"]) for worker in workers))
+    eventually(lambda: all("refused by" in str(worker.status()["conditions"]) for worker in workers))
     for worker in workers:
         with pytest.raises(JoinRefused, match="wrong secret"):
             worker.wait_ready(1)
@@ -111,14 +111,14 @@ def test_two_groups_behind_one_address_find_each_other(site):
     group = [site.node(pod, [relay.address]) for pod in site.pods[1:]]
     assert all(node.wait_ready(20) for node in group)
     behind[0] = site.pods[0]
-    until(lambda: all(dict(node.items()) == KEYS for node in group))
+    eventually(lambda: all(dict(node.items()) == KEYS for node in group))
 
 
 def test_the_only_seed_is_filled_after_a_restart(site):
     first, second, _ = site.pods
     seed, other = site.node(first, [first]), site.node(second, [first])
     other.set_many(KEYS)
-    until(lambda: len(seed) == len(KEYS))
+    eventually(lambda: len(seed) == len(KEYS))
     seed.close()
     seed = site.node(first, [first], tuning=None)
     assert seed.wait_ready(20)
@@ -134,7 +134,7 @@ def test_a_stranger_at_a_former_address_is_left_alone(site, caplog, staging):
         assert leaving.wait_ready(20)
     heir = site.node(reused, **{"secret": "hush", **staging})
     heir["flag"] = "test"
-    until(lambda: reused not in production._parts.roles.replica.links.directory.book.addresses)
+    eventually(lambda: reused not in production._parts.roles.replica.links.directory.book.addresses)
     assert ("flag" in production, heir.peers, heir.status()["conditions"]) == (False, [], [])
     assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []
 
@@ -142,7 +142,7 @@ def test_a_stranger_at_a_former_address_is_left_alone(site, caplog, staging):
 def test_a_restarted_member_is_accepted_while_the_common_seed_is_down(site):
     first, second, third = site.pods
     seed, stays, restarts = site.node(first), site.node(second, [first]), site.node(third, [first])
-    until(lambda: sum(peer.connected for peer in stays.peers) == 2)
+    eventually(lambda: sum(peer.connected for peer in stays.peers) == 2)
     stays.set_many(KEYS)
     seed.close()
     restarts.close()
@@ -154,7 +154,7 @@ def test_a_restarted_member_is_accepted_while_the_common_seed_is_down(site):
 def test_an_address_that_no_member_can_reach_is_one_warning_and_a_condition(site, caplog):
     first, second, nowhere = site.pods
     seed, hidden = site.node(first), site.node(second, [first], advertise=nowhere)
-    until(lambda: caplog.messages)
+    eventually(lambda: caplog.messages)
     [condition] = hidden.status()["conditions"]
     assert f"this node advertises {nowhere}, and {seed.name} cannot reach it there" in condition
     assert (caplog.messages, seed.status()["conditions"]) == ([condition], [])

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from crdtcache import Node
-from tests.unit.storage.test_saver import eventually
+from tests.waiting import eventually
 
 HANDLER = """
 import asyncio, sys

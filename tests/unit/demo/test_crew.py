@@ -10,6 +10,7 @@ import trio
 
 from crdtcache.demo.crew import ChildGone, Crew
 from crdtcache.demo.lines import MAX_LINE, pack_line, split_lines, unpack_line
+from tests.waiting import aeventually
 
 RELAY = "crdtcache.demo.relay"
 
@@ -35,20 +36,13 @@ def alive(pid):
     return True
 
 
-async def eventually(true):
-    """Wait until `true()` is."""
-    with trio.fail_after(10):
-        while not true():  # noqa: ASYNC110 - what is waited for happens in another process
-            await trio.sleep(0.01)
-
-
 async def test_ask_answers_and_what_is_said_unasked_is_heard(nursery, tmp_path):
     notes = Notes()
     crew = notes.crew(nursery, tmp_path)
     child = await crew.launch("relay", RELAY)
     answer = await child.ask("open", services={"eu-1": "eu"}, delays=[["eu", "eu", 0]])
     assert list(answer["ports"]) == ["eu-1"]
-    await eventually(lambda: notes.heard)
+    await aeventually(lambda: notes.heard)
     assert notes.heard[0]["counts"]["open"] == 0
     await crew.close()
     assert child.process.returncode == 0
@@ -94,7 +88,7 @@ async def test_a_child_that_ends_unexpectedly_is_reported_with_the_end_of_its_lo
     child = await crew.launch("relay", RELAY)
     with pytest.raises(ChildGone, match=r"relay ended, asked to fly(.|\n)*no command 'fly'"):
         await child.ask("fly")
-    await eventually(lambda: notes.died)
+    await aeventually(lambda: notes.died)
     await crew.close()
 
 
@@ -132,7 +126,7 @@ async def test_children_end_when_their_conductor_is_killed(tmp_path):
         assert alive(pid)
         conductor.kill()
         await conductor.wait()
-        await eventually(lambda: not alive(pid))
+        await aeventually(lambda: not alive(pid))
         await conductor.stdout.aclose()
 
 

@@ -28,7 +28,8 @@ import pytest
 from crdtcache import ConfigError, EncodeError, Node
 from crdtcache.config.units import MISSING
 from crdtcache.loading import single_flight
-from tests.unit.loading.test_cached import in_threads, until, waiters
+from tests.unit.loading.test_cached import in_threads, waiters
+from tests.waiting import eventually
 
 
 @pytest.fixture
@@ -537,7 +538,7 @@ def test_each_waiter_gets_a_copy_of_a_result_that_is_too_large_to_be_stored():
 
     @node.cached
     def catalogue():
-        until(lambda: waiters(node) == 3)
+        eventually(lambda: waiters(node) == 3)
         return ["an item"] * 10_000
 
     found = in_threads(*[catalogue] * 4)
@@ -554,7 +555,7 @@ def test_a_call_after_an_invalidation_does_not_wait_for_the_load_before_it(node)
         read = database["stock"]
         if read == "old":
             loading.set()
-            until(lambda: "done" in database)
+            eventually(lambda: "done" in database)
         return [read] + ["an item"] * 10_000
 
     def later():
@@ -588,7 +589,7 @@ class OutOfStock(Exception):
 def test_each_waiter_gets_an_exception_of_its_own_with_a_stack_of_its_own(node, error):
     @node.cached
     def load():
-        until(lambda: waiters(node) == 5)
+        eventually(lambda: waiters(node) == 5)
         raise error
 
     def depth(raised):
@@ -616,7 +617,7 @@ def test_each_waiter_gets_an_exception_of_its_own_with_a_stack_of_its_own(node, 
 def test_each_waiter_sees_which_module_or_attribute_is_missing(node, error, names):
     @node.cached
     def load():
-        until(lambda: waiters(node) == 2)
+        eventually(lambda: waiters(node) == 2)
         raise error
 
     for raised in in_threads(*[load] * 3):
@@ -629,7 +630,7 @@ def test_an_exception_with_slots_reaches_each_waiter_whole(node):
 
     @node.cached
     def load():
-        until(lambda: waiters(node) == 2)
+        eventually(lambda: waiters(node) == 2)
         error = Refused("no")
         error.code = 7
         raise error
@@ -650,7 +651,7 @@ def test_a_thread_that_holds_a_lock_does_not_wait_for_ever_for_a_function_that_n
         with database:
             request = threading.Thread(target=balance)
             request.start()
-            until(node._flights.keys)
+            eventually(node._flights.keys)
             found = balance()
         request.join(10)
         return found, request.is_alive()
@@ -688,7 +689,7 @@ def test_a_function_that_never_returns_delays_the_waiting_threads_only_until_ano
 
     first = threading.Thread(target=load)
     first.start()
-    until(lambda: runs)
+    eventually(lambda: runs)
     assert in_threads(*[load] * 20) == ["found"] * 20
     assert (len(runs), first.is_alive()) == (2, True)
     answer.set()

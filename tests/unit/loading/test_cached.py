@@ -23,6 +23,7 @@ from crdtcache.loading import single_flight
 from crdtcache.node import Node
 from crdtcache.values.registry import register
 from tests.node_clock import FakeClock
+from tests.waiting import eventually
 
 
 @pytest.fixture
@@ -512,20 +513,11 @@ def waiters(node) -> int:
     return sum(len(flight._wakers) for flight in list(node._flights._by_key.values()))
 
 
-def until(condition) -> None:
-    pause = threading.Event()
-    for _ in range(2_000):
-        if condition():
-            return
-        pause.wait(0.005)
-    raise AssertionError("it did not come to pass within 10 s")
-
-
 def test_threads_that_miss_together_wait_for_one_run(node, runs):
     @node.cached
     def load(x: int) -> list[int]:
         runs.append(x)
-        until(lambda: waiters(node) == 7)
+        eventually(lambda: waiters(node) == 7)
         return [x]
 
     results = in_threads(*[lambda: load(1)] * 8)
@@ -540,7 +532,7 @@ def test_one_caller_renews_an_old_result_also_without_single_flight(node, clock,
     def load() -> int:
         runs.append(1)
         if len(runs) > 1:
-            until(lambda: others == [1] * 3)
+            eventually(lambda: others == [1] * 3)
         return len(runs)
 
     others: list[int] = []
@@ -548,7 +540,7 @@ def test_one_caller_renews_an_old_result_also_without_single_flight(node, clock,
     clock.tick(61)
     renewal = threading.Thread(target=load)
     renewal.start()
-    until(lambda: len(runs) == 2)
+    eventually(lambda: len(runs) == 2)
     in_threads(*[lambda: others.append(load())] * 3)
     renewal.join(10)
     assert (others, load(), len(runs)) == ([1] * 3, 2, 2)
@@ -558,7 +550,7 @@ def test_an_exception_reaches_every_waiter(node, runs):
     @node.cached
     def load() -> int:
         runs.append(1)
-        until(lambda: waiters(node) == 3)
+        eventually(lambda: waiters(node) == 3)
         raise RuntimeError("down")
 
     assert list(map(repr, in_threads(*[load] * 4))) == ["RuntimeError('down')"] * 4
@@ -570,7 +562,7 @@ def test_an_interrupted_leader_hands_over(node, runs):
     def load() -> str:
         runs.append(1)
         if len(runs) == 1:
-            until(lambda: waiters(node) == 2)
+            eventually(lambda: waiters(node) == 2)
             raise KeyboardInterrupt
         return "second"
 
@@ -588,7 +580,7 @@ def test_callers_go_on_although_their_leader_is_interrupted_while_it_wakes_them(
 
     @node.cached(key="k")
     def load() -> str:
-        until(lambda: waiters(node) == 2)
+        eventually(lambda: waiters(node) == 2)
         node._flights._by_key["k"]._wakers.insert(0, interrupt)
         return "value"
 
@@ -599,7 +591,7 @@ def test_a_result_that_was_outrun_reaches_those_who_wait_for_it_and_is_not_store
     @node.cached(key="k")
     def load() -> str:
         runs.append(1)
-        until(lambda: waiters(node) == 1 or len(runs) > 1)
+        eventually(lambda: waiters(node) == 1 or len(runs) > 1)
         if len(runs) == 1:
             load.invalidate()
         return f"run {len(runs)}"
@@ -613,7 +605,7 @@ def test_a_waiter_of_a_result_that_is_too_large_gets_it(node, runs):
     @node.cached
     def load() -> str:
         runs.append(1)
-        until(lambda: waiters(node) == 1)
+        eventually(lambda: waiters(node) == 1)
         return "x" * 50_000
 
     assert [len(result) for result in in_threads(load, load)] == [50_000, 50_000]

@@ -11,7 +11,8 @@ import trio
 
 from crdtcache.config.units import MISSING
 from crdtcache.node import Node
-from tests.unit.loading.test_cached import in_threads, until, waiters
+from tests.unit.loading.test_cached import in_threads, waiters
+from tests.waiting import eventually
 
 
 @pytest.fixture
@@ -266,7 +267,7 @@ def test_trio_asyncio_and_threads_wait_for_one_run(node, runs):
     @node.cached(key="k")
     def plain() -> list[int]:
         runs.append("plain")
-        until(lambda: waiters(node) == 3)
+        eventually(lambda: waiters(node) == 3)
         return [1]
 
     @node.cached(key="k")
@@ -276,7 +277,7 @@ def test_trio_asyncio_and_threads_wait_for_one_run(node, runs):
 
     def later(call):
         def run():
-            until(lambda: bool(runs))
+            eventually(lambda: bool(runs))
             return call()
 
         return run
@@ -298,11 +299,11 @@ def test_a_loop_never_stands_still_for_another_thread(node, runs):
     def load() -> int:
         runs.append(threading.get_ident())
         if len(runs) == 1:
-            until(lambda: len(runs) == 2)
+            eventually(lambda: len(runs) == 2)
         return len(runs)
 
     def inside():
-        until(lambda: bool(runs))
+        eventually(lambda: bool(runs))
 
         async def main():
             return load()

@@ -9,7 +9,8 @@ import trio
 
 from crdtcache.process.wait import await_until
 from crdtcache.testing import LocalCluster
-from tests.unit.loading.test_cached import in_threads, until
+from tests.unit.loading.test_cached import in_threads
+from tests.waiting import eventually
 
 
 @pytest.fixture
@@ -25,14 +26,14 @@ def test_a_node_waits_for_the_result_of_another_one(nodes):
         @node.cached(ttl=60, key="report")
         def report():
             runs.append(node.name)
-            until(lambda: nodes[1]._loads.loads_elsewhere("report"))
+            eventually(lambda: nodes[1]._loads.loads_elsewhere("report"))
             go_on.wait(0.1)
             return ["ready"]
 
         return report
 
     def second():
-        until(lambda: nodes[1]._loads.loads_elsewhere("report"))
+        eventually(lambda: nodes[1]._loads.loads_elsewhere("report"))
         return service(nodes[1])()
 
     go_on = threading.Event()
@@ -46,11 +47,11 @@ def test_an_announced_load_is_no_entry_for_anybody_else(nodes):
     for node in nodes:
         node.on("set", "deleted", "expired", "evicted", "overwritten", call=events.append)
     assert one._loads.announce("k", 10_000)
-    until(lambda: two._loads.loads_elsewhere("k"))
+    eventually(lambda: two._loads.loads_elsewhere("k"))
     for node in nodes:
         assert (len(node), list(node), "k" in node, node.get("k"), node.version("k")) == (0, [], False, None, None)
     assert one._loads.announce("k", 0)
-    until(lambda: not two._loads.loads_elsewhere("k"))
+    eventually(lambda: not two._loads.loads_elsewhere("k"))
     assert events == []
     assert two.add("k", 1)
 
@@ -60,16 +61,16 @@ def test_a_load_that_fails_or_whose_node_is_gone_is_not_waited_for(nodes):
 
     @one.cached(key="k")
     def failing():
-        until(lambda: two._loads.loads_elsewhere("k"))
+        eventually(lambda: two._loads.loads_elsewhere("k"))
         raise LookupError
 
     with pytest.raises(LookupError):
         failing()
-    until(lambda: not two._loads.loads_elsewhere("k"))
+    eventually(lambda: not two._loads.loads_elsewhere("k"))
     one._loads.announce("k", 10_000)
-    until(lambda: two._loads.loads_elsewhere("k"))
+    eventually(lambda: two._loads.loads_elsewhere("k"))
     one.close()
-    until(lambda: not two._loads.loads_elsewhere("k"))
+    eventually(lambda: not two._loads.loads_elsewhere("k"))
     assert two.cached(key="k")(lambda: "loaded here")() == "loaded here"
 
 
@@ -85,7 +86,7 @@ def test_callers_that_come_after_the_announcement_wait_for_the_same_run(nodes):
 
     def late():
         assert announced.wait(10)
-        until(lambda: two._loads.loads_elsewhere("k"))
+        eventually(lambda: two._loads.loads_elsewhere("k"))
         threading.Timer(0.1, go_on.set).start()
         return slow()
 
@@ -108,11 +109,11 @@ def test_a_load_without_a_result_is_not_waited_for_although_another_one_was_quic
             load("missing")
 
     def quick():
-        until(lambda: "missing" in one._parts.state.table.entries)  # it is announced
+        eventually(lambda: "missing" in one._parts.state.table.entries)  # it is announced
         load.refresh("quick")
 
     in_threads(missing, quick)
-    until(lambda: one.digest() == two.digest())
+    eventually(lambda: one.digest() == two.digest())
     assert not two._loads.loads_elsewhere("missing")
 
 
@@ -126,7 +127,7 @@ def test_a_task_that_is_cancelled_before_its_load_begins_is_not_waited_for(nodes
             nursery.cancel_scope.cancel()
 
     trio.run(impatient)
-    until(lambda: one.digest() == two.digest())
+    eventually(lambda: one.digest() == two.digest())
     assert not two._loads.loads_elsewhere("k")
 
 
@@ -164,7 +165,7 @@ def test_an_old_result_of_another_node_is_served_if_the_function_fails():
         rate = one.cached(ttl=0.001, stale_ttl=300, key="rate")(answers.pop)
         assert rate() == 1.1
         assert cluster.converged()
-        until(lambda: not one._loads.is_fresh("rate", 300_000))
+        eventually(lambda: not one._loads.is_fresh("rate", 300_000))
         one.evict("rate")
         assert rate() == 1.1
 
@@ -180,7 +181,7 @@ def test_a_task_is_served_an_old_result_of_another_node_if_the_function_fails():
 
         assert trio.run(rate) == 1.1
         assert cluster.converged()
-        until(lambda: not one._loads.is_fresh("rate", 300_000))
+        eventually(lambda: not one._loads.is_fresh("rate", 300_000))
         one.evict("rate")
         assert trio.run(rate) == 1.1
 
@@ -188,5 +189,5 @@ def test_a_task_is_served_an_old_result_of_another_node_if_the_function_fails():
 def test_a_load_waits_until_the_others_have_heard_of_it_and_no_longer(nodes):
     one, two = nodes
     one._loads.announce("k", 10_000)
-    until(lambda: one._loads.is_announced("k"))
+    eventually(lambda: one._loads.is_announced("k"))
     assert two._loads.loads_elsewhere("k")

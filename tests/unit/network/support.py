@@ -1,4 +1,4 @@
-"""A replica, its lock and its driver, as `Node` would hold them; and ways to wait for something to become true."""
+"""A replica, its lock and its driver, as `Node` would hold them; and plain connections to it."""
 
 from __future__ import annotations
 
@@ -110,15 +110,6 @@ class Party:
 
     def changes(self, kind):
         return [event for event in self.events if isinstance(event, Change) and event.kind == kind]
-
-
-async def until(true, seconds=30.0):
-    """Wait until `true()`; AssertionError after `seconds`."""
-    with trio.move_on_after(seconds):
-        while not true():  # noqa: ASYNC110 - what is waited for tells nobody
-            await trio.sleep(0.005)
-        return
-    raise AssertionError(f"not within {seconds} s: {true}")
 
 
 async def raw(address, data=b""):

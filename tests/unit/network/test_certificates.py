@@ -22,8 +22,9 @@ from crdtcache.errors import ConfigError
 from crdtcache.network.certificates import FromFiles, from_secrets
 from crdtcache.network.handshake import Refused
 from crdtcache.network.thread import running
-from tests.unit.network.support import Party, until
+from tests.unit.network.support import Party
 from tests.unit.network.test_handshake import HELLO, OTHER, meet
+from tests.waiting import aeventually
 
 
 class Authority:
@@ -194,7 +195,7 @@ async def test_nothing_of_keys_values_or_names_travels_in_clear_text():
         second = Party("payments-8", secret=b"s3cret", cluster="classified", peers=[f"127.0.0.1:{port}"], listen=None)
         async with running(second.driver):
             second.set("session:4711", "token-of-ada")
-            await until(lambda: first.get("session:4711") == "token-of-ada")
+            await aeventually(lambda: first.get("session:4711") == "token-of-ada")
         nursery.cancel_scope.cancel()
     assert len(heard) > 1_000
     for text in (b"session:4711", b"token-of-ada", b"payments", b"classified", b"default", b"127.0.0.1"):

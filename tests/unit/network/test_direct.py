@@ -11,7 +11,8 @@ import pytest
 from crdtcache.network import link
 from crdtcache.process.forks import unforked
 from tests.unit.network.support import Party
-from tests.unit.network.test_thread import started, wait_for
+from tests.unit.network.test_thread import started
+from tests.waiting import eventually
 
 both = pytest.mark.parametrize("secret", [None, b"s3cret"], ids=["plain", "TLS"])
 
@@ -23,7 +24,7 @@ def pair(secret):
         stack.enter_context(started(writer))
         reader = Party("b", secret=secret, peers=[writer.driver.address])
         stack.enter_context(started(reader))
-        wait_for(lambda: writer.links() and reader.links())
+        eventually(lambda: writer.links() and reader.links())
         yield writer, reader
 
 
@@ -33,10 +34,10 @@ def write_until(writer, reader, done):
     def write():
         value = os.urandom(40)
         writer.set("key", value)
-        wait_for(lambda: reader.get("key") == value)
+        eventually(lambda: reader.get("key") == value)
         return done()
 
-    wait_for(write)
+    eventually(write)
 
 
 @both
@@ -75,4 +76,4 @@ def test_a_write_does_not_wait_while_another_thread_is_in_openssl(pair):
     assert other.is_alive()
     leave.set()
     other.join()
-    wait_for(lambda: reader.get("key") == "value")
+    eventually(lambda: reader.get("key") == "value")

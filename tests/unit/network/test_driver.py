@@ -25,7 +25,8 @@ from crdtcache.network.link import joined
 from crdtcache.network.thread import running
 from crdtcache.tuning import Tuning
 from tests.ports import free_port
-from tests.unit.network.support import QUICK, Party, drained, raw, until
+from tests.unit.network.support import QUICK, Party, drained, raw
+from tests.waiting import aeventually
 
 OPENING = b"crdtcachen" + bytes(16)
 
@@ -42,7 +43,7 @@ def lines(caplog, level):
 
 
 async def converged(*parties):
-    await until(lambda: len({party.digest() for party in parties}) == 1)
+    await aeventually(lambda: len({party.digest() for party in parties}) == 1)
 
 
 # ---- together ---------------------------------------------------------------------------------------------------
@@ -53,14 +54,14 @@ async def test_two_nodes_converge_in_both_directions():
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver):
-            await until(lambda: first.links() == second.links() == 1)
+            await aeventually(lambda: first.links() == second.links() == 1)
             first.set("x", 1)
             second.set("y", "two")
-            await until(lambda: second.get("x") == 1 and first.get("y") == "two")
+            await aeventually(lambda: second.get("x") == 1 and first.get("y") == "two")
             first.delete("y")
-            await until(lambda: second.get("y") is None)
+            await aeventually(lambda: second.get("y") is None)
             await converged(first, second)
-        await until(lambda: first.links() == 0)
+        await aeventually(lambda: first.links() == 0)
     assert [type(e) for e in first.events if isinstance(e, (PeerUp, PeerDown))] == [PeerUp, PeerDown]
 
 
@@ -82,10 +83,10 @@ async def test_three_nodes_that_know_one_seed_meet_all():
         third = Party("c", peers=[seed.driver.address])
         async with running(second.driver), running(third.driver):
             everybody = (seed, second, third)
-            await until(lambda: all(party.links() == 2 for party in everybody))
+            await aeventually(lambda: all(party.links() == 2 for party in everybody))
             for party in everybody:
                 party.set(party.name, party.name * 3)
-            await until(lambda: all(p.get(o.name) == o.name * 3 for p in everybody for o in everybody))
+            await aeventually(lambda: all(p.get(o.name) == o.name * 3 for p in everybody for o in everybody))
             await converged(*everybody)
 
 
@@ -93,11 +94,11 @@ async def test_nodes_that_call_each_other_at_once_keep_one_link():
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(2)]
     first, second = (Party(name, listen=at, peers=addresses) for name, at in zip("ab", addresses, strict=True))
     async with running(first.driver), running(second.driver):
-        await until(lambda: first.links() == second.links() == 1)
+        await aeventually(lambda: first.links() == second.links() == 1)
         await trio.sleep(0.5)
         assert first.links() == second.links() == 1
         first.set("x", 1)
-        await until(lambda: second.get("x") == 1)
+        await aeventually(lambda: second.get("x") == 1)
 
 
 async def test_the_own_address_among_the_seeds_is_ignored():
@@ -109,7 +110,7 @@ async def test_the_own_address_among_the_seeds_is_ignored():
         assert len([e for e in alone.events if isinstance(e, Dial)]) <= 2
         second = Party("b", peers=[address])
         async with running(second.driver):
-            await until(lambda: alone.links() == second.links() == 1)
+            await aeventually(lambda: alone.links() == second.links() == 1)
 
 
 async def test_with_the_same_secret_nodes_meet():
@@ -118,7 +119,7 @@ async def test_with_the_same_secret_nodes_meet():
         second = Party("b", secret=b"s3cret", peers=[first.driver.address])
         async with running(second.driver):
             first.set("x", 1)
-            await until(lambda: second.get("x") == 1)
+            await aeventually(lambda: second.get("x") == 1)
             await converged(first, second)
 
 
@@ -129,7 +130,7 @@ async def test_a_node_that_only_dials_out_is_reached_over_its_own_link():
         async with running(second.driver):
             assert second.driver.address == ""
             first.set("x", 1)
-            await until(lambda: second.get("x") == 1)
+            await aeventually(lambda: second.get("x") == 1)
             assert [peer.address for peer in first.replica.report.peers()] == [""]
 
 
@@ -140,13 +141,13 @@ async def test_after_the_listener_was_away_the_link_comes_back_and_so_does_what_
         second = Party("b", peers=[address])
         nursery_left = trio.Event()
         async with running(second.driver):
-            await until(lambda: second.links() == 1)
+            await aeventually(lambda: second.links() == 1)
             await first.driver.stop()
-            await until(lambda: second.links() == 0)
+            await aeventually(lambda: second.links() == 0)
             second.set("meanwhile", 1)
             third = Party("a2", listen=address)
             async with running(third.driver):
-                await until(lambda: third.get("meanwhile") == 1)
+                await aeventually(lambda: third.get("meanwhile") == 1)
             nursery_left.set()
 
 
@@ -157,7 +158,7 @@ async def test_a_driver_runs_again_after_it_was_stopped():
             second = Party(f"b{number}", peers=[first.driver.address])
             async with running(second.driver):
                 first.set("round", number)
-                await until(lambda party=second, n=number: party.get("round") == n)
+                await aeventually(lambda party=second, n=number: party.get("round") == n)
     assert not first.driver.running
 
 
@@ -172,11 +173,11 @@ async def test_a_write_leaves_without_waiting_for_any_timer():
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address], tuning=SLOW)
         async with running(second.driver):
-            await until(lambda: first.links() == second.links() == 1)
-            await until(lambda: first.driver.asleep)
+            await aeventually(lambda: first.links() == second.links() == 1)
+            await aeventually(lambda: first.driver.asleep)
             for number in range(50):
                 first.set("x", number)
-                await until(lambda n=number: second.get("x") == n)  # within 5 s, and no timer is due before 20
+                await aeventually(lambda n=number: second.get("x") == n)  # within 5 s, and no timer is due before 20
 
 
 async def test_an_answer_leaves_without_waiting_for_any_timer():
@@ -185,7 +186,7 @@ async def test_an_answer_leaves_without_waiting_for_any_timer():
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address], tuning=SLOW)
         async with running(second.driver):
-            await until(lambda: second.get("x") == 1)  # a pull, and its answer
+            await aeventually(lambda: second.get("x") == 1)  # a pull, and its answer
 
 
 async def test_writes_of_other_threads_wake_the_writers():
@@ -193,7 +194,7 @@ async def test_writes_of_other_threads_wake_the_writers():
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver):
-            await until(lambda: first.links() == second.links() == 1)
+            await aeventually(lambda: first.links() == second.links() == 1)
 
             def write(name):
                 for number in range(300):
@@ -202,7 +203,7 @@ async def test_writes_of_other_threads_wake_the_writers():
             async with trio.open_nursery() as nursery:
                 for name in "pqr":
                     nursery.start_soon(trio.to_thread.run_sync, write, name)
-            await until(lambda: all(second.get(f"{name}299") == 299 for name in "pqr"))
+            await aeventually(lambda: all(second.get(f"{name}299") == 299 for name in "pqr"))
             await converged(first, second)
 
 
@@ -212,7 +213,7 @@ async def test_a_write_by_the_callback_of_an_event_is_not_forgotten():
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address], tuning=SLOW)
         async with running(second.driver):
-            await until(lambda: first.links() == second.links() == 1)
+            await aeventually(lambda: first.links() == second.links() == 1)
 
             def answer(events):
                 for event in events:
@@ -222,7 +223,7 @@ async def test_a_write_by_the_callback_of_an_event_is_not_forgotten():
             second.hook = answer
             for number in range(50):
                 first.set(f"ask{number}", 1)
-                await until(lambda n=number: first.get(f"answer{n}") == 1)
+                await aeventually(lambda n=number: first.get(f"answer{n}") == 1)
 
 
 async def test_what_was_written_just_before_the_stop_is_sent():
@@ -232,9 +233,9 @@ async def test_what_was_written_just_before_the_stop_is_sent():
         async with running(first.driver):
             third = Party("c", peers=[first.driver.address, second.driver.address])
             async with running(third.driver):
-                await until(lambda: third.links() == 2)
+                await aeventually(lambda: third.links() == 2)
                 third.set("last words", 1)
-        await until(lambda: second.get("last words") == 1, 1)
+        await aeventually(lambda: second.get("last words") == 1, 1)
 
 
 async def test_a_long_merge_leaves_others_their_turn():
@@ -254,7 +255,7 @@ async def test_a_long_merge_leaves_others_their_turn():
                     worst = max(worst, time.thread_time() - before)
 
             nursery.start_soon(tick)
-            await until(lambda: second.get("key29999") is not None, 60)
+            await aeventually(lambda: second.get("key29999") is not None, 60)
             nursery.cancel_scope.cancel()
     # Seconds of work, not of waiting for a busy machine; both ends share this loop.
     assert worst < 0.3, f"the loop stood still for {worst * 1_000:.0f} ms of work"
@@ -264,7 +265,7 @@ async def test_a_call_that_was_given_up_before_it_was_answered_replaces_no_link(
     first = Party("a", tuning=replace(QUICK, silent_ms=60_000))  # the stranger sends no keepalive
     async with running(first.driver):
         stream = await raw(first.driver.address, greeting(first))
-        await until(lambda: first.links() == 1)
+        await aeventually(lambda: first.links() == 1)
         host, _, port = first.driver.address.rpartition(":")
         for _ in range(5):  # each before the driver has its turn
             with socket.create_connection((host, int(port))) as late:
@@ -294,7 +295,7 @@ async def test_many_small_frames_in_one_read_leave_others_their_turn():
         first.replica.receive = receive
         empty = frame(0, [])
         stream = await raw(first.driver.address, greeting(first))
-        await until(lambda: first.links() == 1)
+        await aeventually(lambda: first.links() == 1)
         await stream.send_all(joined([empty] * 500))
         most = before = 0
         while received < 500:
@@ -318,13 +319,13 @@ async def test_a_member_that_floods_with_requests_gets_half_of_the_time():
             spent += time.monotonic() - began
 
         stream = await raw(first.driver.address, greeting(first))
-        await until(lambda: first.links() == 1)
+        await aeventually(lambda: first.links() == 1)
         first.replica.receive = receive
         began = time.monotonic()
         await stream.send_all(joined([frame(0, [encode(Pull(99, 0))])] * 150))
-        await until(lambda: spent > 0.3)
+        await aeventually(lambda: spent > 0.3)
         await stream.send_all(joined([frame(0, [])]))
-        await until(lambda: first.replica.report.stats()["frames_received"] > 150)
+        await aeventually(lambda: first.replica.report.stats()["frames_received"] > 150)
         assert spent < 0.65 * (time.monotonic() - began)
         await stream.aclose()
 
@@ -333,7 +334,7 @@ async def test_expiry_needs_no_traffic_to_be_noticed():
     alone = Party("a", listen=None)
     async with running(alone.driver):
         alone.set("x", 1, alone.clock.reading().wall_ms + 150)
-        await until(lambda: alone.changes("expired"), 2)
+        await aeventually(lambda: alone.changes("expired"), 2)
 
 
 # ---- refusals -----------------------------------------------------------------------------------------------------
@@ -355,7 +356,7 @@ async def test_who_does_not_belong_here_is_refused_and_each_log_says_so_once(our
         second = Party("b", peers=[first.driver.address], **theirs)
         async with running(second.driver):
             first.set("x", 1)
-            await until(lambda: len([line for line in lines(caplog, logging.DEBUG) if reason in line]) >= 4)
+            await aeventually(lambda: len([line for line in lines(caplog, logging.DEBUG) if reason in line]) >= 4)
             assert first.links() == second.links() == 0
             assert second.get("x") is None
             warnings = [line for line in lines(caplog, logging.WARNING) if reason in line]
@@ -370,11 +371,11 @@ async def test_another_cluster_at_the_address_of_a_former_member_is_no_problem()
     async with running(first.driver), running(second.driver):
         third = Party("c", listen=f"127.0.0.1:{free_port()}", peers=[first.driver.address, second.driver.address])
         async with running(third.driver):
-            await until(lambda: first.links() == second.links() == 2)
+            await aeventually(lambda: first.links() == second.links() == 2)
             address = third.driver.address
         other = Party("d", listen=address, cluster="another")
         async with running(other.driver):
-            await until(lambda: address not in first.replica.links.directory.book.addresses)
+            await aeventually(lambda: address not in first.replica.links.directory.book.addresses)
             assert first.driver.conditions.texts() == []
             assert first.driver.refusal == ""
 
@@ -397,9 +398,9 @@ async def test_a_refusal_is_forgotten_if_the_member_has_called_meanwhile():
             await called.wait()
             second = Party("b", peers=[first.driver.address], listen=None, advertise=address)
             async with running(second.driver):
-                await until(first.links)
+                await aeventually(first.links)
                 met.set()
-                await until(lambda: not first.replica.links.directory.book.addresses[address].calling_ns)
+                await aeventually(lambda: not first.replica.links.directory.book.addresses[address].calling_ns)
                 await trio.sleep(0.1)
                 assert first.driver.conditions.texts() == []
         nursery.cancel_scope.cancel()
@@ -421,7 +422,7 @@ async def test_a_port_that_somebody_else_has_is_an_error_at_the_start():
         with pytest.raises(ConfigError, match="in use"):
             async with running(second.driver):
                 raise AssertionError("it listens")
-        await until(lambda: not first.events)
+        await aeventually(lambda: not first.events)
 
 
 @pytest.mark.parametrize("answer", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"\0\0\0\1\x80"])
@@ -452,14 +453,14 @@ async def test_workers_that_all_ask_for_one_port_find_each_other_and_inherit_it(
             await stack.enter_async_context(running(worker.driver))
         assert len({party.driver.address for party in (first, *workers)}) == 4
         assert [worker.replica.profile.advertise for worker in workers] == [worker.driver.address for worker in workers]
-        await until(lambda: all(party.links() == 3 for party in (first, *workers)))
+        await aeventually(lambda: all(party.links() == 3 for party in (first, *workers)))
         await first.driver.stop()
-        await until(lambda: "too, which is free now" in caplog.text)
+        await aeventually(lambda: "too, which is free now" in caplog.text)
         late = Party("e", peers=[wanted])
         await stack.enter_async_context(running(late.driver))
-        await until(lambda: late.links() == 3)
+        await aeventually(lambda: late.links() == 3)
         workers[0].set("x", 1)
-        await until(lambda: late.get("x") == 1)
+        await aeventually(lambda: late.get("x") == 1)
     async with running(Party("f", listen=wanted, cluster="another").driver):
         pass  # the heir has closed it too
 
@@ -519,11 +520,11 @@ async def test_seeds_without_addresses_are_one_warning_and_asked_for_again(caplo
         second.set("x", 1)
         async with running(second.driver):
             text = f"no address for late.example:{port}: Name or service not known; asking again"
-            await until(lambda: lines(caplog, logging.DEBUG).count(text) >= 2)
+            await aeventually(lambda: lines(caplog, logging.DEBUG).count(text) >= 2)
             assert lines(caplog, logging.WARNING).count(text) == 1
             assert second.driver.conditions.texts() == [text]
             answers.append((socket.AF_INET, 1, 6, "", (host, 0)))
-            await until(lambda: first.get("x") == 1)
+            await aeventually(lambda: first.get("x") == 1)
             assert second.driver.conditions.texts() == []
 
 
@@ -549,13 +550,13 @@ async def test_when_a_member_goes_the_names_are_asked_again(monkeypatch):
         monkeypatch.setattr(discovery.socket, "getaddrinfo", look_up)
         second = Party("c", peers=[f"pods.example:{port}", stays.driver.address], tuning=Tuning(redial_ms=50))
         async with running(second.driver):
-            await until(lambda: second.links() == 2)
+            await aeventually(lambda: second.links() == 2)
             await trio.sleep(0.2)  # the names were asked, and would be again in a minute
             other = Party("d", listen=f"127.0.0.2:{port}")
             async with running(other.driver):
                 answers[:] = [(socket.AF_INET, 1, 6, "", ("127.0.0.2", 0))]
                 goes.set()
-                await until(lambda: other.links() >= 1)
+                await aeventually(lambda: other.links() >= 1)
 
 
 async def test_a_node_whose_peers_cannot_be_reached_works_and_says_once_that_it_is_alone(caplog):
@@ -566,9 +567,9 @@ async def test_a_node_whose_peers_cannot_be_reached_works_and_says_once_that_it_
         async with running(alone.driver):
             alone.set("x", 1)
             assert alone.get("x") == 1
-            await until(lambda: any("working alone" in text for text in alone.driver.conditions.texts()))
+            await aeventually(lambda: any("working alone" in text for text in alone.driver.conditions.texts()))
             assert lines(caplog, logging.WARNING) == []  # shown at once; told of when it lasts
-            await until(lambda: lines(caplog, logging.WARNING))
+            await aeventually(lambda: lines(caplog, logging.WARNING))
             await trio.sleep(0.3)
             assert len([line for line in lines(caplog, logging.WARNING) if "working alone" in line]) == 1
             assert "refused" in lines(caplog, logging.WARNING)[0]
@@ -599,7 +600,7 @@ async def test_a_peer_that_is_no_node_is_told_of_and_called_ever_more_slowly(ans
         listeners = await nursery.start(trio.serve_tcp, strange, 0)
         alone = Party("a", peers=[f"127.0.0.1:{listeners[0].socket.getsockname()[1]}"])
         async with running(alone.driver):
-            await until(lambda: any(words in text for text in alone.driver.conditions.texts()))
+            await aeventually(lambda: any(words in text for text in alone.driver.conditions.texts()))
             assert "working alone" in alone.driver.conditions.texts()[0]
             assert 1 <= len(calls) <= 30  # in the second that it took, from some ms apart to `redial_ms`
         nursery.cancel_scope.cancel()
@@ -623,7 +624,7 @@ async def test_listening_everywhere_the_address_of_a_link_is_told_and_never_the_
         port = first.driver.address.rpartition(":")[2]
         second = Party("b", listen="*:0", insecure=True, peers=[f"127.0.0.1:{port}"])
         async with running(second.driver):
-            await until(lambda: first.links() == second.links() == 1)
+            await aeventually(lambda: first.links() == second.links() == 1)
             assert first.replica.profile.advertise == f"127.0.0.1:{port}"
             assert second.replica.profile.advertise == "127.0.0.1:" + second.driver.address.rpartition(":")[2]
             assert [peer.address for peer in second.replica.report.peers()] == [first.replica.profile.advertise]
@@ -657,7 +658,7 @@ async def test_what_the_user_says_is_told_as_it_is():
     async with running(party.driver):
         other = Party("b", listen=None, peers=["127.0.0.1:" + party.driver.address.rpartition(":")[2]])
         async with running(other.driver):
-            await until(lambda: other.links() == 1)
+            await aeventually(lambda: other.links() == 1)
             assert [peer.address for peer in other.replica.report.peers()] == ["web-1.example:2738"]
 
 
@@ -669,7 +670,7 @@ async def test_the_second_node_of_a_machine_takes_another_port_and_calls_the_fir
         second = Party("b", listen="auto", peers=["127.0.0.1:9"])
         async with running(second.driver):
             assert second.driver.address != first.driver.address
-            await until(lambda: first.links() == second.links() == 1)
+            await aeventually(lambda: first.links() == second.links() == 1)
 
 
 # ---- bad neighbours -----------------------------------------------------------------------------------------------
@@ -694,12 +695,12 @@ async def test_garbage_instead_of_a_greeting_closes_that_link_and_nothing_else(g
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver):
-            await until(lambda: first.links() == 1)
+            await aeventually(lambda: first.links() == 1)
             stream = await raw(first.driver.address, garbage)
             await drained(stream, 0.8)  # sooner than the time for greetings would close it
             await stream.aclose()
             first.set("x", 1)
-            await until(lambda: second.get("x") == 1)
+            await aeventually(lambda: second.get("x") == 1)
             first.replica.check()
 
 
@@ -718,15 +719,15 @@ async def test_garbage_after_a_good_greeting_closes_that_link_and_nothing_else(g
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver):
-            await until(lambda: first.links() == 1)
+            await aeventually(lambda: first.links() == 1)
             stream = await raw(first.driver.address, greeting(first))
-            await until(lambda: first.links() == 2)
+            await aeventually(lambda: first.links() == 2)
             await stream.send_all(garbage)
             await drained(stream, 0.9)  # sooner than silence would close it
             await stream.aclose()
-            await until(lambda: first.links() == 1)
+            await aeventually(lambda: first.links() == 1)
             first.set("x", 1)
-            await until(lambda: second.get("x") == 1)
+            await aeventually(lambda: second.get("x") == 1)
             first.replica.check()
 
 
@@ -737,7 +738,7 @@ async def test_garbage_in_the_same_packet_as_the_greeting_closes_the_link():
             stream = await raw(first.driver.address, greeting(first) + garbage)
             await drained(stream, 0.9)
             await stream.aclose()
-        await until(lambda: first.links() == 0)
+        await aeventually(lambda: first.links() == 0)
 
 
 async def test_half_open_greetings_are_given_up():
@@ -769,9 +770,9 @@ async def test_a_peer_that_falls_silent_is_given_up():
     first = Party("a")
     async with running(first.driver):
         stream = await raw(first.driver.address, greeting(first))
-        await until(lambda: first.links() == 1)
+        await aeventually(lambda: first.links() == 1)
         await drained(stream)
-        await until(lambda: first.links() == 0)
+        await aeventually(lambda: first.links() == 0)
         await stream.aclose()
 
 
@@ -783,12 +784,12 @@ async def test_a_flood_of_idle_connections_is_bounded_and_members_still_get_in()
         assert len(first.driver._doors._admission.strangers) <= 128
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver):
-            await until(lambda: first.links() == 1, 2)
+            await aeventually(lambda: first.links() == 1, 2)
             first.set("x", 1)
-            await until(lambda: second.get("x") == 1)
+            await aeventually(lambda: second.get("x") == 1)
         for stream in flood:
             await stream.aclose()
-        await until(lambda: not first.driver._doors._admission.strangers)
+        await aeventually(lambda: not first.driver._doors._admission.strangers)
 
 
 async def small_window(party):
@@ -805,7 +806,7 @@ async def test_a_reader_that_stalls_costs_the_sender_a_cursor_and_no_memory():
     first = Party("a", tuning=Tuning(silent_ms=60_000, keepalive_ms=20_000))
     async with running(first.driver):
         sock = await small_window(first)
-        await until(lambda: first.links() == 1)
+        await aeventually(lambda: first.links() == 1)
         made = []
         for round_ in range(40):
             for number in range(200):
@@ -824,7 +825,7 @@ async def test_a_reader_that_comes_back_gets_the_present_once():
     first = Party("a", tuning=Tuning(silent_ms=60_000, keepalive_ms=20_000))
     async with running(first.driver):
         stream = trio.SocketStream(await small_window(first))
-        await until(lambda: first.links() == 1)
+        await aeventually(lambda: first.links() == 1)
         for round_ in range(500):
             for number in range(20):
                 first.set(f"key{number}", f"{round_:03}" * 400)
@@ -857,7 +858,7 @@ async def test_full_descriptors_are_one_warning_and_pass(caplog, monkeypatch):
         (await raw(first.driver.address)).socket.close()
         second = Party("b", listen=None, peers=[first.driver.address])
         async with running(second.driver):
-            await until(lambda: first.links() == 1)
+            await aeventually(lambda: first.links() == 1)
         assert len([line for line in lines(caplog, logging.WARNING) if "Too many open files" in line]) == 1
 
 
@@ -885,13 +886,13 @@ async def test_a_cancelled_body_ends_at_once_and_its_links_are_closed():
         second = Party("b", peers=[first.driver.address])
         with trio.CancelScope() as scope:
             async with running(second.driver):
-                await until(lambda: first.links() == 1)
+                await aeventually(lambda: first.links() == 1)
                 began = trio.current_time()
                 scope.cancel()
                 await trio.sleep_forever()
         assert trio.current_time() - began < 5
         assert second.links() == 0
-        await until(lambda: first.links() == 0)
+        await aeventually(lambda: first.links() == 0)
 
 
 @pytest.mark.parametrize("error", [AssertionError("a bug"), MemoryError(), RecursionError()])
@@ -900,7 +901,7 @@ async def test_an_exception_while_a_frame_is_taken_in_costs_that_link_only(error
     async with running(first.driver):
         second, third = Party("b", peers=[first.driver.address]), Party("c", peers=[first.driver.address])
         async with running(second.driver), running(third.driver):
-            await until(lambda: first.links() == second.links() == third.links() == 2)
+            await aeventually(lambda: first.links() == second.links() == third.links() == 2)
             real, failures = first.replica.receive, []
 
             def once(*arguments):
@@ -910,10 +911,10 @@ async def test_an_exception_while_a_frame_is_taken_in_costs_that_link_only(error
 
             first.replica.receive = once
             second.set("x", 1)
-            await until(lambda: failures)
+            await aeventually(lambda: failures)
             third.set("y", 1)
-            await until(lambda: first.get("x") == first.get("y") == 1)
-            await until(lambda: first.links() == 2)
+            await aeventually(lambda: first.get("x") == first.get("y") == 1)
+            await aeventually(lambda: first.links() == 2)
     assert "ended by an error" in caplog.text
 
 
@@ -930,7 +931,7 @@ async def test_an_exception_during_a_greeting_costs_that_connection_only(monkeyp
             await stranger.aclose()
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver):
-            await until(lambda: first.links() == 1)
+            await aeventually(lambda: first.links() == 1)
     assert "the node goes on" in caplog.text
 
 
@@ -941,7 +942,7 @@ async def test_a_stop_waits_no_longer_than_its_peers_need(secret):
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address], secret=secret, tuning=patient)
         async with running(second.driver):
-            await until(lambda: first.links() == second.links() == 1)
+            await aeventually(lambda: first.links() == second.links() == 1)
             began = trio.current_time()
             await second.driver.stop(40)
             assert trio.current_time() - began < 20
@@ -951,7 +952,7 @@ async def test_a_stop_does_not_wait_for_a_peer_that_does_not_read():
     first = Party("a", tuning=Tuning(silent_ms=60_000, keepalive_ms=20_000))
     async with running(first.driver):
         stream = await raw(first.driver.address, greeting(first))
-        await until(lambda: first.links() == 1)
+        await aeventually(lambda: first.links() == 1)
         for number in range(2_000):
             first.set(f"key{number}", "x" * 4_000)
         await trio.sleep(0.2)
@@ -983,10 +984,10 @@ async def test_a_stop_hands_over_while_a_web_request_still_waits_for_a_thread():
         second = Party("b", peers=[first.driver.address])
         second.driver.clients["http"] = Port()
         async with running(second.driver):
-            await until(lambda: first.links() == 1)
+            await aeventually(lambda: first.links() == 1)
             nursery.start_soon(second.driver.stop)
             try:
-                await until(lambda: first.links() == 0)
+                await aeventually(lambda: first.links() == 0)
             finally:
                 answered.set()
 
@@ -1009,7 +1010,7 @@ async def test_nothing_is_left_open():
         stranger = await raw(first.driver.address)
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver):
-            await until(lambda: first.links() == 1)
+            await aeventually(lambda: first.links() == 1)
     await drained(stranger)
     await stranger.aclose()
     gc.collect()  # an unclosed socket is a ResourceWarning, and those are errors here

@@ -9,7 +9,8 @@ import trio
 
 from crdtcache.network.thread import running
 from tests.ports import free_port
-from tests.unit.network.support import Party, until
+from tests.unit.network.support import Party
+from tests.waiting import aeventually
 
 STEPS = [(b"old", b"new"), (b"new", b"old"), (b"new",)]
 
@@ -23,8 +24,10 @@ async def test_a_secret_is_changed_under_writes_without_a_loss():
             peers = [node.driver.address for node in nodes.values()]
             node = Party(name, listen=f"127.0.0.1:{free_port()}", secret=secret, peers=peers or None)
             await stack.enter_async_context(running(node.driver))
-            await until(lambda: node.links() == len(peers), 10)
-            await until(lambda: all(node.get(key) for key in written), 10)  # as a service does that waits until ready
+            await aeventually(lambda: node.links() == len(peers), 10)
+            await aeventually(
+                lambda: all(node.get(key) for key in written), 10
+            )  # as a service does that waits until ready
             nodes[name] = node
 
         async def write():
@@ -49,7 +52,7 @@ async def test_a_secret_is_changed_under_writes_without_a_loss():
                 await node.driver.stop()
                 await start(name, secrets)
         writing.cancel()
-        await until(lambda: all(node.get(key) for node in nodes.values() for key in written))
+        await aeventually(lambda: all(node.get(key) for node in nodes.values() for key in written))
     assert alone == []
     assert len(written) > 100
 
@@ -61,11 +64,11 @@ async def test_one_common_secret_is_enough_and_no_refusal_is_logged(caplog):
         for seed in clean, quoted:
             both = Party("both", secret=(b"hush", b'"hush"'), peers=[seed.driver.address])
             async with running(both.driver):
-                await until(both.links)
+                await aeventually(both.links)
     both = Party("both", secret=(b"hush", b'"hush"'))
     for secret in b"hush", b'"hush"':
         async with running(both.driver):
             caller = Party("caller", secret=secret, peers=[both.driver.address])
             async with running(caller.driver):
-                await until(caller.links)
+                await aeventually(caller.links)
     assert "refused" not in caplog.text

@@ -13,7 +13,8 @@ from crdtcache.core.wire.frames import frame
 from crdtcache.network.link import joined
 from crdtcache.network.quotas import Strangers
 from crdtcache.network.thread import running
-from tests.unit.network.support import Party, drained, raw, until
+from tests.unit.network.support import Party, drained, raw
+from tests.waiting import aeventually
 
 SECRET = {"secret": b"s3cret"}
 GONE = (trio.BrokenResourceError, trio.ClosedResourceError)
@@ -66,8 +67,8 @@ async def test_bytes_that_a_relay_adds_end_the_link_and_change_nothing():
         async with running(second.driver):
             for number in range(100):
                 second.set(number, "x" * 100)
-            await until(lambda: relay.injected)
-            await until(lambda: first.get(99) == "x" * 100)  # over the next link
+            await aeventually(lambda: relay.injected)
+            await aeventually(lambda: first.get(99) == "x" * 100)  # over the next link
             assert first.stats()["frames_bad"] == second.stats()["frames_bad"] == 0
         nursery.cancel_scope.cancel()
 
@@ -101,10 +102,10 @@ async def test_silent_connections_do_not_keep_out_a_member_far_away():
 
         nursery.start_soon(flood)
         try:
-            await until(lambda: len(streams) >= 200)
+            await aeventually(lambda: len(streams) >= 200)
             second = Party("b", peers=[await serve(nursery, Relay(first.driver.address, 0.16))], listen=None, **SECRET)
             async with running(second.driver):
-                await until(lambda: second.links() == 1, 6)
+                await aeventually(lambda: second.links() == 1, 6)
         finally:
             nursery.cancel_scope.cancel()
             for stream in streams:

@@ -25,6 +25,7 @@ from crdtcache.network import transport as discovery
 from crdtcache.network.thread import NetworkThread
 from tests.ports import free_port
 from tests.unit.network.support import QUICK, Party
+from tests.waiting import eventually
 
 
 @contextmanager
@@ -47,19 +48,12 @@ def started_at_any_port():
         yield party
 
 
-def wait_for(true, seconds=30.0):
-    end = time.monotonic() + seconds
-    while not true():
-        assert time.monotonic() < end, f"not within {seconds} s"
-        time.sleep(0.005)
-
-
 def test_two_threads_converge_with_writers_in_several_others():
     first, second = Party("a"), None
     with started(first):
         second = Party("b", peers=[first.driver.address])
         with started(second):
-            wait_for(lambda: first.links() == second.links() == 1)
+            eventually(lambda: first.links() == second.links() == 1)
 
             def write(party, name):
                 for number in range(500):
@@ -72,7 +66,7 @@ def test_two_threads_converge_with_writers_in_several_others():
                 writer.start()
             for writer in writers:
                 writer.join()
-            wait_for(lambda: first.digest() == second.digest())
+            eventually(lambda: first.digest() == second.digest())
             assert second.get("q499") == first.get("r499") == 499
 
 
@@ -83,7 +77,7 @@ def test_a_single_write_of_another_thread_needs_no_timer_to_leave():
         seen = threading.Event()
         second.hook = lambda events: any(getattr(e, "key", None) == "x" for e in events) and seen.set()
         with started(second):
-            wait_for(lambda: first.links() == second.links() == 1)
+            eventually(lambda: first.links() == second.links() == 1)
             delays = []
             for number in range(30):
                 time.sleep(0.02)
@@ -164,7 +158,7 @@ def test_it_starts_again_after_it_was_closed():
             other = Party(f"b{number}", peers=[party.driver.address])
             with started(other):
                 party.set("round", number)
-                wait_for(lambda o=other, n=number: o.get("round") == n)
+                eventually(lambda o=other, n=number: o.get("round") == n)
 
 
 def test_what_was_written_just_before_the_close_is_sent():
@@ -173,9 +167,9 @@ def test_what_was_written_just_before_the_close_is_sent():
         with started(first):
             second = Party("b", peers=[first.driver.address])
             with started(second):
-                wait_for(lambda a=first, b=second: a.links() == b.links() == 1)
+                eventually(lambda a=first, b=second: a.links() == b.links() == 1)
                 second.set("last words", number)
-            wait_for(lambda a=first, n=number: a.get("last words") == n, 1)
+            eventually(lambda a=first, n=number: a.get("last words") == n, 1)
 
 
 def test_closing_is_quick_while_calls_names_and_peers_hang(monkeypatch):
@@ -210,13 +204,13 @@ def test_a_thread_that_cannot_end_is_left_behind_in_time(caplog):
     thread.start()
     other = Party("b", peers=[party.driver.address])
     with started(other):  # its PeerUp blocks the thread in a callback of the user
-        wait_for(lambda: party.events)
+        eventually(lambda: party.events)
         began = time.monotonic()
         thread.close(0.3)
         assert time.monotonic() - began < 30
     assert "left behind" in caplog.text
     release.set()
-    wait_for(lambda: not any(t.name == "crdtcache" for t in threading.enumerate()))
+    eventually(lambda: not any(t.name == "crdtcache" for t in threading.enumerate()))
 
 
 def test_a_driver_that_fails_starts_again_and_a_condition_says_why(caplog):
@@ -224,7 +218,7 @@ def test_a_driver_that_fails_starts_again_and_a_condition_says_why(caplog):
         address = first.driver.address
         second = Party("b", peers=[address])
         with started(second):
-            wait_for(lambda: first.links() == second.links() == 1)
+            eventually(lambda: first.links() == second.links() == 1)
             whole = first.replica.advance
             failures = [MemoryError(), AssertionError("a bug")]
 
@@ -236,12 +230,12 @@ def test_a_driver_that_fails_starts_again_and_a_condition_says_why(caplog):
             with first.lock:
                 first.replica.advance = advance
             latest = "the network of this node failed and is started again: MemoryError"
-            wait_for(lambda: first.driver.conditions.texts() == [latest] and first.driver.running)
+            eventually(lambda: first.driver.conditions.texts() == [latest] and first.driver.running)
             assert first.driver.address == address
             first.set("x", 1)
-            wait_for(lambda: second.get("x") == 1)
+            eventually(lambda: second.get("x") == 1)
             second.set("y", 2)
-            wait_for(lambda: first.get("y") == 2)
+            eventually(lambda: first.get("y") == 2)
     errors = [record for record in caplog.records if record.exc_info]
     assert [record.exc_info[1].exceptions[0].args for record in errors] == [("a bug",)]
 
@@ -261,7 +255,7 @@ def test_a_node_without_file_descriptors_starts_when_there_are_some(monkeypatch)
         assert party.driver.conditions.texts() == [
             "the network of this node failed and is started again: OSError: [Errno 24] Too many open files"
         ]
-        wait_for(lambda: party.driver.running)
+        eventually(lambda: party.driver.running)
 
 
 def test_a_run_that_trio_gives_up_half_way_is_left_behind():
@@ -269,13 +263,14 @@ def test_a_run_that_trio_gives_up_half_way_is_left_behind():
     script = """
         import time, trio
         from tests.unit.network.support import Party
-        from tests.unit.network.test_thread import started, started_at_any_port, wait_for
+        from tests.unit.network.test_thread import started, started_at_any_port
+        from tests.waiting import eventually
 
         with started_at_any_port() as first:
             address = first.driver.address
             second = Party("b", peers=[address])
             with started(second):
-                wait_for(lambda: first.links() == second.links() == 1)
+                eventually(lambda: first.links() == second.links() == 1)
                 real, failures = trio._core._run.Deadlines.expire, [MemoryError(), MemoryError()]
 
                 def expire(*args):
@@ -284,9 +279,9 @@ def test_a_run_that_trio_gives_up_half_way_is_left_behind():
                     return real(*args)
 
                 trio._core._run.Deadlines.expire = expire
-                wait_for(lambda: not failures)
+                eventually(lambda: not failures)
                 first.set("x", 1)
-                wait_for(lambda: second.get("x") == 1)
+                eventually(lambda: second.get("x") == 1)
                 assert first.driver.address == address
                 assert "MemoryError" in str(first.driver.conditions.texts() + second.driver.conditions.texts())
         """
@@ -329,9 +324,9 @@ def test_a_write_on_an_idle_link_needs_no_network_thread_at_the_writer():
     with started(first):
         second = Party("b", peers=[first.driver.address])
         with started(second):
-            wait_for(lambda: first.links() == second.links() == 1)
+            eventually(lambda: first.links() == second.links() == 1)
             first.set("k", 0)
-            wait_for(lambda: second.get("k") == 0)  # the two have told each other what they have
+            eventually(lambda: second.get("k") == 0)  # the two have told each other what they have
             with ExitStack() as holding:
 
                 def is_held_while_idle():
@@ -340,10 +335,10 @@ def test_a_write_on_an_idle_link_needs_no_network_thread_at_the_writer():
                     holding.enter_context(held(first))
                     return first.driver.asleep and first.driver._parked
 
-                wait_for(is_held_while_idle)
+                eventually(is_held_while_idle)
                 time.sleep(0.001_1)  # the last write is long enough ago
                 first.set("k", 1)
-                wait_for(lambda: second.get("k") == 1)
+                eventually(lambda: second.get("k") == 1)
 
 
 def test_a_thread_that_has_waited_for_the_lock_sends_on_no_link_that_is_in_use_again():
@@ -352,10 +347,10 @@ def test_a_thread_that_has_waited_for_the_lock_sends_on_no_link_that_is_in_use_a
     with started(first):
         second = Party("b", peers=[first.driver.address])
         with started(second):
-            wait_for(lambda: first.driver.asleep and first.links() == 1)
+            eventually(lambda: first.driver.asleep and first.links() == 1)
             parked = first.driver._parked  # as a thread has read it that now waits for the lock
             first.driver.soon(lambda: (first.driver._ring(), found.append(len(parked))))
-            wait_for(lambda: found)
+            eventually(lambda: found)
     assert found == [0]
 
 
@@ -365,12 +360,12 @@ def test_what_a_busy_peer_does_not_take_at_once_reaches_it_in_order():
     with started(first):
         second = Party("b", peers=[first.driver.address], tuning=patient)
         with started(second):
-            wait_for(lambda: first.links() == second.links() == 1)
+            eventually(lambda: first.links() == second.links() == 1)
             with held(second):
                 for number in range(400):
                     first.set(f"k{number}", "v" * 30_000)
                     time.sleep(0.001_1)  # the link counts as idle again
-            wait_for(lambda: first.digest() == second.digest())
+            eventually(lambda: first.digest() == second.digest())
             assert second.get("k399") == "v" * 30_000
             for party in (first, second):
                 assert party.stats()["links_broken"] == 0
@@ -382,7 +377,7 @@ def test_closing_is_quick_while_the_network_waits_for_its_next_start(monkeypatch
     with started(party):
         with party.lock:
             party.replica.deadline = lambda: 1 // 0
-        wait_for(lambda: not party.driver.running)
+        eventually(lambda: not party.driver.running)
         began = time.monotonic()
     assert time.monotonic() - began < 5
 
@@ -458,7 +453,7 @@ def test_what_a_process_wrote_just_before_its_end_is_sent():
             """
         )
         assert (code, errors) == (0, "")
-        wait_for(lambda: party.stats()["live"] == 3_000, 2)
+        eventually(lambda: party.stats()["live"] == 3_000, 2)
 
 
 def test_a_process_that_is_told_to_end_while_it_ends_says_nothing_and_says_goodbye():
@@ -482,7 +477,7 @@ def test_a_process_that_is_told_to_end_while_it_ends_says_nothing_and_says_goodb
             """
         )
         assert (code, errors) == (0, "")
-        wait_for(lambda: not party.links())
+        eventually(lambda: not party.links())
         assert [event.reason for event in party.events if isinstance(event, PeerDown)] == ["it has left"]
 
 
@@ -548,8 +543,8 @@ def test_a_port_that_is_taken_when_nobody_waits_for_it_any_more_is_asked_for_aga
         party = Party("a", listen=f"127.0.0.1:{other.getsockname()[1]}")
         thread = NetworkThread(party.driver)
         thread.start()
-        wait_for(lambda: "is in use" in str(party.driver.conditions.texts()))
-    wait_for(lambda: party.driver.running)
+        eventually(lambda: "is in use" in str(party.driver.conditions.texts()))
+    eventually(lambda: party.driver.running)
     thread.close()
 
 
@@ -571,8 +566,8 @@ def test_a_finalizer_that_writes_while_trio_goes_round_costs_no_link():
         threading.settrace(trace)
         try:
             with started(first):
-                wait_for(lambda: first.links() == second.links() == 1 and first.driver.asleep)
+                eventually(lambda: first.links() == second.links() == 1 and first.driver.asleep)
                 collects.set()
-                wait_for(lambda: second.get("by a finalizer"), 2)
+                eventually(lambda: second.get("by a finalizer"), 2)
         finally:
             threading.settrace(None)

@@ -11,7 +11,7 @@ import textwrap
 import pytest
 
 from crdtcache import Node
-from tests.unit.storage.test_saver import eventually
+from tests.waiting import eventually
 
 PRELUDE = """
 import atexit, os, sys, warnings

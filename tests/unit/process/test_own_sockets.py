@@ -14,7 +14,7 @@ from crdtcache.network import control
 from crdtcache.network.local_nodes import nodes
 from crdtcache.process.own_sockets import directory
 from crdtcache.roles import serving
-from tests.unit.storage.test_saver import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="no Unix sockets here")
 

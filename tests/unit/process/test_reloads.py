@@ -7,11 +7,11 @@ import os
 import signal
 import subprocess
 import sys
-import time
 
 import pytest
 
 from crdtcache import Node
+from tests.waiting import eventually
 
 SERVICE = """
 import os
@@ -78,13 +78,6 @@ def hub():
         yield node
 
 
-def until(condition, limit_s=30):
-    end = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < end, "it did not come to pass"
-        time.sleep(0.05)
-
-
 def test_a_module_that_is_loaded_again_closes_its_former_nodes(tmp_path, monkeypatch, hub):
     (tmp_path / "shop.py").write_text(SERVICE.format(address=hub.status()["address"]))
     monkeypatch.syspath_prepend(tmp_path)
@@ -108,7 +101,7 @@ def test_the_process_that_restarts_a_development_server_has_no_node(tmp_path, hu
     command = [sys.executable, "service.py"]
     process = subprocess.Popen(command, cwd=tmp_path, stdout=-3, stderr=-3, start_new_session=True)
     try:
-        until(lambda: len(connected(hub)) == 1 and connected(hub) != [str(process.pid)])
+        eventually(lambda: len(connected(hub)) == 1 and connected(hub) != [str(process.pid)])
     finally:
         os.killpg(process.pid, signal.SIGKILL)
         process.wait()

@@ -15,7 +15,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.process import system
 from crdtcache.storage.database import Database
-from tests.unit.storage.test_saver import eventually
+from tests.waiting import eventually
 
 TOP = Path(__file__).resolve().parents[3]
 

@@ -9,7 +9,7 @@ from crdtcache.server.redis import batched
 from crdtcache.testing import LocalCluster
 from tests.tables import needs_native
 from tests.unit.server.support import Peer, door, hear, port_of
-from tests.unit.server.test_redis_port import eventually
+from tests.waiting import eventually
 
 
 def mset(client, values):

@@ -21,7 +21,7 @@ import redis
 from crdtcache.testing import LocalCluster
 from tests.extras import missing
 from tests.unit.server.support import port_of
-from tests.unit.server.test_redis_port import eventually
+from tests.waiting import eventually
 
 pytestmark = [
     pytest.mark.slow,

@@ -7,7 +7,7 @@ import redis
 
 from crdtcache.testing import LocalCluster
 from tests.unit.server.support import Peer, door, port_of
-from tests.unit.server.test_redis_port import eventually
+from tests.waiting import eventually
 
 NAMES = [b"", b"a", b"a:b", b"redis-db2:a", b"\xff", b"k" * 5_000, b"\xff" * 5_000]
 

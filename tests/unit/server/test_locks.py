@@ -9,7 +9,7 @@ import pytest
 from crdtcache import ConfigError, Node
 from crdtcache.testing import LocalCluster
 from tests.unit.server.support import Peer, door, port_of
-from tests.unit.server.test_redis_port import eventually
+from tests.waiting import eventually
 
 CONFIRMING = "127.0.0.1:0?confirm=region"
 

@@ -25,13 +25,7 @@ from tests.ports import free_port
 from tests.unit.evicting import UNCOMPARED
 from tests.unit.network.test_certificates import Authority
 from tests.unit.server.support import Peer, door, encoded, hear
-
-
-def eventually(check, timeout=30.0):
-    end = time.monotonic() + timeout
-    while not check():
-        assert time.monotonic() < end
-        time.sleep(0.01)
+from tests.waiting import eventually
 
 
 class TestValues:

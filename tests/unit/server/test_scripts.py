@@ -14,7 +14,7 @@ import pytest
 
 from crdtcache.testing import LocalCluster
 from tests.unit.server.support import Peer, door, port_of
-from tests.unit.server.test_redis_port import eventually
+from tests.waiting import eventually
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import serialization
 
 from crdtcache import ConfigError, Node
 from tests.unit.network.test_certificates import Authority
-from tests.unit.server.test_redis_port import eventually
+from tests.waiting import eventually
 
 
 @pytest.mark.parametrize(("argument", "scheme"), [("resp", "rediss"), ("http", "https")])

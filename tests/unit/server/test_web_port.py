@@ -34,7 +34,7 @@ from tests.ports import free_port
 from tests.unit.network.test_certificates import Authority
 from tests.unit.network.test_thread import held
 from tests.unit.server.support import hear
-from tests.unit.server.test_redis_port import eventually
+from tests.waiting import eventually
 
 TOKEN = new_secret()
 HOSTILE = {

@@ -14,7 +14,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.core.entry import live_entry
 from crdtcache.storage import overflow, saver, value_file
-from tests.unit.storage.test_saver import eventually
+from tests.waiting import eventually
 
 
 @pytest.fixture

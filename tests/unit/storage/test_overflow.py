@@ -17,7 +17,7 @@ from crdtcache.core.entry import live_entry
 from crdtcache.storage import overflow
 from crdtcache.storage.value_file import ValueFile
 from tests.node_clock import FakeClock
-from tests.unit.storage.test_saver import eventually
+from tests.waiting import eventually
 
 _COUNT = 300
 _SMALL: dict[str, Any] = {"listen": None, "maxsize": 50}

@@ -10,8 +10,6 @@ import stat
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable
 from multiprocessing import get_context
 
 import pytest
@@ -21,13 +19,7 @@ from crdtcache.errors import NotSaved
 from crdtcache.node import Node
 from crdtcache.storage import database, saver
 from tests.unit.storage.support import Process
-
-
-def eventually(done: Callable[[], object]) -> None:
-    end = time.monotonic() + 30
-    while not done():
-        assert time.monotonic() < end, "it did not happen"
-        time.sleep(0.01)
+from tests.waiting import eventually
 
 
 @pytest.fixture(autouse=True)

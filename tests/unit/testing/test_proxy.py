@@ -8,9 +8,9 @@ import trio
 from crdtcache.network.handshake import pack
 from crdtcache.network.link import joined
 from crdtcache.testing.proxy import Relay, named_in
-from tests.unit.network.support import until
 from tests.unit.network.test_handshake import HELLO
 from tests.unit.network.test_handshake import PLAIN as OPENING
+from tests.waiting import aeventually
 
 DELAYS = {("eu", "ap"): 0.08, ("ap", "eu"): 0.05}
 SERVICES = {"eu-1": "eu", "eu-2": "eu", "ap-1": "ap"}
@@ -147,7 +147,7 @@ async def test_a_cut_resets_what_is_open_drops_what_is_in_flight_and_refuses_new
     with monkeypatch.context() as patch:
         patch.setitem(DELAYS, ("eu", "ap"), 60.0)
         await crossing.send_all(b"never seen")
-        await until(lambda: sum(each.in_flight for each in relay._connections) == len(b"never seen"))
+        await aeventually(lambda: sum(each.in_flight for each in relay._connections) == len(b"never seen"))
     assert relay.cut(around_ap) == (1, len(b"never seen"))
     assert await refused(crossing)
     assert await refused(await dial(ports, "ap-1", "eu"))

@@ -14,6 +14,7 @@ import trio
 
 from crdtcache import Node, WouldBlock
 from crdtcache.testing import FakeClock, LocalCluster
+from tests.waiting import eventually
 
 both_loops = pytest.mark.parametrize("run", [trio.run, lambda main: asyncio.run(main())], ids=["trio", "asyncio"])
 
@@ -204,13 +205,6 @@ def test_a_fake_clock_stands_still_until_it_is_told():
     assert "a" not in node
     with pytest.raises(ValueError, match="negative"):
         clock.tick(-1)
-
-
-def eventually(true, seconds=30.0):
-    end = time.monotonic() + seconds
-    while not true():
-        assert time.monotonic() < end
-        time.sleep(0.005)
 
 
 def test_the_fixtures_of_pytest(tmp_path):

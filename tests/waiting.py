@@ -1,0 +1,51 @@
+"""The one way in which a test waits: for a condition, with a limit that only a real failure reaches."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from crdtcache.process.wait import await_until, wait_until
+
+__all__ = ["LIMIT_S", "aeventually", "eventually"]
+
+T = TypeVar("T")
+
+LIMIT_S = 60.0
+
+
+def eventually(condition: Callable[[], T], limit_s: float = LIMIT_S) -> T:
+    """Poll `condition` until its result is true, and return that result. AssertionError after `limit_s` seconds.
+
+    Beside a `MemoryCluster` these are seconds of its clock, which goes on during the wait.
+    """
+    __tracebackhide__ = True
+    poll = _Poll(condition)
+    wait_until(poll, limit_s)
+    return poll.result(limit_s)
+
+
+async def aeventually(condition: Callable[[], T], limit_s: float = LIMIT_S) -> T:
+    """As `eventually`, in trio or asyncio."""
+    __tracebackhide__ = True
+    poll = _Poll(condition)
+    await await_until(poll, limit_s)
+    return poll.result(limit_s)
+
+
+class _Poll:
+    """A condition and its latest result."""
+
+    def __init__(self, condition):
+        self._condition = condition
+        self._latest = None
+
+    def __call__(self) -> bool:
+        self._latest = self._condition()
+        return bool(self._latest)
+
+    def result(self, limit_s: float):
+        __tracebackhide__ = True
+        if not self._latest:
+            raise AssertionError(f"still {self._latest!r} after {limit_s:g} s: {self._condition}")
+        return self._latest
