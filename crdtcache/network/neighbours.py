@@ -13,6 +13,7 @@ import trio
 
 from crdtcache.core.replica import Replica
 from crdtcache.network.local_nodes import nodes
+from crdtcache.network.transport import REPLACEMENT
 
 __all__ = ["await_neighbours"]
 
@@ -22,8 +23,9 @@ async def await_neighbours(replica: Replica, lock: AbstractContextManager[object
     """End the doubt "neighbours" of `replica` once those nodes are connected, or have had the time to call."""
     names: set[str] = set()
     with suppress(OSError, ValueError, RuntimeError):  # the folder may belong to another user; no more threads
-        found = await trio.to_thread.run_sync(nodes, replica.profile.cluster, abandon_on_cancel=True)
-        names = {node["name"] for _, node in found if not node.get("follows")} - {replica.name}
+        if REPLACEMENT.get() is None:  # otherwise no other process can call
+            found = await trio.to_thread.run_sync(nodes, replica.profile.cluster, abandon_on_cancel=True)
+            names = {node["name"] for _, node in found if not node.get("follows")} - {replica.name}
     with trio.move_on_after(2 * replica.tuning.redial_ms / 1_000):
         while names and not replica.joining.ready:
             await trio.sleep(0.01)

@@ -16,6 +16,7 @@ import errno
 import ipaddress
 import socket
 from collections.abc import Callable, Iterable, Sequence
+from contextvars import ContextVar
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 import trio
@@ -27,6 +28,7 @@ from crdtcache.process.system import bind_alone
 
 __all__ = [
     "FULL",
+    "REPLACEMENT",
     "VACANT",
     "Listening",
     "PortTaken",
@@ -104,8 +106,10 @@ class Seeds:
         return list(dict.fromkeys(a for some in found.values() for a in some))[:_MOST_ADDRESSES], failures
 
 
-async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) -> trio.SocketStream | str:
+async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) -> trio.abc.Stream | str:
     """A connection to `address`, or the reason why there is none. Raises no error of the network or of `address`."""
+    if (replacement := REPLACEMENT.get()) is not None:
+        return await replacement.call(address, timeout_s, limiter)
     with trio.move_on_after(timeout_s):
         try:
             to = parse(address, "address")
@@ -215,6 +219,10 @@ class Transport(Protocol):
         ...
 
 
+REPLACEMENT: ContextVar[Transport | None] = ContextVar("transport", default=None)
+"""The transport of the nodes that a task starts, in place of sockets. The tests set it."""
+
+
 async def bind(listen: str, *, local: bool, exposed: str, share: bool = False) -> Listening:
     """Open the sockets that `listen` asks for. "auto" stays on loopback if `local`.
 
@@ -224,6 +232,8 @@ async def bind(listen: str, *, local: bool, exposed: str, share: bool = False) -
     Raises `ConfigError`, with nothing left open, if the address cannot be bound or the port is taken (`PortTaken`). It
     also does so if other machines can reach the port and there is a reason against it, `exposed`.
     """
+    if (replacement := REPLACEMENT.get()) is not None:
+        return await replacement.bind(listen, local=local, exposed=exposed, share=share)
     what = f"listen={listen!r}"
     if listen == "auto":
         hosts = ["127.0.0.1", "::1"] if local else [ANY]

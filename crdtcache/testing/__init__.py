@@ -130,11 +130,11 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         if not self._nodes:
             raise RuntimeError("a LocalCluster has its nodes from its `with` on: with LocalCluster(2) as cluster: ...")
 
-    def _meet(self) -> None:
-        def met(node: Node[Any, Any]) -> bool:
-            return len(node.peers) >= len(self) - 1 and node.status()["ready"] is True
+    def _have_met(self) -> bool:
+        return all(len(node.peers) >= len(self) - 1 and node.status()["ready"] is True for node in self)
 
-        if not wait_until(lambda: all(map(met, self)), _MEET_S):
+    def _meet(self) -> None:
+        if not wait_until(self._have_met, _MEET_S):
             raise TimeoutError(f"the nodes have not met within {_MEET_S:g} s: {self}")
         # Two nodes first hear of each other from a third one. In a large cluster some never link (W4): no error.
         wait_until(lambda: all(peer.connected for node in self for peer in node.peers), _MEET_S / 4)
@@ -170,13 +170,12 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         self._check_began()
         self._cuts |= self._pairs(a, b)
         cut = threading.Event()
-
-        def in_relay() -> None:
-            self._relay.cut(lambda source, target: frozenset((source, target)) in self._cuts)
-            cut.set()
-
-        self._token.run_sync_soon(in_relay)
+        self._token.run_sync_soon(self._reset_cut_links)
+        self._token.run_sync_soon(cut.set)
         cut.wait()
+
+    def _reset_cut_links(self) -> None:
+        self._relay.cut(lambda source, target: frozenset((source, target)) in self._cuts)
 
     def heal(self, a: Place | None = None, b: Place | None = None) -> None:
         """End the cuts between `a` and `b`, between `a` and all others, or all. They connect again in a second."""

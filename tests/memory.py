@@ -1,0 +1,322 @@
+"""A cluster of real nodes without sockets, on one virtual clock.
+
+    with MemoryCluster(2, regions=["eu", "us"], ttl="1h") as cluster:
+        eu, us = cluster
+        cluster.latency("80ms")
+        eu["a"] = 1
+        cluster.advance("79ms")
+        assert "a" not in us
+        cluster.advance("1ms")
+        assert us["a"] == 1
+
+All nodes run in one trio loop, whose clock is also theirs. That clock moves only while every node is idle. So a busy
+machine never looks like a silent peer, and the nodes run with the timeouts of production.
+
+The clock stands still between two statements of a test. `advance` and `converged` move it as fast as the CPU allows.
+While any thread waits with a timeout (`add`, `wait_replicated`, `eventually`), it moves at most as fast as real time,
+because that wait may be for another thread. The timeout is then measured on this clock, too.
+
+Followers, ports and the control socket need sockets. Their tests use `LocalCluster`, and are in `tests/system/`.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import ExitStack, suppress
+
+import pytest
+import trio
+import trio.testing
+
+from crdtcache import Node
+from crdtcache.config.addresses import parse
+from crdtcache.config.units import Seconds, seconds
+from crdtcache.core.clock import Reading
+from crdtcache.network import transport
+from crdtcache.process.loops import refuse_loop
+from crdtcache.testing import LocalCluster
+from tests.waiting import LIMIT_S, eventually
+
+__all__ = ["MemoryCluster", "VirtualClock"]
+
+_NS = 1_000_000_000
+_LEAD_NS = 10_000_000  # a waiting thread allows the clock at most so much at once, however long it was not scheduled
+_POLL_S = 0.01  # of virtual time, between two checks of `converged`
+
+
+class VirtualClock(trio.abc.Clock):
+    """The clock of one trio loop and of the nodes in it. `run` moves it from timer to timer while the loop is idle."""
+
+    def __init__(self) -> None:
+        self._system = time.clock_gettime
+        self._start_ms = time.time_ns() // 1_000_000
+        self._start_s = self._polled_s = self._system(time.CLOCK_MONOTONIC)
+        self._ns = 0
+        self._allowed_ns = 0  # how far `run` may move the clock
+        self._waiting: list[threading.Event] = []  # callers of `advance`
+        self._wake = trio.lowlevel.ParkingLot()
+        self._thread = 0
+
+    def reading(self) -> Reading:
+        """For `Node(clock=...)`."""
+        return Reading(self._start_ms + self._ns // 1_000_000, round(self._start_s * _NS) + self._ns)
+
+    def advance(self, span: Seconds = 0) -> None:
+        """Let `span` pass, with every timer and every delivery in it. Returns when all nodes are idle."""
+        reached = threading.Event()
+        self._token.run_sync_soon(self._allow, round(seconds(span) * _NS), reached)
+        assert reached.wait(10 * LIMIT_S), "the nodes never became idle"
+
+    def tick(self, span: Seconds) -> None:
+        """Jump forward, as if all nodes had been suspended for `span`."""
+        self.advance()
+        self._ns += round(seconds(span) * _NS)
+        self.advance()
+
+    def clock_gettime(self, which: int) -> float:
+        """Replaces `time.clock_gettime`, by which the library measures its waits. A poll lets the clock move."""
+        real_s = self._system(which)
+        if which != time.CLOCK_MONOTONIC:
+            return real_s
+        if threading.get_ident() != self._thread:
+            waited_ns, self._polled_s = round((real_s - self._polled_s) * _NS), real_s
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(self._pace, waited_ns)
+        return self._start_s + self._ns / _NS
+
+    def _pace(self, waited_ns: int) -> None:
+        paced_ns = min(max(self._allowed_ns, self._ns) + waited_ns, self._ns + _LEAD_NS)
+        self._allowed_ns = max(self._allowed_ns, paced_ns)
+        self._wake.unpark()
+
+    def _allow(self, span_ns: int, reached: threading.Event) -> None:
+        self._allowed_ns = max(self._allowed_ns, self._ns + span_ns)
+        self._waiting.append(reached)
+        self._wake.unpark()
+
+    async def run(self) -> None:
+        while True:
+            await trio.testing.wait_all_tasks_blocked()
+            if self._ns < self._allowed_ns:
+                next_ns = trio.lowlevel.current_statistics().seconds_to_next_deadline * _NS
+                self._ns += max(1, math.ceil(min(next_ns, self._allowed_ns - self._ns)))
+                continue
+            while self._waiting:
+                self._waiting.pop().set()
+            await self._wake.park()
+
+    # ---- for trio ---------------------------------------------------------------------------------------------------
+
+    def start_clock(self) -> None:
+        self._thread = threading.get_ident()
+        self._token = trio.lowlevel.current_trio_token()
+
+    def current_time(self) -> float:
+        return self._ns / _NS
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return 0.0 if deadline <= self.current_time() else 86_400.0
+
+
+class _Stream(trio.abc.HalfCloseableStream):
+    """One end of a connection. `delay_s` returns the present latency towards the `other` end."""
+
+    other: _Stream
+
+    def __init__(self, delay_s: Callable[[], float]) -> None:
+        self._delay_s = delay_s
+        self._coming: deque[tuple[float, bytes]] = deque()  # when each chunk arrives; an empty one is the end
+        self._changed = trio.lowlevel.ParkingLot()
+        self._error: type[Exception] | None = None
+
+    def fail(self, error: type[Exception]) -> None:
+        """Drop what is on its way here. Every later call raises `error`."""
+        self._error = error
+        self._coming.clear()
+        self._changed.unpark_all()
+
+    def _send(self, data: bytes) -> None:
+        if self._error is None and self.other._error is None:
+            self.other._coming.append((round(trio.current_time() + self._delay_s(), 9), data))
+            self.other._changed.unpark_all()
+
+    async def wait_send_all_might_not_block(self) -> None:
+        await trio.lowlevel.checkpoint()
+        if self._error is not None:
+            raise self._error
+
+    async def send_all(self, data) -> None:
+        await self.wait_send_all_might_not_block()
+        if data:
+            self._send(bytes(data))
+
+    async def send_eof(self) -> None:
+        await self.wait_send_all_might_not_block()
+        self._send(b"")
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        await trio.lowlevel.checkpoint()
+        while self._error is None:
+            due, data = self._coming[0] if self._coming else (math.inf, b"")
+            if due > trio.current_time():
+                with trio.move_on_at(due):
+                    await self._changed.park()
+            elif max_bytes is not None and len(data) > max_bytes:
+                self._coming[0] = due, data[max_bytes:]
+                return data[:max_bytes]
+            else:
+                return self._coming.popleft()[1] if data else b""
+        raise self._error
+
+    async def aclose(self) -> None:
+        self._send(b"")
+        self.fail(trio.ClosedResourceError)
+        await trio.lowlevel.checkpoint()
+
+
+class _Host(trio.abc.Listener):
+    """The `Transport` of one node, and its listener."""
+
+    def __init__(self, cluster: MemoryCluster, name: str, address: str) -> None:
+        self.name, self.address = name, address
+        self.called: list[tuple[str, _Stream]] = []  # the name of each callee, and this end of the connection
+        self._cluster = cluster
+        self._backlog: trio.MemorySendChannel | None = None  # None while the node does not listen
+
+    async def bind(self, listen: str, **_: object) -> transport.Listening:
+        self._backlog, self._accepted = trio.open_memory_channel(math.inf)
+        return transport.Listening([self], parse(self.address, "address"), None)
+
+    async def accept(self) -> _Stream:
+        return await self._accepted.receive()
+
+    async def aclose(self) -> None:
+        self._backlog = None
+        with suppress(trio.WouldBlock):
+            while True:
+                self._accepted.receive_nowait().other.fail(trio.BrokenResourceError)
+
+    async def call(self, address: str, timeout_s: float, limiter: object) -> _Stream | str:
+        callee = self._cluster._hosts.get(address)
+        pair = frozenset((self.name, callee.name if callee else ""))
+
+        def delay_s() -> float:
+            return self._cluster._latency.get(pair, 0.0)
+
+        await trio.sleep(2 * delay_s())  # the handshake of TCP
+        if callee is None or pair in self._cluster._cuts:
+            return "Network is unreachable"
+        if callee._backlog is None:
+            return transport.VACANT
+        near, far = _Stream(delay_s), _Stream(delay_s)
+        near.other, far.other = far, near
+        self.called = [*(each for each in self.called if each[1]._error is None), (callee.name, near)]
+        callee._backlog.send_nowait(far)
+        return near
+
+
+class _Member(Node):
+    """A node that runs in the loop of its cluster, whichever thread starts or closes it."""
+
+    _host: _Host
+    _ended: Future[None] | None = None
+
+    def start(self, timeout: Seconds = 5.0) -> _Member:
+        if self._ended is None or self._ended.done():
+            cluster, started = self._host._cluster, threading.Event()
+            self._ended, self._closing = Future(), trio.Event()
+            cluster._token.run_sync_soon(cluster._nursery.start_soon, self._run, started, self._ended)
+            assert started.wait(LIMIT_S)
+            if self._ended.done():
+                self._ended.result()
+        return self
+
+    async def _run(self, started: threading.Event, ended: Future[None]) -> None:
+        transport.REPLACEMENT.set(self._host)
+        try:
+            async with self:
+                started.set()
+                await self._closing.wait()
+        except Exception as error:  # noqa: BLE001 - `start` or `close` raises it
+            ended.set_exception(error)
+        else:
+            ended.set_result(None)
+        started.set()
+
+    def close(self, timeout: Seconds = 10.0) -> None:
+        if self._ended is not None and not self._ended.done():
+            self._host._cluster._token.run_sync_soon(self._closing.set)
+            eventually(self._ended.done)
+            self._ended.result()
+
+
+class MemoryCluster(LocalCluster):
+    """`LocalCluster` with the same arguments and methods, in memory and in virtual time. One at a time may run.
+
+    `clock` is a `VirtualClock`. `tuning` is that of production, unless it is given.
+    """
+
+    def __init__(self, n: int = 3, **settings) -> None:
+        super().__init__(n, **{"tuning": None, "control": False, **settings})
+        self.clock = VirtualClock()
+        hosts = (_Host(self, name, f"127.0.0.1:{7_001 + number}") for number, name in enumerate(self._regions))
+        self._hosts = {host.address: host for host in hosts}
+
+    def __enter__(self) -> MemoryCluster:
+        loop = threading.Thread(target=lambda: trio.run(self._carry, clock=self.clock), name="cluster", daemon=True)
+        loop.start()
+        assert self._opened.wait(LIMIT_S)
+        with ExitStack() as stack:
+            stack.callback(loop.join)
+            stack.callback(self._token.run_sync_soon, self._nursery.cancel_scope.cancel)
+            stack.enter_context(pytest.MonkeyPatch.context()).setattr(time, "clock_gettime", self.clock.clock_gettime)
+            for host in self._hosts.values():
+                own = {"name": host.name, "region": self._regions[host.name], "listen": host.address}
+                node = _Member(list(self._hosts), clock=self.clock, thread=False, **own, **self._settings)
+                node._host = host
+                self._nodes.append(node.start())
+            self._meet()
+            self._close = stack.pop_all().close
+        return self
+
+    async def _carry(self) -> None:
+        self._token = trio.lowlevel.current_trio_token()
+        async with trio.open_nursery() as self._nursery:
+            self._opened.set()
+            await self.clock.run()
+
+    def _meet(self) -> None:
+        assert self._advance_until(self._have_met, LIMIT_S), f"the nodes have not met: {self}"
+        self._advance_until(lambda: all(peer.connected for node in self for peer in node.peers), 2.5)
+
+    def advance(self, span: Seconds = 0) -> None:
+        """Let `span` pass. Without it: deliver what takes no time. Returns when all nodes are idle."""
+        self.clock.advance(span)
+
+    def _advance_until(self, condition: Callable[[], bool], limit_s: float) -> bool:
+        end_s = self.clock.current_time() + limit_s
+        self.advance()
+        while not condition():
+            if self.clock.current_time() >= end_s:
+                return False
+            self.advance(_POLL_S)
+        return True
+
+    def converged(self, timeout: Seconds = LIMIT_S) -> bool:
+        refuse_loop("converged()", "await cluster.aconverged()")
+        return self._advance_until(self._equal, seconds(timeout))
+
+    async def aconverged(self, timeout: Seconds = LIMIT_S) -> bool:  # noqa: ASYNC109 - the twin of converged
+        return self._advance_until(self._equal, seconds(timeout))
+
+    def _reset_cut_links(self) -> None:
+        for host in self._hosts.values():
+            for callee, stream in host.called:
+                if frozenset((host.name, callee)) in self._cuts:
+                    stream.fail(trio.BrokenResourceError)
+                    stream.other.fail(trio.BrokenResourceError)
