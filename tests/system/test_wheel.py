@@ -1,4 +1,4 @@
-"""What people install: the wheel holds `crdtcache` only, needs four packages, and works away from the checkout."""
+"""What people install: the wheel holds `crdtcache` only, needs five packages, and works away from the checkout."""
 
 from __future__ import annotations
 
@@ -85,7 +85,13 @@ def test_it_says_what_it_needs(wheel):
     assert head["Version"] == crdtcache.__version__
     assert head["Requires-Python"] == ">=3.11"
     always = [line for line in head.get_all("Requires-Dist") if "extra ==" not in line]
-    assert sorted(line.partition(">=")[0] for line in always) == ["cryptography", "msgpack", "trio", "xxhash"]
+    assert sorted(line.partition(">=")[0] for line in always) == [
+        "cryptography",
+        "msgpack",
+        "trio",
+        "xxhash",
+        "zstandard",
+    ]
     assert set(head.get_all("Provides-Extra")) >= {"bench", "dev", "notebooks", "redis", "server"}
     assert "crdtcache = crdtcache.cli.commands:main" in texts["entry_points.txt"]
 
