@@ -1,10 +1,11 @@
-"""`crdtcache demo`: services in three regions share a cache through a partition, a crash, overflow and a deploy.
+"""`crdtcache demo`: services in three regions share a cache through network faults, a crash, overflow and a deploy.
 
 | in reading order | contains |
 |---|---|
 | `regions`, `script` | the regions with their delays; the timetable |
-| `analysis`, `traffic`, `crawl` | the work that the services cache; their requests and writes; the cache's overflow |
-| `lines`, `relay` | how the processes talk to the conductor; the network between them, with delays and cuts |
+| `analysis`, `traffic` | the work that the services cache; their requests and writes |
+| `overload`, `crawl` | the traffic that overloads a link; the traffic that overfills the cache |
+| `lines`, `relay` | how the processes talk to the conductor; the network between them, with its faults |
 | `ledger`, `witness` | the data that every process must show; the events that one process saw |
 | `service` | one process with a `Node` in it |
 | `verdict`, `figures`, `board` | the checks; the measurements; the screen |

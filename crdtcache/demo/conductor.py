@@ -7,6 +7,7 @@ heal:   the region is reconnected; the conductor times how long each process tak
 kill:   one process gets SIGKILL
 back:   it is launched again, empty; the conductor times how long it takes to have all keys
 quiet:  all writing stops; the digests must become equal, and every process reports its final state
+slow:   the links to one region are throttled; log-outs must overtake a burst of images
 fill:   new pages overfill the cache, while every process keeps reading the same sessions
 deploy: region by region, new processes replace all old ones; both kinds of traffic go on
 
@@ -30,10 +31,11 @@ from crdtcache.demo.crawl import MAXSIZE, PAGES, SESSIONS
 from crdtcache.demo.crew import Child, ChildGone, Crew
 from crdtcache.demo.figures import Latencies, ServiceFigures
 from crdtcache.demo.ledger import Ledger, stamp_ms
+from crdtcache.demo.overload import BACKLOG_S, LINK_BITS
 from crdtcache.demo.regions import Geography
 from crdtcache.demo.script import patience, slots
 from crdtcache.demo.traffic import plan_writes, review_pools
-from crdtcache.demo.verdict import Facts
+from crdtcache.demo.verdict import Arrivals, Facts
 
 __all__ = ["Conductor"]
 
@@ -79,6 +81,7 @@ class Conductor:
                 await self._kill(slot.kill)
                 await self._back(slot.back)
                 await self._quiet(slot.quiet)
+                await self._slow(slot.slow)
                 await self._fill(slot.fill)
                 await self._deploy(slot.deploy)
             finally:
@@ -195,6 +198,27 @@ class Conductor:
         _, finals = await self._agree("final")
         self.facts.finals = {name: final["states"] for name, final in finals.items()}
         self.facts.digests = {name: final["digest"] for name, final in finals.items()}
+
+    async def _slow(self, seconds: float) -> None:
+        await self._phase("slow")
+        region, writer, began = self._world.cut_region, self.facts.nodes[0], time.monotonic()
+        await self._ask(writer, "overload", step="log_in")
+        await self._relay("throttle", region=region, bits=LINK_BITS)
+        written = (await self._ask(writer, "overload", step="burst"))["at"]
+        self._news(
+            f"{region} is throttled to {LINK_BITS / 1e6:g} Mbit/s: log-outs wait behind {BACKLOG_S:.1f} s of images"
+        )
+
+        async def watch(name: str) -> None:
+            answer = await self._ask(name, "arrivals", seconds=self._patience)
+            logouts, images = (answer[at] and answer[at] - written for at in ("logouts_at", "images_at"))
+            self.facts.arrivals[name] = Arrivals(logouts, images, answer["overtaken"])
+
+        await self._each([name for name in self.facts.nodes if self._side[name]], watch)
+        await self._relay("heal")
+        await self._ask(writer, "overload", step="clean_up")
+        self._news(f"{region} has its full speed again")
+        await self._until(began + seconds)
 
     async def _fill(self, seconds: float) -> None:
         """Crawl until every process has forgotten keys, and go on slowly."""

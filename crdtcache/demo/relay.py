@@ -39,6 +39,8 @@ async def _run() -> None:
                 case "cut" if relay is not None:
                     cut = relay.cut(partial(_leaves, command["region"]))
                     answer["reset"], answer["dropped_bytes"] = cut
+                case "throttle" if relay is not None:
+                    relay.throttle(partial(_leaves, command["region"]), command["bits"])
                 case "heal" if relay is not None:
                     relay.heal()
                 case other:

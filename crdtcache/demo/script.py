@@ -25,9 +25,9 @@ DEFAULT_SECONDS = 55.0
 MIN_SECONDS = 15.0
 """The shortest run that can be asked for, in seconds."""
 
-PHASES = ("start", "work", "cut", "heal", "kill", "back", "quiet", "fill", "deploy")
+PHASES = ("start", "work", "cut", "heal", "kill", "back", "quiet", "slow", "fill", "deploy")
 
-_SHARES = (0.24, 0.2, 0.11, 0.04, 0.11, 0.05, 0.11, 0.14)
+_SHARES = (0.2, 0.18, 0.1, 0.04, 0.1, 0.04, 0.1, 0.11, 0.13)
 
 
 class Slots(NamedTuple):
@@ -39,6 +39,7 @@ class Slots(NamedTuple):
     kill: float
     back: float
     quiet: float
+    slow: float
     fill: float
     deploy: float
 

@@ -2,7 +2,7 @@
 
 Requests ask for the analysis of a standard library module, which `@cache.cached(ttl=...)` keeps. The service also
 writes and deletes reviews of modules, and writes probes whose delivery the other services time. At the end, a
-crawler overfills its cache (`crawl`).
+burst overloads a link (`overload`), and a crawler overfills the cache (`crawl`).
 
 Decision: the analysis runs in a worker thread, because the requests and the node share one event loop. The interpreter
 switches threads every half millisecond, so the analysis delays neither of them much.
@@ -26,6 +26,7 @@ from crdtcache.demo.analysis import analyse, standard_modules
 from crdtcache.demo.crawl import MAX_BYTES, MAXSIZE, PAGE, Crawl
 from crdtcache.demo.ledger import honours
 from crdtcache.demo.lines import commands, run_child, say
+from crdtcache.demo.overload import OVERLOAD, Overload
 from crdtcache.demo.traffic import Zipf, review_pools
 from crdtcache.demo.witness import PROBE, Witness
 
@@ -58,7 +59,7 @@ class _Service:
 
     def __init__(self, settings: ServiceSettings, cache: Node[str, Any]) -> None:
         self.counts = {"requests": 0, "hits": 0, "shared": 0, "saved_us": 0, "worked_us": 0}
-        self.witness = Witness(lambda key: key.startswith((_ANALYSIS, PAGE)))
+        self.witness = Witness(lambda key: key.startswith((_ANALYSIS, PAGE, OVERLOAD)))
         self._settings = settings
         self._cache = cache
         self._rng = random.Random(f"{settings.seed}/{settings.name}")
@@ -67,6 +68,7 @@ class _Service:
         self._pools = review_pools(list(self._modules), settings.seed)
         self._me = f"{settings.name}@{time.time_ns():x}"  # differs after a restart
         self.crawl = Crawl(cache, self._me)
+        self.overload = Overload(cache)
         self._written = 0
         self._worked = 0
         self._missing: dict[str, list[str]] = {}
@@ -194,6 +196,10 @@ class _Orders:
                 self._later(number, service.until_met, order["peers"])
             case "work":
                 self._begin(number, service.traffic)
+            case "overload":
+                self._later(number, getattr(service.overload, order["step"]))
+            case "arrivals":
+                say({"id": number, **await service.overload.arrivals(order["seconds"])})
             case "log in":
                 self._later(number, partial(service.crawl.log_in, writes=order["writes"]))
             case "crawl":

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from crdtcache.demo.ledger import Ledger, Loss
 
-__all__ = ["Finding", "Facts", "decide", "percentile"]
+__all__ = ["Arrivals", "Finding", "Facts", "decide", "percentile"]
 
 _FIRST = 20  # how many pieces of evidence a check carries
 
@@ -28,6 +28,14 @@ class Finding(NamedTuple):
     ok: bool
     text: str
     figures: dict[str, Any]
+
+
+class Arrivals(NamedTuple):
+    """What one process behind the slow link saw of the burst. Seconds are None if something never arrived."""
+
+    logouts_s: float | None  # from the burst until it had all log-outs
+    images_s: float | None  # from the burst until it had all images
+    overtaken: int  # images that arrived after the log-outs, although they were written before
 
 
 @dataclass
@@ -48,6 +56,7 @@ class Facts:
     deaths: list[str] = field(default_factory=list)  # processes that ended unexpectedly
     finals: dict[str, dict[str, str]] = field(default_factory=dict)  # node -> key -> visible version
     digests: dict[str, str] = field(default_factory=dict)
+    arrivals: dict[str, Arrivals] = field(default_factory=dict)  # by node behind the slow link
     filled: dict[str, dict[str, int]] = field(default_factory=dict)  # node -> its counts when the cache was overfull
     deployed: dict[str, dict[str, int]] = field(default_factory=dict)  # the same after the deploy, with its new process
 
@@ -71,6 +80,7 @@ def decide(facts: Facts) -> list[Finding]:
         _rejoined(facts),
         _lost(facts, losses),
         _digests(facts),
+        _slow_link(facts),
         _full(facts),
         _deployed(facts),
         *_deaths(facts),
@@ -141,6 +151,18 @@ def _digests(facts: Facts) -> Finding:
     text = f"{len(facts.digests)} processes, {shown}: {_after(seconds, 'writing stopped')}"
     figures = {"digests": facts.digests, "seconds": seconds, "differing": _differing(facts)}
     return Finding("digests", ok, text, figures)
+
+
+def _slow_link(facts: Facts) -> Finding:
+    nodes = list(facts.arrivals)
+    logouts = _slowest({node: each.logouts_s for node, each in facts.arrivals.items()}, nodes)
+    images = _slowest({node: each.images_s for node, each in facts.arrivals.items()}, nodes)
+    overtaken = min((each.overtaken for each in facts.arrivals.values()), default=0)
+    prompt = logouts is not None and overtaken > 0
+    deletes = f"deletes stayed prompt: {logouts:.2f} s, ahead of {overtaken} values" if prompt else "deletes were late"
+    text = f"{deletes}; all values: {_after(images, 'the burst')}"
+    figures = {"deletes_seconds": logouts, "values_seconds": images, "overtaken": overtaken}
+    return Finding("slow", prompt and images is not None, text, figures)
 
 
 def _full(facts: Facts) -> Finding:

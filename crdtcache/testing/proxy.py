@@ -1,13 +1,14 @@
-"""A wide area network on one machine, of the demo and of tests: a TCP relay that delays and cuts.
+"""A wide area network on one machine, of the demo and of tests: a TCP relay that delays, throttles and cuts.
 
 Every node listens on a hidden loopback port and advertises a port of this relay, so no byte between two nodes
 goes another way. The greeting of each connection names the caller and its region, and is passed on unchanged. So the
 nodes must have no secret: then it is not encrypted. (Refused: one port per pair of places. Members learn
 each other's address by gossip, and a member has one address only.)
 
-Per direction there is a first-in-first-out queue whose bytes fall due one delay after they came in; bandwidth
-is not throttled. A new connection waits for the three packets that TCP's handshake sends across. A cut drops
-what is in flight, resets established connections and resets new ones once their greeting says whose they are.
+Per direction there is a first-in-first-out queue whose bytes fall due one delay after they came in. If the way from
+one place to another is throttled, all its connections share one bottleneck. A new connection waits for the three
+packets that TCP's handshake sends across. A cut drops what is in flight, resets established connections and resets new
+ones once their greeting says whose they are.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ __all__ = ["Relay", "named_in", "reset"]
 _GREETING_SECONDS = 3.0
 _QUEUE = 1_024  # chunks in flight per direction; a full queue stops the reading, and TCP tells the sender
 _Queue: TypeAlias = "trio.MemorySendChannel[tuple[float, bytes]]"
-_Delay: TypeAlias = "Callable[[], float]"
+_Arrival: TypeAlias = "Callable[[int], float]"  # when a chunk of so many bytes falls due, if it comes in now
 _GONE = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
@@ -72,6 +73,9 @@ class Relay:
         self._target = target
         self._delay = delay
         self._cut: Callable[[str, str], bool] = _nobody
+        self._throttled: Callable[[str, str], bool] = _nobody
+        self._bits_per_second = 0.0
+        self._busy_until: dict[tuple[str, str], float] = {}  # of each bottleneck, by trio's clock
         self._connections: list[_Connection] = []
 
     async def listen(self, nursery: trio.Nursery) -> dict[str, int]:
@@ -97,9 +101,20 @@ class Relay:
         self.counts["dropped_bytes"] += dropped
         return len(hit), dropped
 
+    def throttle(self, between: Callable[[str, str], bool], bits_per_second: float) -> None:
+        """Limit the rate from one place to another where `between` says so, and nowhere else."""
+        self._throttled, self._bits_per_second = between, bits_per_second
+
     def heal(self) -> None:
-        """Let everything through again."""
-        self._cut = _nobody
+        """Let everything through again, at full speed."""
+        self._cut = self._throttled = _nobody
+
+    def _arrival(self, source: str, target: str, size: int) -> float:
+        sent = trio.current_time()
+        if self._throttled(source, target):
+            sent = max(sent, self._busy_until.get((source, target), sent)) + 8 * size / self._bits_per_second
+            self._busy_until[source, target] = sent
+        return sent + self._delay(source, target)
 
     async def _serve(self, name: str, near: trio.SocketStream) -> None:
         """One connection that was dialled to the service `name`."""
@@ -124,7 +139,7 @@ class Relay:
             self._connections.append(connection)
             self.counts["opened"] += 1
             try:
-                await connection.run(greeting, self._delay)
+                await connection.run(greeting, self._arrival)
             finally:
                 self._connections.remove(connection)
                 self.counts["relayed_bytes"] += connection.relayed
@@ -156,22 +171,22 @@ class _Connection:
         self._near = near
         self._far = far
 
-    async def run(self, greeting: bytes, delay: Callable[[str, str], float]) -> None:
+    async def run(self, greeting: bytes, arrival: Callable[[str, str, int], float]) -> None:
         """Carry bytes both ways until both ends are done, one fails, or `scope` is cancelled."""
         try:
             with self.scope:
                 await self._far.send_all(greeting)
                 async with trio.open_nursery() as nursery:
-                    there, back = partial(delay, self.source, self.target), partial(delay, self.target, self.source)
+                    there, back = partial(arrival, self.source, self.target), partial(arrival, self.target, self.source)
                     nursery.start_soon(self._carry, self._near, self._far, there)
                     nursery.start_soon(self._carry, self._far, self._near, back)
         except* _GONE:
             pass  # the caller resets what is left
 
-    async def _carry(self, source: trio.SocketStream, target: trio.SocketStream, delay: _Delay) -> None:
+    async def _carry(self, source: trio.SocketStream, target: trio.SocketStream, arrival: _Arrival) -> None:
         send, receive = trio.open_memory_channel[tuple[float, bytes]](_QUEUE)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._take, source, send, delay)
+            nursery.start_soon(self._take, source, send, arrival)
             async for due, chunk in receive:
                 await trio.sleep_until(due)
                 if chunk:
@@ -181,13 +196,13 @@ class _Connection:
                 else:
                     await target.send_eof()
 
-    async def _take(self, source: trio.SocketStream, send: _Queue, delay: _Delay) -> None:
+    async def _take(self, source: trio.SocketStream, send: _Queue, arrival: _Arrival) -> None:
         chunk = b"more"
         with send:
             while chunk:
                 chunk = bytes(await source.receive_some())
                 self.in_flight += len(chunk)
-                await send.send((trio.current_time() + delay(), chunk))
+                await send.send((arrival(len(chunk)), chunk))
 
 
 async def _read_greeting(stream: trio.SocketStream) -> bytes:

@@ -58,7 +58,8 @@ def test_a_short_run_holds(tmp_path):
     document = json.loads(done.stdout)
     assert document["ok"] is True
     checks = document["checks"]
-    assert list(checks) == ["cut", "converge", "conflicts", "deletes", "rejoin", "lost", "digests", "full", "deploy"]
+    assert " ".join(checks) == "cut converge conflicts deletes rejoin lost digests slow full deploy"
+    assert checks["slow"]["values_seconds"] > 3.8  # what the throttled link needs
     assert all(check["ok"] for check in checks.values())
     assert checks["lost"]["lost"] == 0
     assert checks["lost"]["writes"] > 200

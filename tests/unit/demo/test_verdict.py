@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtcache.demo.ledger import Ledger, honours, stamp_ms
-from crdtcache.demo.verdict import Facts, decide, percentile
+from crdtcache.demo.verdict import Arrivals, Facts, decide, percentile
 
 WALL = 1_700_000_000_000
 NODES = ["eu-1", "us-1", "ap-1"]
@@ -44,6 +44,7 @@ def story() -> Facts:
         overwritten=1,
         finals={node: dict(shown) for node in NODES},
         digests=dict.fromkeys(NODES, "00c0ffee"),
+        arrivals={"ap-1": Arrivals(0.7, 4.0, 120)},
         filled={node: dict(FILLED) for node in NODES},
         deployed={node: FILLED | {"session_reads": 900} for node in NODES},
     )
@@ -64,6 +65,7 @@ def test_a_run_without_fault_holds():
         "rejoin",
         "lost",
         "digests",
+        "slow",
         "full",
         "deploy",
     ]
@@ -130,6 +132,18 @@ def delete_nothing_during_the_cut(facts):
     facts.ledger.cut_deletes.clear()
 
 
+def let_deletes_wait_for_the_backlog(facts):
+    facts.arrivals["ap-1"] = Arrivals(4.1, 4.0, 0)
+
+
+def lose_a_value_on_the_slow_link(facts):
+    facts.arrivals["ap-1"] = Arrivals(0.7, None, 120)
+
+
+def lose_a_delete_on_the_slow_link(facts):
+    facts.arrivals["ap-1"] = Arrivals(None, 4.0, 120)
+
+
 def evict_a_hot_key(facts):
     facts.filled["eu-1"]["session_misses"] = facts.deployed["eu-1"]["session_misses"] = 1
 
@@ -168,6 +182,9 @@ def lose_a_process(facts):
         (tell_no_loser, {"conflicts"}),
         (have_no_conflict, {"conflicts"}),
         (delete_nothing_during_the_cut, {"deletes"}),
+        (let_deletes_wait_for_the_backlog, {"slow"}),
+        (lose_a_value_on_the_slow_link, {"slow"}),
+        (lose_a_delete_on_the_slow_link, {"slow"}),
         (evict_a_hot_key, {"full"}),
         (never_overflow, {"full"}),
         (lose_a_hot_key_in_the_deploy, {"deploy"}),
