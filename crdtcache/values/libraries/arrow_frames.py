@@ -7,6 +7,7 @@ import sys
 from typing import Any, Final
 
 from crdtcache.errors import EncodeError
+from crdtcache.values.libraries.arrow_stream import check_stream
 from crdtcache.values.libraries.encoding import Encoding, exactly, loaded
 
 __all__ = ["ENCODINGS", "arrow", "read_table", "write_table"]
@@ -48,6 +49,7 @@ def _write_polars(frame: Any) -> bytes:
 
 def _read_polars(stream: bytes) -> Any:
     polars = loaded("polars")
+    check_stream(stream)
     try:
         return polars.read_ipc_stream(io.BytesIO(stream))
     except polars.exceptions.PanicException as error:  # no `Exception`
