@@ -10,7 +10,6 @@ with the entries, a read would wait for each `fsync` of theirs.
 from __future__ import annotations
 
 import contextlib
-import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -26,6 +25,7 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import wait_until
 from crdtcache.storage.records import portions
 from crdtcache.storage.room import Room
+from crdtcache.storage.sqlite_file import is_damage
 from crdtcache.storage.value_file import ValueFile, remove_values
 
 __all__ = ["Overflow"]
@@ -182,15 +182,14 @@ class Overflow:
                     self._serve(file, closing, loaded, begun)
             except _InTheWay:
                 pause_s = _SAVE_S  # `leave_room` removes the file meanwhile
-            except sqlite3.DatabaseError as error:
-                if isinstance(error, sqlite3.OperationalError):  # the disk is full, or fails
-                    self._fails(error)
-                else:  # a damaged file is no loss: other nodes have the values, or the application makes them again
+            except Exception as error:  # noqa: BLE001 - the system may refuse anything
+                # A damaged file is no loss: other nodes have the values, or the application makes them again.
+                if is_damage(error) or isinstance(error, (ValueError, TypeError)):  # these are of a damaged row
                     pause_s = _SAVE_S
                     with contextlib.suppress(OSError):
                         remove_values(self._folder)
-            except Exception as error:  # noqa: BLE001 - the system may refuse anything
-                self._fails(error)
+                else:
+                    self._fails(error)
             finally:
                 self._stop()
                 begun.set()

@@ -15,7 +15,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -44,6 +43,7 @@ from crdtcache.storage.records import (
     encode_used,
     portions,
 )
+from crdtcache.storage.sqlite_file import is_damage
 from crdtcache.storage.staging import Staged, staging_for
 
 __all__ = ["Saver"]
@@ -212,8 +212,7 @@ class Saver:
             except Exception as error:  # noqa: BLE001 - no such folder, no rights, no memory
                 self._fails(error)
                 if not loaded.is_set():  # a folder that cannot be written may still have entries
-                    with contextlib.suppress(Exception), self._open(writes=False) as database:
-                        self._load(database)
+                    self._salvage()
             loaded.set()
             if last:
                 return
@@ -236,12 +235,17 @@ class Saver:
     def _open(self, *, writes: bool = True) -> Database:
         return Database(self._folder, self._replica.profile.cluster, self._still, writes=writes)
 
+    def _salvage(self) -> None:
+        """Take what can be read of a file that cannot be written."""
+        with contextlib.suppress(Exception), self._open(writes=False) as database:
+            self._load(database)
+
     def _keep(self, closing: threading.Event, loaded: threading.Event) -> None:
         """Read the file once, and write to it until `closing`, whatever the disk does.
 
         Raises `Removed`, and BlockingIOError if another process writes to the file.
         """
-        reads, aside, last = True, False, False
+        reads, opened, aside, last = True, False, False, False
         while True:
             pause_s = _RETRY_S
             try:
@@ -249,6 +253,7 @@ class Saver:
                     set_aside(self._folder)
                     aside = False
                 with self._open() as database:
+                    opened = True
                     goes_on = reads and self._load(database)
                     reads = False
                     if self._state == "loading":  # not if the disk was failing: that ends with the first save
@@ -256,17 +261,17 @@ class Saver:
                     loaded.set()
                     self._save(database, closing, anew=not goes_on)
                     return
-            except (Unreadable, sqlite3.DatabaseError) as error:
-                if isinstance(error, sqlite3.OperationalError):  # the disk is full, or fails
-                    self._fails(error)
-                else:
-                    text = f"the cache in {self._folder} could not be used as it was; the file is aside.db now"
-                    self.conditions.begin("aside", text, error=error, lasts_s=_ASIDE_S)
-                    aside, pause_s = True, _SAVE_S
             except (Removed, BlockingIOError):  # the lock of the folder was removed, too, or only that
                 raise
             except Exception as error:  # noqa: BLE001 - the system may refuse anything
-                self._fails(error)
+                if isinstance(error, Unreadable) or is_damage(error):
+                    if not opened:  # a header that forbids writing may still allow reading
+                        self._salvage()
+                    text = f"the cache in {self._folder} could not be used as it was; the file is aside.db now"
+                    self.conditions.begin("aside", text, error=error, lasts_s=_ASIDE_S)
+                    aside, pause_s = True, _SAVE_S
+                else:
+                    self._fails(error)
             finally:
                 with self._lock:
                     self._replica.persistence.untrack()

@@ -13,13 +13,22 @@ import sqlite3
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from xxhash import xxh32_intdigest
 
 from crdtcache.process.system import UNLOCKED_SQLITE, lock_for_process
 
-__all__ = ["Foreign", "SqliteFile"]
+__all__ = ["Foreign", "SqliteFile", "is_damage"]
+
+# SQLITE_ERROR is the answer to a header or schema that SQLite does not understand; the statements here are constant.
+_DAMAGE: Final = (
+    sqlite3.SQLITE_CORRUPT,
+    sqlite3.SQLITE_NOTADB,
+    sqlite3.SQLITE_ERROR,
+    sqlite3.SQLITE_CONSTRAINT,
+    sqlite3.SQLITE_MISMATCH,
+)
 
 
 class Foreign(Exception):
@@ -58,9 +67,10 @@ class SqliteFile:
         """Mark the file as that of `cluster`. Raises `Foreign` if it is that of another one."""
         mark = xxh32_intdigest(cluster.encode("utf-8", "surrogatepass")) & 0x7FFF_FFFF  # SQLite has room for 31 bits
         [[found]] = self._run("PRAGMA application_id")
-        if found not in (0, mark):
+        # A mark that differs in only one byte is this one, damaged. That of another cluster does so once in 2 million.
+        if found and sum((found ^ mark) >> shift & 0xFF != 0 for shift in (0, 8, 16, 24)) > 1:
             raise Foreign("it has the entries of another `cluster=`; set another `path=`, or remove the folder")
-        if not found and self._file >= 0:  # it is new, or older than these marks
+        if found != mark and self._file >= 0:  # it is new, older than these marks, or damaged
             with suppress(sqlite3.OperationalError):  # a file that exists can be used on a full disk
                 self._run(f"PRAGMA application_id = {mark}")
 
@@ -78,6 +88,18 @@ class SqliteFile:
     def _run(self, statement: str, *values: object) -> list[Any]:
         with self._still:
             return self._connection.execute(statement, values).fetchall()
+
+
+def is_damage(error: Exception) -> bool:
+    """Whether `error`, from a file that is open for writing, is the fault of its content. Else it is the system's.
+
+    The class of the exception does not tell: a full disk and an unknown header are both an `OperationalError`.
+    """
+    if not isinstance(error, sqlite3.DatabaseError):
+        return isinstance(error, UnicodeDecodeError)  # SQLite's message quotes a damaged schema
+    code: int = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)  # without one, a text could not be decoded
+    # The system has let `SqliteFile` open it for writing. So a plain "read-only" comes from the version in its header.
+    return code & 0xFF in _DAMAGE or code == sqlite3.SQLITE_READONLY
 
 
 def _has_journal(path: Path) -> bool:
