@@ -14,10 +14,16 @@ __all__ = ["pressure_of"]
 def pressure_of(replica: Replica, wall_ms: int) -> list[str]:
     """A line for each recent loss of `replica` for lack of room, and for an excess. The caller holds the lock."""
     budget, since_ms = replica.table.budget, wall_ms - replica.tuning.min_dead_age_ms
-    if budget.max_bytes is None:
-        return []
     lately = [cause for cause, at_ms in replica.map.journal.pressed.items() if at_ms > since_ms]
-    limit, found = f"max_bytes={budget.max_bytes}", []
+    found = []
+    if "pins" in lately or budget.evicts_pins() or (budget.pins > 1 and not budget.admits_pin(0)):
+        found.append(
+            f"pinned entries fill their half of the memory ({budget.pins} entries, {budget.pin_bytes} bytes): further "
+            "locks and confirmed adds can be evicted, and pin=True raises"
+        )
+    if budget.max_bytes is None:
+        return found
+    limit = f"max_bytes={budget.max_bytes}"
     far_above = 4 * budget.bytes > 5 * budget.max_bytes  # a round takes a moment, and writes go on meanwhile
     if far_above and not budget.evicts() and not has_many_counters(budget):
         found.append(

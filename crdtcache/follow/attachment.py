@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from crdtcache.core.clock import NEVER, Reading, stamp_ms
+from crdtcache.core.clock import NEVER, PIN, STEP, Reading, stamp_ms
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, LIVE, ORIGIN, STATE, VALUE, Entry, Key, Version
 from crdtcache.core.exchange.relay import ceiling
 from crdtcache.core.members.correction import ClockLine, line_of
@@ -316,6 +316,7 @@ class Attachment:
         for write in writes[len(kept) :]:
             above = write.removed if write.removed <= limit else 0
             stamp = clock.issue(min(stamp_ms(write.stamp) + moved_ms, reading.wall_ms), above)
+            stamp = clock.pin() if write.stamp % STEP == PIN else stamp
             entry = write.moved(follower.origin, stamp, moved_ms)
             if entry is not None and write.code == messages.TOUCH:
                 entry = (*versions.get(entry[:2], entry[:2]), *entry[2:])

@@ -145,6 +145,17 @@ class Follower:
         """As `write`. Returns the version."""
         return Version(self.write(key, value, expires_at, reading.wall_ms), self.origin)
 
+    def put_pinned(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
+        """As `put`, with a pin."""
+        self.clock.issue(reading.wall_ms)
+        stamp = self.clock.pin()
+        self._write(WRITE, stamp, key, live_entry(stamp, self.origin, expires_at, value), reading.wall_ms)
+        return self.written
+
+    def admits_pin(self, key: Key, size: int, reading: Reading) -> bool:  # noqa: ARG002 - as in a replica
+        """True: only the upstream knows. Callers ask it first, by the call of this name."""
+        return True
+
     def delete(self, key: Key, reading: Reading) -> tuple[Version, bool]:
         """Delete a key on all nodes. Returns the version, and whether a value was visible here."""
         old = self.entry(key, reading)
@@ -269,7 +280,15 @@ class Follower:
         return loads.beginning(self.clock, self.tuning, self._known(key), reading, writes=writes)
 
     def put_loaded(
-        self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading, *, writes: bool = False
+        self,
+        key: Key,
+        value: Value,
+        expires_at: int,
+        as_of: int,
+        reading: Reading,
+        *,
+        writes: bool = False,
+        pin: bool = False,
     ) -> Version | None:
         """Write a value that was loaded since `as_of`; None if the key may have changed since then."""
         self.check_lease(reading.wall_ms)
@@ -277,7 +296,7 @@ class Follower:
         times = loads.ending(self.clock, self.tuning, old, known, as_of, reading, writes=writes)
         if times is None:
             return None
-        stamp, as_of = times
+        stamp, as_of = self.clock.pin() if pin else times[0], times[1]
         self._write(WRITE, stamp, key, live_entry(stamp, self.origin, expires_at, value, as_of), reading.wall_ms)
         return self.written
 

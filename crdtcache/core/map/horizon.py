@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS
-from crdtcache.core.entry import AS_OF, STAMP, Entry, Key
+from crdtcache.core.entry import AS_OF, STAMP, Entry, Key, is_pinned
 from crdtcache.core.table.table import Table
 
 __all__ = ["Horizon"]
@@ -66,8 +66,8 @@ class Horizon:
                 ticks[share] = tick if tick < _LAST_TICK else _LAST_TICK  # noqa: FURB136 - `min` doubles the time
 
     def refuses(self, key: Key, entry: Entry) -> bool:
-        """Whether a newer entry of `key` may have been forgotten here."""
-        if entry[AS_OF] > self.latest or entry[STAMP] <= self.born:
+        """Whether a newer entry of `key` may have been forgotten here. A pin is never refused on a suspicion."""
+        if entry[AS_OF] > self.latest or entry[STAMP] <= self.born or is_pinned(entry):
             return False
         tick = min((max(entry[AS_OF] - self.born, 0) >> _TICK_BITS) + 1, _LAST_TICK)
         return tick <= self._ticks[self._table.digest.keyhash64(key) % len(self._ticks)]

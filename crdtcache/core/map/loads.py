@@ -58,7 +58,15 @@ class LoadOrder:
             del self.loaded[next(iter(self.loaded))]
 
     def put(
-        self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading, *, writes: bool = False
+        self,
+        key: Key,
+        value: Value,
+        expires_at: int,
+        as_of: int,
+        reading: Reading,
+        *,
+        writes: bool = False,
+        pin: bool = False,
     ) -> int:
         """Write a value that was loaded since `as_of`. Returns its stamp, or 0 if the key may have changed since then.
 
@@ -69,7 +77,7 @@ class LoadOrder:
         times = ending(author.clock, author.tuning, old, self.changed(key), as_of, reading, writes=writes)
         if times is None:
             return 0
-        stamp, as_of = times
+        stamp, as_of = author.clock.pin() if pin else times[0], times[1]
         author.write(key, live_entry(stamp, author.origin, expires_at, value, as_of), old, reading)
         return stamp
 

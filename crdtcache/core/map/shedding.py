@@ -5,6 +5,7 @@
     values        a quarter (V2)
     tombstones    an eighth
     counters      a half
+    pins          a half (V4)
     ghosts        the rest: an eighth at least, and a half at most (`room_of`)
 
 Decision: counters are deleted, and last of all. A forgotten register would leave a wrong sum, which is worse than none.
@@ -17,7 +18,7 @@ from itertools import islice
 from typing import Final
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import AS_OF, COUNT, DEAD, EXPIRES, GHOST, ORIGIN, STAMP, STATE, TOUCH, Entry, Key
+from crdtcache.core.entry import AS_OF, COUNT, DEAD, EXPIRES, GHOST, ORIGIN, STAMP, STATE, TOUCH, Entry, Key, is_pinned
 from crdtcache.core.map import clearing
 from crdtcache.core.map.keys import space_of
 from crdtcache.core.map.lwwmap import LWWMap
@@ -34,7 +35,7 @@ _NAME_MASK: Final = (1 << 32) - 1
 def room_of(budget: Budget) -> int:
     """The bytes that ghosts may take. `max_bytes` must be set."""
     most = budget.max_bytes or 0
-    others = budget.sizes[COUNT] + min(budget.sizes[DEAD], most // 8) + budget.overhead
+    others = budget.sizes[COUNT] + min(budget.sizes[DEAD], most // 8) + budget.overhead + budget.pin_bytes
     return max(most // 8, min(most // 2, 3 * most // 4 - others))
 
 
@@ -46,13 +47,13 @@ def names_of(keys: Iterable[Key], seed: int) -> list[int]:
 def forget_unnamed(
     held: LWWMap, keys: Sequence[Key], span: tuple[int, int], names: Collection[int], seed: int, reading: Reading
 ) -> int:
-    """F3: of `keys`, forget those last touched in `span`, unless they are named or part of a counter.
+    """F3: of `keys`, forget those last touched in `span`, unless they are named, pinned or part of a counter.
 
     Returns the bytes of the ghosts that stay although they were not touched after `span`.
     """
     entries, (low, high) = held.table.entries, span
     old = [key for key in keys if (entry := entries.get(key)) and entry[TOUCH] <= high and entry[STATE] < DEAD]
-    going = [key for key in old if entries[key][TOUCH] > low] if low else old
+    going = [key for key in old if (entry := entries[key])[TOUCH] > low and not is_pinned(entry)]
     if held.counters.registers:
         going = [key for key in going if key not in held.counters.registers]
     if names:
