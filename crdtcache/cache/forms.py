@@ -19,10 +19,9 @@ from crdtcache.core.entry import (
     Value,
 )
 from crdtcache.core.map.keys import counter_of, space_of
-from crdtcache.errors import EncodeError, KeyTypeError
+from crdtcache.errors import KeyTypeError
 from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values.custom_codec import decoder, encoder
-from crdtcache.values.format import pack_container
 from crdtcache.values.pickled import NO_KEY, PICKLED, Pickles, Sealed, in_use
 from crdtcache.values.tagged import Marks, is_tagged, overhead, unwrap
 
@@ -95,15 +94,7 @@ class Forms:
 
     def pack(self, value: object, limit: int | None, key: Key) -> Value:
         """The stored form of `value` under `key`. Raises `EncodeError` or `ValueTooLarge`, the caller's fault."""
-        kind = type(value)
-        if (kind is dict or kind is list) and self.exact:
-            try:
-                stored, is_plain = pack_container(value, limit)
-            except EncodeError:
-                pass  # it may be pickled
-            else:
-                return stored if is_plain else (in_use.get() or self._pickles).exactly(stored, value, limit, key)
-        return (in_use.get() or self._pickles).encode(self.encode, value, limit, key, exact=self.exact)
+        return (in_use.get() or self._pickles).encode(None if self.exact else self.encode, value, limit, key)
 
     def unpack(self, packed: Packed, key: Key | None = None) -> object:
         """A copy of the value that lies under `key`. Without `key`, no pickle is loaded. Raises `EncodeError`.

@@ -59,7 +59,7 @@ class Shortcuts:
         self._kept_house = 0  # at this number of writes
         self._front = compiled.Front(
             lock=state.lock,
-            plain=values.native,
+            format=values.native,
             same_process=memoryview(same_process),  # type: ignore[arg-type]
             missing=MISSING,
             default_ttl=DEFAULT,

@@ -1,12 +1,16 @@
-/* Reads MessagePack without extensions. The bytes may come from anywhere, so each length is checked before its use. */
-#include "plain.h"
+/* Reads values. The bytes may come from anywhere, so each length is checked before its use. */
+#include "format.h"
 
-#define LONGEST_NAME 32
+#define LONGEST_NAME 64
 
 typedef struct {
-    Plain *plain;
+    Format *format;
     const uint8_t *next, *end;
     uint64_t unclaimed; /* each element takes a byte, so all containers together cannot have more than these */
+    bool is_rich;
+    const char *text_errors;
+    PyObject *data_only; /* the value of that variable, once an object has come */
+    Zone zone;
 } Input;
 
 static PyObject *read_value(Input *input, int depth, bool is_key);
@@ -29,27 +33,24 @@ static bool read_number(Input *input, int size, uint64_t *number)
     return bytes != NULL;
 }
 
-static PyObject *new_text(const char *bytes, Py_ssize_t length)
+static PyObject *new_text(const Input *input, const char *bytes, Py_ssize_t length)
 {
-    PyObject *text = PyUnicode_DecodeUTF8(bytes, length, NULL);
-    if (text == NULL && PyErr_ExceptionMatches(PyExc_UnicodeDecodeError))
-        PyErr_Clear();
-    return text;
+    return PyUnicode_DecodeUTF8(bytes, length, input->text_errors);
 }
 
 static PyObject *read_text(Input *input, uint64_t length, bool is_key)
 {
     const char *bytes = take(input, length);
     if (bytes == NULL || !is_key || length > LONGEST_NAME)
-        return bytes != NULL ? new_text(bytes, length) : NULL;
+        return bytes != NULL ? new_text(input, bytes, length) : NULL;
     uint32_t hash = 0;
     for (uint64_t i = 0; i < length; i++)
         hash = hash * 31 + (uint8_t)bytes[i];
-    PyObject **name = &input->plain->names[hash % PLAIN_NAMES];
+    PyObject **name = &input->format->names[hash % NAMES];
     if (*name != NULL && PyUnicode_GET_LENGTH(*name) == (Py_ssize_t)length
         && memcmp(PyUnicode_DATA(*name), bytes, length) == 0)
         return Py_NewRef(*name);
-    PyObject *text = new_text(bytes, length);
+    PyObject *text = new_text(input, bytes, length);
     if (text != NULL && PyUnicode_IS_ASCII(text))
         Py_XSETREF(*name, Py_NewRef(text));
     return text;
@@ -57,10 +58,34 @@ static PyObject *read_text(Input *input, uint64_t length, bool is_key)
 
 static bool claim(Input *input, uint64_t count, int depth)
 {
-    if (depth >= PLAIN_DEPTH || count > input->unclaimed)
+    if (depth >= DEEPEST || count > input->unclaimed)
         return false;
     input->unclaimed -= count;
     return true;
+}
+
+/* The container or object that an array of `items` and a mark stands for. */
+static PyObject *build(Input *input, int mark, PyObject *items)
+{
+    if (mark == TUPLE_MARK)
+        return PyList_AsTuple(items);
+    if (mark == SET_MARK || mark == FROZENSET_MARK)
+        return mark == SET_MARK ? PySet_New(items) : PyFrozenSet_New(items);
+    if (input->data_only == NULL && PyContextVar_Get(input->format->data_only, NULL, &input->data_only) < 0)
+        return NULL;
+    PyObject *object = input->data_only == Py_False && PyList_GET_SIZE(items) == 2
+                           ? object_build(input->format, PyList_GET_ITEM(items, 0), PyList_GET_ITEM(items, 1))
+                           : NULL;
+    return object != NULL || PyErr_Occurred() ? object : call_reader(input->format, mark, items);
+}
+
+/* Skip the mark that comes next, and return it. 0 if something else comes. */
+static int take_mark(Input *input)
+{
+    const uint8_t *next = input->next;
+    bool is_mark = input->is_rich && input->end - next >= 3 && next[0] == 0xc7 && next[1] == 0 && next[2] >= TUPLE_MARK
+                   && next[2] <= LIKE_MARK;
+    return is_mark ? take(input, 3)[2] : 0;
 }
 
 static PyObject *read_list(Input *input, uint64_t count, int depth)
@@ -69,23 +94,33 @@ static PyObject *read_list(Input *input, uint64_t count, int depth)
     if (list == NULL)
         return NULL;
     PyObject_GC_UnTrack(list); /* until it is full, `gc.get_objects()` in a finalizer must not find it */
-    for (uint64_t i = 0; i < count; i++) {
-        PyObject *item = read_value(input, depth + 1, false);
+    int mark = 0;
+    for (uint64_t i = 0; i < count && (i + 1 < count || !(mark = take_mark(input))); i++) {
+        PyObject *item = read_value(input, depth + 1, input->is_rich && count == 3 && i == 0); /* perhaps a class */
         if (item == NULL) {
             Py_DECREF(list);
             return NULL;
         }
         PyList_SET_ITEM(list, i, item);
     }
+    Py_SET_SIZE(list, count - (mark != 0));
     PyObject_GC_Track(list);
+    if (mark != 0)
+        Py_SETREF(list, build(input, mark, list));
     return list;
+}
+
+static PyObject *read_atom(Input *input, uint64_t size)
+{
+    const uint8_t *code = input->is_rich ? (const uint8_t *)take(input, 1 + size) : NULL;
+    return code != NULL && *code > LIKE_MARK ? atom_read(input->format, &input->zone, *code, code + 1, size) : NULL;
 }
 
 static PyObject *read_dict(Input *input, uint64_t count, int depth)
 {
     PyObject *dict = claim(input, count, depth) ? PyDict_New() : NULL;
     for (uint64_t i = 0; dict != NULL && i < count; i++) {
-        PyObject *key = read_value(input, PLAIN_DEPTH, true); /* at that depth, a container is declined */
+        PyObject *key = read_value(input, depth + 1, true);
         PyObject *item = key != NULL ? read_value(input, depth + 1, false) : NULL;
         if (item == NULL || PyDict_SetItem(dict, key, item) < 0)
             Py_CLEAR(dict);
@@ -118,6 +153,8 @@ static PyObject *read_value(Input *input, int depth, bool is_key)
     case 0xc4 ... 0xc6:
         bytes = read_number(input, 1 << (head - 0xc4), &number) ? take(input, number) : NULL;
         return bytes != NULL ? PyBytes_FromStringAndSize(bytes, number) : NULL;
+    case 0xc7 ... 0xc9:
+        return read_number(input, 1 << (head - 0xc7), &number) ? read_atom(input, number) : NULL;
     case 0xcb:
         bytes = take(input, 8);
         return bytes != NULL ? PyFloat_FromDouble(PyFloat_Unpack8(bytes, false)) : NULL;
@@ -128,6 +165,8 @@ static PyObject *read_value(Input *input, int depth, bool is_key)
         uint64_t sign = (uint64_t)1 << (8 * size - 1);
         return read_number(input, size, &number) ? PyLong_FromLongLong((int64_t)((number ^ sign) - sign)) : NULL;
     }
+    case 0xd4 ... 0xd8:
+        return read_atom(input, 1 << (head - 0xd4));
     case 0xd9 ... 0xdb:
         return read_number(input, 1 << (head - 0xd9), &number) ? read_text(input, number, is_key) : NULL;
     case 0xdc ... 0xdd:
@@ -139,17 +178,43 @@ static PyObject *read_value(Input *input, int depth, bool is_key)
     }
 }
 
-PyObject *plain_decode(Plain *plain, PyObject *packed)
+static PyObject *read_whole(Format *format, PyObject *packed)
 {
     const uint8_t *bytes = (const uint8_t *)PyBytes_AS_STRING(packed);
     Py_ssize_t size = PyBytes_GET_SIZE(packed);
-    if (size == 0 || bytes[0] != plain->format)
+    if (size == 0 || (bytes[0] != PLAIN_FORMAT && bytes[0] != RICH_FORMAT))
         return NULL;
-    Input input = {plain, bytes + 1, bytes + size, size};
+    Input input = {format, bytes + 1, bytes + size, size, bytes[0] == RICH_FORMAT, "surrogatepass"};
     PyObject *value = read_value(&input, 0, false);
     if (input.next != input.end)
         Py_CLEAR(value);
+    Py_XDECREF(input.data_only);
+    Py_XDECREF(input.zone.tzinfo);
+    Py_XDECREF(input.zone.bytes);
     return value;
+}
+
+/* An error that the bytes cause is left to Python. One that does not come again is a signal handler's, and is raised. */
+PyObject *format_decode(Format *format, PyObject *packed)
+{
+    PyObject *value = read_whole(format, packed), *type, *error, *trace;
+    if (value != NULL || !PyErr_Occurred() || !PyErr_ExceptionMatches(PyExc_Exception)
+        || PyErr_ExceptionMatches(PyExc_MemoryError))
+        return value;
+    bool is_unreadable = PyErr_ExceptionMatches(format->error);
+    PyErr_Fetch(&type, &error, &trace);
+    value = is_unreadable ? NULL : read_whole(format, packed);
+    if (value != NULL || !(is_unreadable || PyErr_Occurred())) {
+        Py_XDECREF(value);
+        PyErr_Restore(type, error, trace);
+        return NULL;
+    }
+    if (PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_Exception))
+        PyErr_Clear();
+    Py_XDECREF(type);
+    Py_XDECREF(error);
+    Py_XDECREF(trace);
+    return NULL;
 }
 
 /* Skip the next byte if it is `head`. */
@@ -162,7 +227,7 @@ static bool skip(Input *input, uint8_t head)
 static bool read_mark(Input *input, MarkCheck is_valid, void *context)
 {
     uint64_t stamp, origin;
-    PyObject *tag = skip(input, 0x93) ? read_value(input, PLAIN_DEPTH, true) : NULL;
+    PyObject *tag = skip(input, 0x93) ? read_value(input, DEEPEST, true) : NULL;
     bool holds = tag != NULL && PyUnicode_CheckExact(tag) && skip(input, 0xcf) && read_number(input, 8, &stamp)
                  && skip(input, 0xcf) && read_number(input, 8, &origin) && is_valid(context, tag, stamp, origin);
     Py_XDECREF(tag);
@@ -170,19 +235,21 @@ static bool read_mark(Input *input, MarkCheck is_valid, void *context)
 }
 
 /* After the format: [value, whether it is packed, [mark, ...]]. */
-PyObject *plain_decode_tagged(Plain *plain, PyObject *envelope, MarkCheck is_valid, void *context)
+PyObject *format_decode_tagged(Format *format, PyObject *envelope, MarkCheck is_valid, void *context)
 {
     const uint8_t *bytes = (const uint8_t *)PyBytes_AS_STRING(envelope);
-    Input input = {plain, bytes, bytes + PyBytes_GET_SIZE(envelope), 0};
-    PyObject *value = take(&input, 1) && skip(&input, 0x93) ? read_value(&input, PLAIN_DEPTH, false) : NULL;
+    Input input = {format, bytes, bytes + PyBytes_GET_SIZE(envelope), 0};
+    PyObject *value = take(&input, 1) && skip(&input, 0x93) ? read_value(&input, DEEPEST, false) : NULL;
     uint64_t head;
     bool is_packed = value != NULL && PyBytes_CheckExact(value) && skip(&input, 0xc3);
     bool holds = value != NULL && (is_packed || skip(&input, 0xc2)) && read_number(&input, 1, &head) && head >> 4 == 9;
     for (uint64_t i = 0; holds && i < (head & 0x0f); i++)
         holds = read_mark(&input, is_valid, context);
+    if (!holds && PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_UnicodeDecodeError))
+        PyErr_Clear();
     if (!holds || input.next != input.end)
         Py_CLEAR(value);
     else if (is_packed)
-        Py_SETREF(value, plain_decode(plain, value));
+        Py_SETREF(value, format_decode(format, value));
     return value;
 }

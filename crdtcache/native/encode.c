@@ -1,13 +1,43 @@
-/* Writes small containers of exactly the built-in types, in the shortest form, as the msgpack package does. */
-#include "plain.h"
+/* Writes values in the shortest form, as the msgpack package does. */
+#include "format.h"
 
-#define MOST_BYTES 8192 /* for larger values, the cost of calling msgpack does not matter */
+#define FIRST_BYTES 4096 /* on the stack */
 
-typedef struct { uint8_t *next, *end; } Output;
+typedef struct {
+    Format *format;
+    uint8_t *start, *next, *end, *heap;
+    Py_ssize_t limit;
+    bool *keeps_classes;
+    Zone zone;
+} Output;
 
-static bool write_number(Output *output, uint8_t head, uint64_t number, int size)
+static bool write_value(Output *output, PyObject *value, int depth, bool may_substitute);
+
+static bool grow(Output *output, Py_ssize_t size)
 {
-    if (output->end - output->next <= size)
+    Py_ssize_t used = output->next - output->start;
+    if (size > output->limit - used)
+        return false;
+    Py_ssize_t room = used + size + Py_MIN(used, output->limit - used - size);
+    uint8_t *heap = PyMem_Realloc(output->heap, room);
+    if (heap == NULL)
+        return PyErr_NoMemory();
+    if (output->heap == NULL)
+        memcpy(heap, output->start, used);
+    output->start = output->heap = heap;
+    output->next = heap + used;
+    output->end = heap + room;
+    return true;
+}
+
+static inline bool reserve(Output *output, Py_ssize_t size)
+{
+    return output->end - output->next >= size || grow(output, size);
+}
+
+static inline bool write_number(Output *output, uint8_t head, uint64_t number, int size)
+{
+    if (!reserve(output, 1 + size))
         return false;
     *output->next++ = head;
     while (size--)
@@ -22,31 +52,21 @@ static bool write_sized(Output *output, uint8_t head, uint64_t number, uint64_t 
     return write_number(output, head + form, number, 1 << form);
 }
 
-static bool write_bytes(Output *output, const char *bytes, Py_ssize_t size)
+static bool write_bytes(Output *output, const void *bytes, Py_ssize_t size)
 {
-    if (output->end - output->next < size)
+    if (!reserve(output, size))
         return false;
     memcpy(output->next, bytes, size);
     output->next += size;
     return true;
 }
 
-static bool write_int(Output *output, PyObject *value)
-{
-    int overflow;
-    int64_t number = PyLong_AsLongLongAndOverflow(value, &overflow);
-    if (overflow)
-        return false;
-    if (-32 <= number && number <= INT8_MAX)
-        return write_number(output, (uint8_t)number, 0, 0);
-    return number > 0 ? write_sized(output, 0xcc, number, number)
-                      : write_sized(output, 0xd0, number, ~(uint64_t)number << 1);
-}
-
 static bool write_text(Output *output, PyObject *text)
 {
-    Py_ssize_t size;
-    const char *bytes = PyUnicode_GET_LENGTH(text) < MOST_BYTES ? PyUnicode_AsUTF8AndSize(text, &size) : NULL;
+    Py_ssize_t size = PyUnicode_GET_LENGTH(text);
+    if (size > output->limit)
+        return false;
+    const char *bytes = PyUnicode_IS_ASCII(text) ? PyUnicode_DATA(text) : PyUnicode_AsUTF8AndSize(text, &size);
     if (bytes == NULL) {
         PyErr_Clear(); /* a lone surrogate */
         return false;
@@ -59,16 +79,142 @@ static bool write_count(Output *output, uint8_t short_head, uint8_t head, Py_ssi
 {
     if (count < 16)
         return write_number(output, short_head | count, 0, 0);
-    return count < MOST_BYTES && write_number(output, head, count, 2);
+    return count <= UINT16_MAX ? write_number(output, head, count, 2) : write_number(output, head + 1, count, 4);
 }
 
-/* No Python code runs until this has failed, so the containers cannot change meanwhile. */
-static bool write_value(Output *output, PyObject *value, int depth)
+static bool write_extension(Output *output, int code, const void *payload, Py_ssize_t size)
+{
+    int form = size == 1 ? 0xd4 : size == 2 ? 0xd5 : size == 4 ? 0xd6 : size == 8 ? 0xd7 : size == 16 ? 0xd8 : 0;
+    bool has_head = form ? write_number(output, form, 0, 0) : write_sized(output, 0xc7, size, size);
+    output->start[0] = RICH_FORMAT;
+    return has_head && write_number(output, code, 0, 0) && write_bytes(output, payload, size);
+}
+
+/* Python code may run meanwhile and change the container, so it cannot be trusted to keep `part` alive. */
+static bool write_part(Output *output, PyObject *part, int depth)
+{
+    Py_INCREF(part);
+    bool is_written = write_value(output, part, depth + 1, true);
+    Py_DECREF(part);
+    return is_written;
+}
+
+/* A list or tuple, and after its items the `mark`, if that is not 0. */
+static bool write_array(Output *output, PyObject *items, int mark, int depth)
+{
+    Py_ssize_t count = Py_SIZE(items);
+    bool fits = write_count(output, 0x90, 0xdc, count + (mark != 0));
+    for (Py_ssize_t i = 0; fits && i < count; i++)
+        fits = Py_SIZE(items) == count && write_part(output, PySequence_Fast_GET_ITEM(items, i), depth);
+    return fits && (mark == 0 || write_extension(output, mark, "", 0));
+}
+
+static bool write_dict(Output *output, PyObject *dict, int depth)
+{
+    PyObject *key, *item;
+    Py_ssize_t count = PyDict_GET_SIZE(dict), written = 0;
+    bool fits = write_count(output, 0x80, 0xde, count);
+    for (Py_ssize_t place = 0; fits && PyDict_Next(dict, &place, &key, &item); written++) {
+        Py_INCREF(item);
+        fits = write_part(output, key, depth) && write_part(output, item, depth);
+        Py_DECREF(item);
+    }
+    return fits && written == count;
+}
+
+/* The items in the order of `_write_set`. It declines if they must be encoded to be sorted. */
+static PyObject *sorted_items(PyObject *set)
+{
+    PyObject *items = PySequence_List(set);
+    if (items == NULL || PyList_GET_SIZE(items) < 2)
+        return items;
+    PyTypeObject *type = Py_TYPE(PyList_GET_ITEM(items, 0));
+    bool is_uniform = type == &PyUnicode_Type || type == &PyLong_Type || type == &PyBytes_Type;
+    for (Py_ssize_t i = 1; is_uniform && i < PyList_GET_SIZE(items); i++)
+        is_uniform = Py_IS_TYPE(PyList_GET_ITEM(items, i), type);
+    if (!is_uniform || PyList_Sort(items) < 0)
+        Py_CLEAR(items);
+    return items;
+}
+
+/* What `substitute` gives for `value`: (object, whether the format is rich, whether the class is kept). */
+static bool write_substitute(Output *output, PyObject *value, int depth)
+{
+    Format *format = output->format;
+    PyObject *answer = PyObject_CallFunction(format->substitute, "On", value, output->limit), *other;
+    int is_rich, keeps_class;
+    bool fits = answer != NULL && PyArg_ParseTuple(answer, "Opp", &other, &is_rich, &keeps_class);
+    if (fits && is_rich)
+        output->start[0] = RICH_FORMAT;
+    if (fits && !keeps_class)
+        *output->keeps_classes = false;
+    fits = fits && write_value(output, other, depth, false);
+    Py_XDECREF(answer);
+    return fits;
+}
+
+/* A value of a type that MessagePack lacks. */
+static bool write_rich(Output *output, PyObject *value, int depth, bool may_substitute)
+{
+    uint8_t payload[LONGEST_ATOM];
+    Py_ssize_t size;
+    int code = atom_write(output->format, &output->zone, value, payload, &size);
+    if (code != 0)
+        return code > 0 && write_extension(output, code, payload, size);
+    if (depth >= DEEPEST)
+        return false;
+    if (PyTuple_CheckExact(value))
+        return write_array(output, value, TUPLE_MARK, depth);
+    bool is_set = PyAnySet_CheckExact(value), fits;
+    PyObject *name = NULL, *parts = is_set ? sorted_items(value) : object_state(output->format, value, &name, &code);
+    if (parts == NULL)
+        return !PyErr_Occurred() && may_substitute && output->keeps_classes && write_substitute(output, value, depth);
+    if (is_set)
+        fits = write_array(output, parts, PySet_CheckExact(value) ? SET_MARK : FROZENSET_MARK, depth);
+    else
+        fits = write_number(output, 0x93, 0, 0) && write_part(output, name, depth) && write_part(output, parts, depth)
+               && write_extension(output, code, "", 0);
+    Py_XDECREF(name);
+    Py_DECREF(parts);
+    return fits;
+}
+
+/* An `ExtType`, which a substitute contains. One of the application does not make the format rich. */
+static bool write_given_extension(Output *output, PyObject *extension)
+{
+    unsigned char code;
+    PyObject *payload;
+    uint8_t form = output->start[0];
+    if (output->keeps_classes == NULL || !PyArg_ParseTuple(extension, "bS", &code, &payload))
+        return false;
+    bool fits = write_extension(output, code, PyBytes_AS_STRING(payload), PyBytes_GET_SIZE(payload));
+    output->start[0] = form;
+    return fits;
+}
+
+static bool write_int(Output *output, PyObject *value, int depth, bool may_substitute)
+{
+    int overflow;
+    int64_t number = PyLong_AsLongLongAndOverflow(value, &overflow);
+    if (overflow) {
+        uint64_t large = PyLong_AsUnsignedLongLong(value);
+        if (!PyErr_Occurred())
+            return write_number(output, 0xcf, large, 8);
+        PyErr_Clear();
+        return write_rich(output, value, depth, may_substitute);
+    }
+    if (-32 <= number && number <= INT8_MAX)
+        return write_number(output, (uint8_t)number, 0, 0);
+    return number > 0 ? write_sized(output, 0xcc, number, number)
+                      : write_sized(output, 0xd0, number, ~(uint64_t)number << 1);
+}
+
+static bool write_value(Output *output, PyObject *value, int depth, bool may_substitute)
 {
     if (PyUnicode_CheckExact(value))
         return write_text(output, value);
     if (PyLong_CheckExact(value))
-        return write_int(output, value);
+        return write_int(output, value, depth, may_substitute);
     if (value == Py_None || PyBool_Check(value))
         return write_number(output, value == Py_None ? 0xc0 : value == Py_False ? 0xc2 : 0xc3, 0, 0);
     if (PyFloat_CheckExact(value)) {
@@ -79,30 +225,27 @@ static bool write_value(Output *output, PyObject *value, int depth)
         Py_ssize_t size = PyBytes_GET_SIZE(value);
         return write_sized(output, 0xc4, size, size) && write_bytes(output, PyBytes_AS_STRING(value), size);
     }
-    if (PyList_CheckExact(value) && depth < PLAIN_DEPTH) {
-        bool fits = write_count(output, 0x90, 0xdc, PyList_GET_SIZE(value));
-        for (Py_ssize_t i = 0; fits && i < PyList_GET_SIZE(value); i++)
-            fits = write_value(output, PyList_GET_ITEM(value, i), depth + 1);
-        return fits;
-    }
-    if (PyDict_CheckExact(value) && depth < PLAIN_DEPTH) {
-        PyObject *key, *item;
-        bool fits = write_count(output, 0x80, 0xde, PyDict_GET_SIZE(value));
-        for (Py_ssize_t place = 0; fits && PyDict_Next(value, &place, &key, &item);)
-            fits = write_value(output, key, depth + 1) && write_value(output, item, depth + 1);
-        return fits;
-    }
-    return false;
+    if (PyList_CheckExact(value))
+        return depth < DEEPEST && write_array(output, value, 0, depth);
+    if (PyDict_CheckExact(value))
+        return depth < DEEPEST && write_dict(output, value, depth);
+    if (Py_IS_TYPE(value, output->format->extension))
+        return write_given_extension(output, value);
+    return write_rich(output, value, depth, may_substitute);
 }
 
-PyObject *plain_encode(Plain *plain, PyObject *value, Py_ssize_t limit)
+PyObject *format_encode(Format *format, PyObject *value, Py_ssize_t limit, bool *keeps_classes)
 {
-    uint8_t bytes[MOST_BYTES];
-    Output output = {bytes, bytes + Py_MAX(0, Py_MIN(limit, MOST_BYTES))};
-    if (!write_number(&output, plain->format, 0, 0) || !write_value(&output, value, 0))
-        return NULL;
-    PyObject *content = PyBytes_FromStringAndSize((const char *)bytes, output.next - bytes);
-    PyObject *packed = content != NULL ? PyObject_CallOneArg((PyObject *)plain->packed, content) : NULL;
-    Py_XDECREF(content);
+    uint8_t first[FIRST_BYTES];
+    limit = Py_MAX(0, Py_MIN(limit, INT32_MAX)); /* MessagePack has no longer forms */
+    Output output = {format, first, first, first + Py_MIN(limit, FIRST_BYTES), NULL, limit, keeps_classes};
+    PyObject *packed = NULL;
+    if (write_number(&output, PLAIN_FORMAT, 0, 0) && write_value(&output, value, 0, true))
+        packed = PyBytes_FromStringAndSize((const char *)output.start, output.next - output.start);
+    PyMem_Free(output.heap);
+    Py_XDECREF(output.zone.tzinfo);
+    Py_XDECREF(output.zone.bytes);
+    if (packed != NULL)
+        Py_SETREF(packed, PyObject_CallOneArg((PyObject *)format->packed, packed));
     return packed;
 }

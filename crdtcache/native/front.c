@@ -77,14 +77,14 @@ bool front_takes_key(const Front *front, PyObject *key)
 
 static PyObject *front_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
-    static char *names[] = {"lock", "plain", "same_process", "missing", "default_ttl", "version", "look", "open",
+    static char *names[] = {"lock", "format", "same_process", "missing", "default_ttl", "version", "look", "open",
                             "as_key", "span_of", "begin", "make_room", "longest_key", "largest_value",
                             "default_span", "jitter", "tagged", "has_system_clock", "patience", NULL};
     PyObject *given[GIVEN], *time = PyImport_ImportModule("time");
     Front *front = time != NULL ? (Front *)type->tp_alloc(type, 0) : NULL;
     bool is_made = front != NULL && PyArg_ParseTupleAndKeywords(
-        arguments, keywords, "O!O!O!OOO!OOOOOOLLLdbpi:Front", names, &LockType, &given[LOCK], &PlainType,
-        &given[PLAIN], &PyMemoryView_Type, &given[SAME_PROCESS], &given[MISSING], &given[DEFAULT_TTL], &PyType_Type,
+        arguments, keywords, "O!O!O!OOO!OOOOOOLLLdbpi:Front", names, &LockType, &given[LOCK], &FormatType,
+        &given[FORMAT], &PyMemoryView_Type, &given[SAME_PROCESS], &given[MISSING], &given[DEFAULT_TTL], &PyType_Type,
         &given[VERSION], &given[LOOK], &given[OPEN], &given[AS_KEY], &given[SPAN_OF], &given[BEGIN],
         &given[MAKE_ROOM], &front->longest_key, &front->largest_value, &front->default_span, &front->jitter,
         &front->tagged, &front->has_system_clock, &front->patience);

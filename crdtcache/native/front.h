@@ -6,7 +6,7 @@
 #define CRDTCACHE_FRONT_H
 
 #include "parts.h"
-#include "plain.h"
+#include "format.h"
 #include <structmember.h>
 
 typedef struct {
@@ -37,7 +37,7 @@ typedef struct {
 } Terms;
 
 /* The first ones are the arguments of `Front`, and are described where Python passes them. */
-enum { LOCK, PLAIN, SAME_PROCESS, MISSING, DEFAULT_TTL, VERSION, LOOK, OPEN, AS_KEY, SPAN_OF, BEGIN, MAKE_ROOM,
+enum { LOCK, FORMAT, SAME_PROCESS, MISSING, DEFAULT_TTL, VERSION, LOOK, OPEN, AS_KEY, SPAN_OF, BEGIN, MAKE_ROOM,
        GIVEN, TIME_GLOBALS = GIVEN, TIME_NAME, ASLEEP_NAME, TABLE, SPECIAL, HEARD, DRIVER, RANDOM, LAST_TTL, OBJECTS };
 
 typedef struct {
@@ -63,6 +63,7 @@ typedef struct {
 } Front;
 
 #define LOCK_OF(front) ((Lock *)(front)->objects[LOCK])
+#define FORMAT_OF(front) ((Format *)(front)->objects[FORMAT])
 
 extern PyTypeObject LockType, FrontType, ShortcutType, CachedCallType;
 

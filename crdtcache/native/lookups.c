@@ -54,9 +54,9 @@ static unsigned char format_of(PyObject *packed) { return PyBytes_AS_STRING(pack
 /* A fresh copy of what `packed` holds; MISSING if Python finds that it is invalid or unreadable. */
 static PyObject *open_value(Front *front, PyObject *packed, PyObject *key)
 {
-    Plain *plain = (Plain *)front->objects[PLAIN];
-    PyObject *value = format_of(packed) == front->tagged ? plain_decode_tagged(plain, packed, shows_version, front)
-                                                         : plain_decode(plain, packed);
+    Format *format = FORMAT_OF(front);
+    PyObject *value = format_of(packed) == front->tagged ? format_decode_tagged(format, packed, shows_version, front)
+                                                         : format_decode(format, packed);
     if (value != NULL || PyErr_Occurred())
         return value;
     return PyObject_CallFunctionObjArgs(front->objects[OPEN], packed, key, NULL);
@@ -65,7 +65,7 @@ static PyObject *open_value(Front *front, PyObject *packed, PyObject *key)
 PyObject *front_get(Front *front, PyObject *key)
 {
     PyObject *value = front->is_sampling ? NULL : find_value(front, key, true);
-    if (value != NULL && Py_IS_TYPE(value, ((Plain *)front->objects[PLAIN])->packed))
+    if (value != NULL && Py_IS_TYPE(value, FORMAT_OF(front)->packed))
         Py_SETREF(value, open_value(front, value, key));
     if (value != NULL)
         ++*(value == front->objects[MISSING] ? &front->misses : &front->hits);
@@ -74,9 +74,9 @@ PyObject *front_get(Front *front, PyObject *key)
 
 PyObject *front_contains(Front *front, PyObject *key)
 {
-    Plain *plain = (Plain *)front->objects[PLAIN];
+    Format *format = FORMAT_OF(front);
     PyObject *value = find_value(front, key, false);
-    if (value != NULL && Py_IS_TYPE(value, plain->packed) && format_of(value) != plain->format)
+    if (value != NULL && Py_IS_TYPE(value, format->packed) && format_of(value) != PLAIN_FORMAT)
         Py_SETREF(value, open_value(front, value, key));
     if (value != NULL)
         Py_SETREF(value, PyBool_FromLong(value != front->objects[MISSING]));

@@ -22,7 +22,7 @@ PyMODINIT_FUNC PyInit__compiled(void)
     PyObject *module = PyModule_Create(&definition);
     if (module == NULL)
         return NULL;
-    if (add_fingerprint(module) < 0 || table_add_types(module) < 0 || PyModule_AddType(module, &PlainType) < 0
+    if (add_fingerprint(module) < 0 || table_add_types(module) < 0 || PyModule_AddType(module, &FormatType) < 0
         || PyModule_AddType(module, &LockType) < 0 || PyModule_AddType(module, &FrontType) < 0
         || PyModule_AddType(module, &ShortcutType) < 0 || PyModule_AddType(module, &CachedCallType) < 0)
         Py_CLEAR(module);

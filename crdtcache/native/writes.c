@@ -67,17 +67,16 @@ static bool is_plain_text(PyObject *text)
     return is_plain;
 }
 
-/* It runs no code of the application. The write may still be declined, and a codec must see each value only once. */
+/* It calls no `encode=`. The write may still be declined, and a codec must see each value only once. */
 static PyObject *stored_form(Front *front, PyObject *value)
 {
-    if (PyDict_CheckExact(value) || PyList_CheckExact(value))
-        return plain_encode((Plain *)front->objects[PLAIN], value, front->largest_value);
+    if (!(PyUnicode_CheckExact(value) || PyBytes_CheckExact(value) || PyLong_CheckExact(value) || value == Py_None
+          || PyBool_Check(value) || PyFloat_CheckExact(value)))
+        return format_encode(FORMAT_OF(front), value, front->largest_value, NULL);
     int overflow = 0;
     if (PyLong_CheckExact(value))
         PyLong_AsLongLongAndOverflow(value, &overflow);
-    bool is_scalar = (PyUnicode_CheckExact(value) && is_plain_text(value)) || PyBytes_CheckExact(value)
-                     || value == Py_None || PyBool_Check(value) || PyFloat_CheckExact(value)
-                     || (PyLong_CheckExact(value) && !overflow);
+    bool is_scalar = PyUnicode_CheckExact(value) ? is_plain_text(value) : !overflow;
     return is_scalar && weight(value) <= front->largest_value ? Py_NewRef(value) : NULL;
 }
 

@@ -22,9 +22,11 @@ from __future__ import annotations
 
 import functools
 import inspect
+import uuid
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
 
@@ -33,17 +35,18 @@ import msgpack
 from crdtcache.core.entry import Packed, Value
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.native import compiled, extension
-from crdtcache.values.registry import BUILT_IN, WRITERS, home, read_like, read_named, writer_of
+from crdtcache.values.registry import BUILT_IN, WRITERS, for_extension, home, read_like, read_named, writer_of
 from crdtcache.values.sizes import CONTAINERS, least_size, room_after
 from crdtcache.values.subclasses import plain_writer
-from crdtcache.values.value_types import ATOM_READERS
+from crdtcache.values.value_types import ATOM_READERS, zone_bytes
 
-__all__ = ["HALVES", "PLAIN", "decode", "encode", "native", "pack_container", "size"]
+__all__ = ["HALVES", "PLAIN", "NoEncoding", "decode", "encode", "explained", "native", "pack", "size"]
 
 PLAIN, RICH = 1, 2
 
-native: Final = compiled.Plain(Packed, PLAIN) if extension is not None else None
-"""The plain format in C. It returns NotImplemented for all that is unusual, which includes each error."""
+
+class NoEncoding(TypeError):
+    """A part of a value is of a class that has no encoding. `encode` finds that part, and raises `EncodeError`."""
 
 
 def encode(value: object, limit: int | None = None) -> Value:
@@ -52,10 +55,21 @@ def encode(value: object, limit: int | None = None) -> Value:
     `limit`: bytes of content, None for no limit. Raises `EncodeError` for a value that has no encoding, and names the
     place inside it. Raises `ValueTooLarge` above the limit. Both are the caller's fault.
     """
+    try:
+        return pack(value, limit)[0]
+    except NoEncoding as error:
+        raise explained(value, error) from error
+
+
+def pack(value: object, limit: int | None) -> tuple[Value, bool]:
+    """The result of `encode`, and whether each part of `value` comes back as an object of its own class.
+
+    It may raise `NoEncoding` in place of `EncodeError`, because a caller that pickles such values needs no explanation.
+    """
     kind = type(value)
     stored: Any = value
     if kind is dict or kind is list:
-        return pack_container(value, limit)[0]
+        return _pack_container(value, limit)
     elif kind is str:
         if limit is not None and len(stored) > limit:
             raise ValueTooLarge.of_value(len(stored), limit, at_least=not stored.isascii())
@@ -67,22 +81,24 @@ def encode(value: object, limit: int | None = None) -> Value:
         if length > _LONG_TEXT and not stored.isascii():
             stored = _packed(value)  # peers fetch it in parts, and a str can be cut only if each character is a byte
     elif kind in _UNLIMITED or (kind is int and _INT_LOW <= stored <= _INT_HIGH):
-        return stored  # type: ignore[no-any-return]
+        return stored, True
     elif kind is bytes:
         length = len(stored)
     elif writer_of(kind) is not None:
-        return _packed(value, limit)
+        return _pack_container(value, limit)
     elif (kind is bytearray or kind is memoryview) and limit is not None and len(stored) > limit:
         raise ValueTooLarge.of_value(memoryview(stored).nbytes, limit)
     else:
         try:
             plain = _plain(value)
+        except NoEncoding:
+            raise
         except Exception as error:
-            raise _explained(value, error) from error
-        return encode(plain, limit)
+            raise explained(value, error) from error
+        return pack(plain, limit)[0], False
     if limit is not None and length > limit:
         raise ValueTooLarge.of_value(length, limit)
-    return stored  # type: ignore[no-any-return]
+    return stored, True
 
 
 def decode(value: Packed) -> object:
@@ -91,8 +107,8 @@ def decode(value: Packed) -> object:
     Raises `EncodeError` for bytes that this process cannot read: they are damaged, a later release wrote them, or they
     hold an object of a class that is not registered here. Memory stays below some 80 times the length of `value`.
     """
-    if native is not None and (plain := native.decode(value)) is not NotImplemented:
-        return plain
+    if native is not None and (found := native.decode(value)) is not NotImplemented:
+        return found
     if not value:
         raise EncodeError("a packed value of 0 bytes: at least the format byte was expected")
     body = value[1:]
@@ -136,31 +152,47 @@ class _NoRoom(Exception):
     """The estimated size of the value that is being packed has passed its limit."""
 
 
-class _Packer:
-    """Packs one value at a time.
+def _substitute(part: Any, limit: int | None = None) -> tuple[object, bool, bool]:
+    """The object to pack in place of `part`, of which MessagePack does not know the type.
 
-    `rich`: whether this one needed something that MessagePack lacks. `plain`: no part was converted at all. `room`: the
-    estimated bytes that are left of its limit; None if nothing is estimated.
+    Also whether that needs the rich format, and whether `part` comes back as an object of its own class.
     """
+    kind = type(part)
+    if limit is not None and kind in CONTAINERS and room_after(part, limit) < 0:
+        raise _NoRoom  # to sort the items of a set, all of them are packed
+    write = writer_of(kind)
+    if write is not None:
+        return write(part), True, kind in WRITERS or not isinstance(part, tuple)  # other named tuples are imitated
+    if kind is msgpack.Timestamp:  # only the extension asks for it. It declines the answer.
+        return part, False, True
+    if kind is bytearray or kind is memoryview:  # the msgpack package writes them as bytes without asking
+        return bytes(part), False, True
+    part = _plain(part)
+    write = None if type(part) is int and _INT_LOW <= part <= _INT_HIGH else WRITERS.get(type(part))
+    return (part, False, False) if write is None else (write(part), True, False)
 
-    __slots__ = ("pack", "plain", "rich", "room")
+
+class _Packer:
+    """Packs one value at a time."""
+
+    __slots__ = ("keeps_classes", "pack", "rich", "room")
 
     def __init__(self, errors: str | None = None) -> None:
-        self.rich, self.plain = False, True
+        #: Whether the value needed something that MessagePack lacks.
+        self.rich = False
+        #: Whether each part of it comes back as an object of its own class.
+        self.keeps_classes = True
+        #: The estimated bytes that are left of its limit; None if nothing is estimated.
         self.room: int | None = None
         packer = msgpack.Packer(strict_types=True, default=self.instead, unicode_errors=errors)
         self.pack: Callable[[object], bytes] = packer.pack
 
     def instead(self, part: Any) -> object:
-        """The object to pack in place of `part`, of which MessagePack does not know the type."""
-        kind, self.plain = type(part), False
-        write = writer_of(kind)
-        if write is None:
-            part = _plain(part)
-            write = None if type(part) is int and _INT_LOW <= part <= _INT_HIGH else WRITERS.get(type(part))
-        if write is not None:
-            self.rich = True
-            part = write(part)
+        """The substitute of `part`."""
+        kind = type(part)
+        part, is_rich, keeps_class = _substitute(part)
+        self.rich |= is_rich
+        self.keeps_classes &= keeps_class
         if type(part) is not msgpack.ExtType and kind not in CONTAINERS and self.room is not None:
             self.room = room_after(part if type(part) is list else (part,), self.room)  # the first estimate missed it
             if self.room < 0:
@@ -177,46 +209,49 @@ HALVES: Final = "surrogatepass"
 """Text may hold half an emoji, as from JSON that was cut, or the name of a file. Packing it takes twice as long."""
 
 
-def _packed(value: object, limit: int | None = None) -> Packed:
-    return pack_container(value, limit)[0]
+def _packed(value: object) -> Packed:
+    return _pack_container(value, None)[0]
 
 
-def pack_container(value: object, limit: int | None) -> tuple[Packed, bool]:
-    """As `encode` for a dict or list, and whether it certainly has only parts of MessagePack's own types.
+def _pack_container(value: object, limit: int | None) -> tuple[Packed, bool]:
+    """As `pack`, for a value that becomes a `Packed`. One that needs a second look goes to `_packed_with_care`."""
+    try:
+        packed = native.encode(value, limit) if native is not None else NotImplemented
+        return _pack_in_python(value, limit) if packed is NotImplemented else packed
+    except (NoEncoding, ValueTooLarge):
+        raise
+    except Exception as error:  # noqa: BLE001 - the next attempt raises it again
+        failure = error
+    is_expected = isinstance(failure, (_NoRoom, UnicodeEncodeError)) or "recursion" in str(failure)
+    if is_expected:
+        failure.__traceback__ = None  # it holds the packer, with its buffer
+    careful = _packed_with_care(value, limit)
+    if not is_expected:
+        raise failure  # the value is not its cause: a signal handler has raised it
+    return careful
 
-    This is the usual way, which is fast. It leaves each value that needs a second look to `_packed_with_care`.
-    """
-    if native is not None and (plain := native.encode(value, limit)) is not NotImplemented:
-        return plain, True
+
+def _pack_in_python(value: object, limit: int | None) -> tuple[Packed, bool]:
     try:
         packer = _packers.pop()
     except IndexError:
         packer = _Packer()
-    try:
-        room = packer.room = room_after(value, limit) if limit is not None and type(value) in CONTAINERS else limit
-        if room is not None and room < 0:
-            raise _NoRoom  # noqa: TRY301 - as the packer does when it meets an object
-        # The packer takes one level more than the unpacker. This list takes that level, and brings the format byte.
-        body = packer.pack([PLAIN, value])
-    except Exception as error:  # noqa: BLE001 - the next attempt raises it again
-        failure = error
-    else:
-        length = len(body) - 1
-        if limit is not None and length > limit:
-            raise ValueTooLarge.of_value(length, limit)
-        packed = Packed(b"\x02" + body[2:] if packer.rich else body[1:]), packer.plain
-        if length <= _KEEP_BYTES:
-            packer.rich, packer.plain = False, True
-            _packers.append(packer)
-        return packed
-    del packer  # with its buffer
-    stored = _packed_with_care(value, limit)
-    if not isinstance(failure, (_NoRoom, UnicodeEncodeError)) and "recursion" not in str(failure):
-        raise failure  # the value is not its cause: a signal handler has raised it
-    return stored, False
+    room = packer.room = room_after(value, limit) if limit is not None and type(value) in CONTAINERS else limit
+    if room is not None and room < 0:
+        raise _NoRoom
+    # The packer takes one level more than the unpacker. This list takes that level, and brings the format byte.
+    body = packer.pack([PLAIN, value])
+    length = len(body) - 1
+    if limit is not None and length > limit:
+        raise ValueTooLarge.of_value(length, limit)
+    packed = Packed(b"\x02" + body[2:] if packer.rich else body[1:]), packer.keeps_classes
+    if length <= _KEEP_BYTES:
+        packer.rich, packer.keeps_classes = False, True
+        _packers.append(packer)
+    return packed
 
 
-def _packed_with_care(value: object, limit: int | None) -> Packed:
+def _packed_with_care(value: object, limit: int | None) -> tuple[Packed, bool]:
     """For a value that may be too large or too deep, may hold half an emoji, or may have no encoding."""
     packer = _Packer(HALVES)
     try:
@@ -225,24 +260,24 @@ def _packed_with_care(value: object, limit: int | None) -> Packed:
     except Exception as error:
         if _failure(value, _Packer(HALVES)) is None:  # a signal handler has raised it
             raise
-        raise _explained(value, error) from error
+        raise explained(value, error) from error
     if limit is not None and max(least, len(body)) >= limit:
         raise ValueTooLarge.of_value(max(least, len(body)) + 1, limit, at_least=not body)
     try:
         _check_claims(body)
     except msgpack.StackError:
         raise EncodeError("value nests too deep for MessagePack, or contains itself") from None
-    return Packed(bytes((RICH if packer.rich else PLAIN,)) + body)
+    return Packed(bytes((RICH if packer.rich else PLAIN,)) + body), packer.keeps_classes
 
 
 _plain_writer: Final[Callable[[type], Callable[[Any], object] | None]] = functools.lru_cache(512)(plain_writer)
 
 
 def _plain(obj: object) -> object:
-    """The equal object of a built-in type. Raises TypeError if there is none."""
+    """The equal object of a built-in type. Raises `NoEncoding` if there is none."""
     write = _plain_writer(type(obj))
     if write is None:
-        raise TypeError(f"{home(type(obj))} has no encoding")
+        raise NoEncoding(f"{home(type(obj))} has no encoding")
     return write(obj)
 
 
@@ -257,7 +292,7 @@ def _write_set(items: set[Any] | frozenset[Any]) -> list[Any]:
 _DEEPEST: Final = 10  # levels to look into
 
 
-def _explained(value: object, error: Exception) -> EncodeError:
+def explained(value: object, error: Exception) -> EncodeError:
     """The error for the caller, with the way to the innermost part that cannot be encoded."""
     steps: list[object] = []
     packer = _Packer(HALVES)  # one for all parts: a new one costs as much as packing hundreds of them
@@ -288,7 +323,7 @@ def _explained(value: object, error: Exception) -> EncodeError:
 def _failure(part: object, packer: _Packer) -> Exception | None:
     try:
         packer.pack(part)
-    except Exception as error:  # noqa: BLE001 - whatever it is, it is what `_explained` looks for
+    except Exception as error:  # noqa: BLE001 - whatever it is, it is what `explained` looks for
         return error
     return None
 
@@ -385,3 +420,24 @@ _TUPLE_END, _SET_END, _FROZENSET_END = (msgpack.ExtType(code, b"") for code in (
 WRITERS[tuple] = lambda items: [*items, _TUPLE_END]
 WRITERS[set] = lambda items: [*_write_set(items), _SET_END]
 WRITERS[frozenset] = lambda items: [*_write_set(items), _FROZENSET_END]
+
+
+def _in_c() -> compiled.Format:
+    return compiled.Format(
+        packed=Packed,
+        extension=msgpack.ExtType,
+        decimal=Decimal,
+        uuid=uuid.UUID,
+        uuid_int=vars(uuid.UUID)["int"],
+        uuid_is_safe=vars(uuid.UUID)["is_safe"],
+        unknown_safety=uuid.SafeUUID.unknown,
+        error=EncodeError,
+        substitute=_substitute,  # for each part that it cannot write by itself
+        zone_bytes=zone_bytes,
+        readers=ATOM_READERS | {code: mark.build for code, mark in _MARKS.items()},  # for those that it cannot read
+        **for_extension(),
+    )
+
+
+native: Final = _in_c() if extension is not None else None
+"""Both formats in C. Its methods return NotImplemented for a value that is very deep, too large or damaged."""

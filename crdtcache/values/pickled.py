@@ -20,12 +20,10 @@ from contextvars import ContextVar
 from functools import lru_cache
 from typing import Final
 
-import msgpack
-
 from crdtcache.core.entry import Key, Packed, Value, key_bytes
 from crdtcache.errors import EncodeError, ValueTooLarge
-from crdtcache.values.format import HALVES
-from crdtcache.values.registry import WRITERS, home, writer_of
+from crdtcache.values.format import HALVES, NoEncoding, explained, pack
+from crdtcache.values.registry import home
 
 __all__ = ["NO_KEY", "PICKLED", "BadSignature", "Pickles", "Sealed", "in_use", "sealed"]
 
@@ -33,7 +31,6 @@ PICKLED: Final = 4
 
 _BODY: Final = 33  # where the pickle begins
 _PROTOCOL: Final = 5  # not the highest, so that nodes on different versions of Python read each other
-_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class BadSignature(EncodeError):
@@ -69,24 +66,20 @@ class Pickles:
         self._way_out = way_out or "Node(pickle_key=...) allows signed pickles"
 
     def encode(
-        self, safe: Callable[[object, int | None], Value], value: object, limit: int | None, key: Key, *, exact: bool
+        self, codec: Callable[[object, int | None], Value] | None, value: object, limit: int | None, key: Key
     ) -> Value:
-        """The stored form of `value` under `key`: that of `safe` if it can, else a signed pickle.
+        """The stored form of `value` under `key`: that of `codec` if it can, else a signed pickle.
 
-        `exact`: also pickle a value of which a part would lose its class.
+        Without a codec it is the safe format, unless a part of the value would lose its class there.
         """
         try:
-            stored = safe(value, limit)
-        except EncodeError as error:
-            signer = self._signer()
-            if signer is None:
-                raise EncodeError(f"{error}; {self._way_out}") from error.__cause__
-            return _dump(value, limit, key, signer)
-        return self.exactly(stored, value, limit, key) if exact and value.__class__ not in _SCALARS else stored
-
-    def exactly(self, stored: Value, value: object, limit: int | None, key: Key) -> Value:
-        """`stored`, the safe form of `value`; or a signed pickle, if a part of it would lose its class."""
-        if self is not NO_KEY and (signer := self._signer()) and not _keeps_classes(value):
+            stored, keeps_classes = pack(value, limit) if codec is None else (codec(value, limit), True)
+        except (EncodeError, NoEncoding) as failure:
+            if (signer := self._signer()) is not None:
+                return _dump(value, limit, key, signer)
+            error = explained(value, failure) if isinstance(failure, NoEncoding) else failure
+            raise EncodeError(f"{error}; {self._way_out}") from error.__cause__ or failure
+        if not keeps_classes and (signer := self._signer()):
             with suppress(NotPicklable, ValueTooLarge):  # a local class, for example
                 return _dump(value, limit, key, signer)
         return stored
@@ -157,20 +150,3 @@ def _keyed(secret: str | bytes) -> hmac.HMAC:
     """A key of its own, so that nothing else that the application signs with `secret` is valid here."""
     given = secret.encode("utf-8", HALVES) if isinstance(secret, str) else secret
     return hmac.new(hmac.digest(given, b"crdtcache signed pickle", "sha256"), digestmod="sha256")
-
-
-def _keeps_classes(value: object) -> bool:
-    """Whether each part of `value` comes back from the safe format as an object of its own class."""
-    try:
-        msgpack.Packer(strict_types=True, default=_as_written, unicode_errors=HALVES, buf_size=1_024).pack(value)
-    except TypeError:
-        return False
-    return value.__class__ not in (bytearray, memoryview)
-
-
-def _as_written(part: object) -> object:
-    kind = type(part)
-    write = WRITERS.get(kind) if isinstance(part, tuple) else writer_of(kind)  # named tuples are only imitated
-    if write is None:
-        raise TypeError(kind)
-    return write(part)

@@ -17,18 +17,51 @@ import enum
 import functools
 import inspect
 from collections import namedtuple
-from collections.abc import Callable
-from typing import Any, TypeAlias
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.errors import ConfigError
 from crdtcache.values.subclasses import scalar_of
 
-__all__ = ["Codec", "codec_of", "is_record", "named_fields", "similar_tuple"]
+__all__ = ["Codec", "Layout", "codec_of", "is_record", "named_fields", "similar_tuple"]
 
-Codec: TypeAlias = "tuple[Callable[[Any], object], Callable[[Any], Any]]"
 Default: TypeAlias = "Callable[[], object] | None"
 
 _CACHED_HASH = "_attrs_cached_hash"  # of attrs classes; the hash of a text differs from process to process
+_MODEL_SLOTS: Final = ("__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
+_ATTRIBUTES, _MODEL, _NAMED_TUPLE, _ENUMERATION = range(4)
+
+
+class Layout(NamedTuple):
+    """What the extension needs to do the work of a `Codec` by itself (`crdtcache/native/objects.c`)."""
+
+    #: Which of the four kinds of classes this is.
+    shape: int
+    #: The class.
+    kind: type
+    #: The names that a state must have. If one is missing, the codec supplies its default.
+    fields: tuple[str, ...] = ()
+    #: The descriptors of the slots.
+    slots: tuple[object, ...] = ()
+    #: The attributes that are not stored.
+    derived: tuple[str, ...] = ()
+    #: The attributes that begin as None.
+    blank: tuple[str, ...] = ()
+    #: The members of an enum, by their states.
+    members: Mapping[object, object] | None = None
+    #: The states of the members of an enum, by their `id`.
+    states: Mapping[int, object] | None = None
+
+
+class Codec(NamedTuple):
+    """How the objects of one class are stored."""
+
+    #: Returns the state of an object.
+    take_apart: Callable[[Any], Any]
+    #: Returns the object of a state.
+    rebuild: Callable[[Any], Any]
+    #: None if the class overrides something that the two functions call.
+    layout: Layout | None
 
 
 def is_record(kind: type) -> bool:
@@ -66,6 +99,13 @@ def codec_of(kind: type[Any]) -> Codec:
 
 
 def _enum_codec(kind: Any) -> Codec:
+    take_apart, rebuild = _enum_functions(kind)
+    pairs = [(state, member) for member in kind if type(state := take_apart(member)) in (str, int)]
+    members, states = dict(pairs), {id(member): state for state, member in pairs}
+    return Codec(take_apart, rebuild, Layout(_ENUMERATION, kind, members=members, states=states))
+
+
+def _enum_functions(kind: Any) -> tuple[Callable[[Any], object], Callable[[Any], object]]:
     scalar = scalar_of(kind)
     if scalar is not None:  # stored as text or a number, which a process without the class reads, too
         members = {scalar(member): member for member in kind}
@@ -78,7 +118,7 @@ def _enum_codec(kind: Any) -> Codec:
 
         return scalar, member_of
     if issubclass(kind, enum.Flag):
-        return lambda member: member.value, kind
+        return lambda member: member.value, lambda value: kind(value)  # noqa: PLW0108 - a layout belongs to a function
     return lambda member: member.name, lambda name: kind[name]
 
 
@@ -92,7 +132,13 @@ def _named_tuple_codec(kind: Any) -> Codec:
     def rebuild(written: dict[str, object]) -> object:
         return kind._make(written[name] if name in written else kind._field_defaults[name] for name in kind._fields)
 
-    return lambda obj: dict(zip(kind._fields, obj, strict=True)), rebuild
+    is_usual = kind.__iter__ is tuple.__iter__ and _code_of_make(kind) is _code_of_make(Layout)
+    layout = Layout(_NAMED_TUPLE, kind, kind._fields) if is_usual else None
+    return Codec(lambda obj: dict(zip(kind._fields, obj, strict=True)), rebuild, layout)
+
+
+def _code_of_make(kind: type) -> object:
+    return getattr(getattr(kind, "_make", None), "__code__", None)
 
 
 def similar_tuple(name: str, fields: dict[str, object]) -> object:
@@ -152,10 +198,12 @@ def _pydantic_defaults(kind: Any) -> dict[str, Default]:
 
 def _pydantic_codec(kind: Any) -> Codec:
     """A model, with its private attributes, and with the set of its fields that were given."""
-    take_fields, rebuild_fields = _state_codec(kind, _pydantic_defaults(kind))
+    take_fields, rebuild_fields, layout = _state_codec(kind, _pydantic_defaults(kind))
 
     def take_apart(model: Any) -> object:
         fields = take_fields(model)
+        for slot in _MODEL_SLOTS:
+            fields.pop(slot, None)
         given = None if model.__pydantic_fields_set__ == fields.keys() else model.__pydantic_fields_set__
         extra = getattr(model, "__pydantic_extra__", None)
         private = getattr(model, "__pydantic_private__", None)
@@ -170,12 +218,12 @@ def _pydantic_codec(kind: Any) -> Codec:
         object.__setattr__(model, "__pydantic_private__", private)
         return model
 
-    return take_apart, rebuild
+    slots = tuple(inspect.getattr_static(kind, name, None) for name in _MODEL_SLOTS)
+    is_usual = layout is not None and set(layout.slots) == set(slots)  # a `RootModel` has only the first
+    return Codec(take_apart, rebuild, layout._replace(shape=_MODEL, slots=slots) if layout and is_usual else None)
 
 
-def _state_codec(
-    kind: Any, defaults: dict[str, Default]
-) -> tuple[Callable[[Any], dict[str, object]], Callable[[dict[str, object]], Any]]:
+def _state_codec(kind: Any, defaults: dict[str, Default]) -> Codec:
     """The attributes of an object by name. `defaults`: functions that make the value of a field that was not stored."""
     has_dict = kind.__dictoffset__ != 0
     slots = [name for name in dir(kind) if inspect.ismemberdescriptor(inspect.getattr_static(kind, name, None))]
@@ -203,4 +251,18 @@ def _state_codec(
             obj.__dict__.update(state)
         return obj
 
-    return take_apart, rebuild
+    layout = Layout(
+        _ATTRIBUTES,
+        kind,
+        fields=tuple(name for name, default in defaults.items() if default is not None and name != _CACHED_HASH),
+        slots=tuple(inspect.getattr_static(kind, name) for name in slots),
+        derived=tuple(derived),
+        blank=(_CACHED_HASH,) if _CACHED_HASH in defaults else (),
+    )
+    dicts = [vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base)]
+    is_usual = (
+        kind.__getattribute__ is object.__getattribute__
+        and all(map(inspect.isgetsetdescriptor, dicts))
+        and slots == [getattr(slot, "__name__", None) for slot in layout.slots]
+    )
+    return Codec(take_apart, rebuild, layout if is_usual else None)

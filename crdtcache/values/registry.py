@@ -24,13 +24,14 @@ from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.hints import Hints
 from crdtcache.values.libraries import is_mapped, reader_named, writer_for
-from crdtcache.values.records import codec_of, is_record, named_fields, similar_tuple
+from crdtcache.values.records import Layout, codec_of, is_record, named_fields, similar_tuple
 from crdtcache.values.subclasses import adds, plain_writer, scalar_of
 from crdtcache.values.value_types import ATOM_WRITERS, write_path
 
 __all__ = [
     "BUILT_IN",
     "WRITERS",
+    "for_extension",
     "home",
     "read_data",
     "read_like",
@@ -51,6 +52,7 @@ BUILT_IN: Final[set[type]] = {
 }
 
 _named: Final[dict[str, tuple[type, Callable[[Any], Any]]]] = {}  # the class, and what makes an object of it
+_layouts: Final[dict[object, tuple[str, int, Layout]]] = {}  # a class's name, mark and layout, by each of its functions
 
 # Text that templates do not escape. It must come back as such, and as plain text where its library is not in use.
 _MARKUP: Final = ("markupsafe.Markup", "django.utils.safestring.SafeString")
@@ -94,14 +96,14 @@ def register(
     name = name or kind.__qualname__
     if kind in BUILT_IN:
         raise ConfigError(f"{kind.__name__} is built in and needs no register()")
-    end = _NAMED_END
+    end, layout = _NAMED_END, None
     if encode is None or decode is None:
         if encode is not decode:
             raise ConfigError(f"register({kind.__name__}): give both encode= and decode=, or none")
         if is_mapped(kind):  # it has an encoding, but the classes of its JSON columns may need one
             _register_found(each for each in _hints.of_fields(kind) if not is_mapped(each))
             return kind
-        encode, decode = codec_of(kind)
+        encode, decode, layout = codec_of(kind)
         if scalar_of(kind) is not None or named_fields(kind) is not None:
             end = _LIKE_END
     # A class defined again (a notebook cell run twice, a reloaded module) takes the place of its former self.
@@ -109,7 +111,9 @@ def register(
     if holder is not None and home(holder[0]) != home(kind):
         raise ConfigError(f"register({home(kind)}): the name {name!r} is taken by {home(holder[0])}; give name=")
     _named[name] = (kind, decode)
-    WRITERS[kind] = _named_writer(name, encode, end)
+    WRITERS[kind] = write = _named_writer(name, encode, end)
+    if layout is not None:
+        _layouts[write] = _layouts[decode] = name, end.code, layout
     if is_record(kind) and not issubclass(kind, enum.Enum):
         _register_found(_hints.of_fields(kind))
     return kind
@@ -155,6 +159,11 @@ def _named_writer(name: str, to_plain: Callable[[Any], object], end: msgpack.Ext
             raise EncodeError(f"the encode= registered for {name!r} failed: {error!r}") from error
 
     return write
+
+
+def for_extension() -> dict[str, object]:
+    """The tables in which the extension looks classes up. It only reads them."""
+    return {"writers": WRITERS, "classes": _named, "layouts": _layouts, "data_only": _data_only}
 
 
 def home(kind: type) -> str:

@@ -24,7 +24,7 @@ from crdtcache.errors import EncodeError
 if TYPE_CHECKING:
     from pathlib import PurePath
 
-__all__ = ["ATOM_READERS", "ATOM_WRITERS", "Real", "write_path"]
+__all__ = ["ATOM_READERS", "ATOM_WRITERS", "Real", "write_path", "zone_bytes"]
 
 
 class Real:
@@ -112,18 +112,24 @@ def _write_zone(at: datetime | time) -> bytes:
     zone = at.tzinfo
     if zone is None:
         return b""
-    if zone.__class__ is not timezone:
-        import zoneinfo  # not for nodes whose values have no zones
-
-        if isinstance(zone, zoneinfo.ZoneInfo) and zone.key:
-            return b"z" + zone.key.encode()
+    if (written := zone_bytes(zone)) is not None:
+        return written
     offset = at.utcoffset()
-    if offset is None:  # by the rules of `datetime` this is a time without a zone
-        return b""
-    name = at.tzname() or ""
-    if name == timezone(offset).tzname(None):
-        name = ""
-    return b"f" + _OFFSET.pack(offset // _MICROSECOND) + name.encode()
+    return b"" if offset is None else _fixed_zone(offset, at.tzname())  # None: by the rules of `datetime`, no zone
+
+
+def zone_bytes(zone: tzinfo) -> bytes | None:
+    """How `zone` is written; None if that depends on the moment."""
+    if zone.__class__ is timezone:
+        return _fixed_zone(zone.utcoffset(None), zone.tzname(None))
+    import zoneinfo  # not for nodes whose values have no zones
+
+    return b"z" + zone.key.encode() if isinstance(zone, zoneinfo.ZoneInfo) and zone.key else None
+
+
+def _fixed_zone(offset: timedelta, name: str | None) -> bytes:
+    own_name = name if name and name != timezone(offset).tzname(None) else ""
+    return b"f" + _OFFSET.pack(offset // _MICROSECOND) + own_name.encode()
 
 
 def _read_zone(written: bytes) -> tzinfo | None:
