@@ -22,7 +22,7 @@ from hypothesis import HealthCheck, settings
 from sim.engine.releases import NoHistory
 
 if TYPE_CHECKING:
-    from tests.unit.sim.many import Many
+    from tests.system.sim.many import Many
 
 # No deadline: the machine is shared, and a test that asserts times asserts the neighbours. Likewise "too slow".
 _SHARED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
@@ -37,20 +37,21 @@ _SLOW = (
     "system/chaos/",
     "system/conformance/",
     "system/frameworks/",
-    "unit/contrib/",
+    "system/contrib/",
     "unit/sim/",
-    "unit/demo/test_run.py",
+    "system/sim/",
+    "system/demo/test_run.py",
     "system/followers/",
 )
 # Files are handed to the processes of `-n` in this order. The longest come first, so that none is left for the end.
 _FIRST = (
-    "unit/sim/search/test_sweep.py",
-    "unit/sim/test_notebooks.py",
+    "system/sim/test_sweep.py",
+    "system/sim/test_notebooks.py",
     "system/conformance/",
     "system/chaos/",
     "system/frameworks/",
     "system/followers/",
-    "unit/process/",
+    "system/process/",
 )
 _LAST = ("unit/core/", "protocol/", "unit/sim/")
 
@@ -108,7 +109,7 @@ def _own_control_sockets(tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
 @pytest.fixture(scope="session")
 def many() -> Iterator[Many]:
     """What takes many runs of the simulator. They use the time in which other tests wait."""
-    from tests.unit.sim.many import handed_out, two_processes
+    from tests.system.sim.many import handed_out, two_processes
 
     executor = two_processes()
     yield handed_out(executor)

@@ -12,8 +12,8 @@ import pytest
 import trio
 
 from crdtcache import Node
+from tests.system.contrib.support import script
 from tests.system.followers.support import Worker, address_of, distant, following
-from tests.unit.contrib.support import script
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.usefixtures("patient")

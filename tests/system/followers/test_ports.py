@@ -11,9 +11,9 @@ from crdtcache import Node
 from crdtcache.config.security import new_secret
 from tests.ports import free_port
 from tests.system.followers.support import Worker, address_of, distant, following, led
-from tests.unit.server.support import Peer, port_of
-from tests.unit.server.test_against_redis import recorded, shown
-from tests.unit.server.test_web_port import Client
+from tests.system.server.support import Peer, port_of
+from tests.system.server.test_against_redis import recorded, shown
+from tests.system.server.test_web_port import Client
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.usefixtures("patient")

@@ -25,7 +25,7 @@ from crdtcache.roles import roles
 from crdtcache.roles.place import Place
 from tests.system.followers.support import Worker
 from tests.system.frameworks.stage import free_port
-from tests.unit.server.support import Peer
+from tests.system.server.support import Peer
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork and no Unix sockets here")

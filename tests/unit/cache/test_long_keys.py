@@ -10,7 +10,7 @@ from crdtcache import Node
 from crdtcache.cache.long_keys import short_key
 from crdtcache.errors import KeyTypeError
 from tests.node_clock import FakeClock
-from tests.unit.server.support import Peer, door
+from tests.system.server.support import Peer, door
 
 TOO_LONG = "search:" + "lorem " * 300
 NOT_UTF_8 = b"caf\xe9.txt".decode("utf-8", "surrogateescape")

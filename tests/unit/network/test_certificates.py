@@ -22,7 +22,7 @@ from crdtcache.errors import ConfigError
 from crdtcache.network.certificates import FromFiles, from_secrets
 from crdtcache.network.handshake import Refused
 from crdtcache.network.thread import running
-from tests.unit.network.support import Party
+from tests.system.network.support import Party
 from tests.unit.network.test_handshake import HELLO, OTHER, meet
 from tests.waiting import aeventually
 

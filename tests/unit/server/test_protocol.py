@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from crdtcache.server.redis.protocol import Requests, split_line, whole_number
-from tests.unit.server.support import encoded
+from tests.system.server.support import encoded
 
 parts = st.lists(st.binary(max_size=100), min_size=1, max_size=5)
 

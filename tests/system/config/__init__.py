@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.config` that need sockets or processes."""

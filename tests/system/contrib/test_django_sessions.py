@@ -1,0 +1,164 @@
+"""Django's session engine: logins and logouts across workers."""
+
+from __future__ import annotations
+
+from tests.system.contrib.support import DJANGO, script
+
+WORKER = """
+    from crdtcache.contrib.django import CrdtCache
+    from crdtcache.contrib.django_sessions import SessionStore
+    from crdtcache.contrib.first_use import FirstUse
+    from crdtcache.testing import LocalCluster
+
+    class Worker(SessionStore):
+        def __init__(self, node, key=None):
+            super().__init__(key)
+            self._cache = CrdtCache("", {})
+            self._cache._first_use = FirstUse(node, timeout=0)
+"""
+
+
+def test_after_a_log_in_the_next_request_may_reach_any_worker_of_the_region():
+    script(
+        DJANGO
+        + WORKER
+        + """
+    with LocalCluster(2) as cluster:
+        one, other = cluster
+        cluster.latency(0.1)
+        log_in = Worker(one)
+        log_in["user"] = "Ada"
+        log_in.save()
+        request = Worker(other, log_in.session_key)
+        assert request["user"] == "Ada"
+        request["calls"] = 1
+        asyncio.run(request.asave())
+        assert Worker(one, log_in.session_key)["calls"] == 1
+        Worker(one, log_in.session_key).flush()
+        assert not Worker(other, log_in.session_key).load()
+    """
+    )
+
+
+def test_a_log_out_wins_over_a_request_that_saves_the_session_at_the_same_time():
+    script(
+        DJANGO
+        + WORKER
+        + """
+    import time
+    from threading import Event, Thread
+    from crdtcache.process.wait import wait_until
+    with LocalCluster(2) as cluster:
+        one, other = cluster
+        for log_out in (Worker.flush, lambda session: asyncio.run(session.aflush())):
+            log_in = Worker(one)
+            log_in["user"] = "Ada"
+            log_in.save()
+            request, session = Worker(other, log_in.session_key), Worker(one, log_in.session_key)
+            request["calls"] = 1
+            session._cache._wait_s = 30
+            key, deaf, hears = request._cache.make_key(request.cache_key), Event(), Event()
+            before = other.version(key)
+            other._life.driver.soon(lambda: (deaf.set(), hears.wait(30)))
+            assert deaf.wait(30)
+            leaving, saving = Thread(target=log_out, args=[session]), Thread(target=request.save)
+            leaving.start()
+            assert wait_until(lambda: key not in one, 30)
+            time.sleep(0.002)  # the save is to be later than the delete
+            saving.start()  # it has not heard of the log-out
+            assert wait_until(lambda: other.version(key) != before, 30)
+            hears.set()
+            leaving.join()
+            saving.join()
+            assert cluster.converged()
+            assert not Worker(one, log_in.session_key).load() and not Worker(other, log_in.session_key).load()
+    """
+    )
+
+
+def test_a_session_that_was_evicted_here_is_fetched(tmp_path):
+    script(f"""
+        from django.conf import settings
+        settings.configure(CACHES={{"default": {{
+            "BACKEND": "crdtcache.contrib.django.CrdtCache", "LOCATION": "crdtcache:///shop?listen=none",
+            "OPTIONS": {{"maxsize": 2, "path": {str(tmp_path)!r}}}}}}})
+        import asyncio
+        from crdtcache.contrib.django_sessions import SessionStore
+        sessions = []
+        for number in range(10):
+            session = SessionStore()
+            session["user"] = number
+            session.save()
+            sessions.append(session.session_key)
+        assert [SessionStore(key)["user"] for key in sessions] == list(range(10))
+
+        async def main():
+            assert (await SessionStore(sessions[0]).aload())["user"] == 0
+
+        asyncio.run(main())
+    """)
+
+
+def test_djangos_users_log_in_while_the_cache_is_disabled():
+    script(
+        DJANGO
+        + """
+    from crdtcache.contrib.django_sessions import SessionStore
+    with cache.node.disabled():
+        session = SessionStore()
+        session["user"] = "Ada"
+        session.save()
+    """
+    )
+
+
+def test_only_the_first_log_in_waits_long_for_a_process_that_does_not_answer():
+    script(
+        DJANGO
+        + """
+    import time
+    from crdtcache import Tuning
+    from crdtcache.contrib.django import CrdtCache
+    from crdtcache.contrib.django_sessions import SessionStore
+    from crdtcache.contrib.first_use import FirstUse
+    from crdtcache.testing import LocalCluster
+    with LocalCluster(3, tuning=Tuning(silent_ms=60_000)) as cluster:
+        cluster.cut(2)
+        took = []
+        for wait_s in (1, 40, 40, 40):
+            session = SessionStore()
+            session._cache = CrdtCache("", {})
+            session._cache._first_use = FirstUse(cluster[0], timeout=0)
+            session._cache._wait_s = wait_s
+            began = time.monotonic()
+            session.save()
+            took.append(time.monotonic() - began)
+        assert took[0] >= 0.9 and sum(took[1:]) < 20, took
+        assert [peer.standing for peer in cluster[0].peers if not peer.connected] in (["alive"], ["suspect"])
+    """
+    )
+
+
+def test_a_log_in_waits_for_nobody_if_all_other_processes_are_down():
+    script("""
+        from django.conf import settings
+        url = "crdtcache://127.0.0.1:9/shop?listen=127.0.0.1:0"
+        backend = {"BACKEND": "crdtcache.contrib.django.CrdtCache", "LOCATION": url, "READY_TIMEOUT": 0}
+        settings.configure(CACHES={"default": backend})
+        from crdtcache.contrib import django_sessions
+        django_sessions._MOST_S = 100  # longer than this script may take
+        django_sessions.SessionStore().save()
+    """)
+
+
+def test_djangos_sessions_need_a_crdtcache():
+    said = script("""
+        from django.conf import settings
+        settings.configure(CACHES={"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}})
+        from crdtcache.contrib.django_sessions import SessionStore
+        try:
+            SessionStore()
+        except Exception as error:
+            print(type(error).__name__, error)
+    """)
+    assert said.startswith("ImproperlyConfigured SESSION_ENGINE 'crdtcache.contrib.django_sessions' needs a crdtcache")

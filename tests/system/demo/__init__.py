@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.demo` that need sockets or processes."""

@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.native` that need sockets or processes."""

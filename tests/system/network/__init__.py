@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.network` that need sockets or processes."""

@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.process` that need sockets or processes."""

@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.server` that need sockets or processes."""

@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.npm` that need sockets or processes."""

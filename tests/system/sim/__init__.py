@@ -1,0 +1,1 @@
+"""Long runs of the simulator, in several processes, and its notebooks."""

@@ -1,0 +1,67 @@
+"""Executes the notebooks: `python -m tests.system.sim.notebooks` writes them again with their pictures, for a commit.
+
+No times are written and the runs are functions of their seeds, so that a notebook whose pictures have not changed does
+not change. Needs `pip install -e '.[notebooks]'`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import nbformat
+from nbclient import NotebookClient
+
+TOP = Path(__file__).resolve().parents[3]
+NOTEBOOKS = sorted(TOP.glob("notebooks/*.ipynb"))
+METADATA = {
+    "kernelspec": {"display_name": "Python 3", "language": "python", "name": "python3"},
+    "language_info": {"name": "python"},
+}
+
+
+COVERS = {
+    "one_write": "When each of",
+    "split_and_heal": "Keys behind",
+    "find_one_difference": "The way to",
+    "deleted_stays_deleted": "each node: crdtcache",
+    "wrong_clocks": "each node: crdtcache",
+    "a_thousand_nodes": "Time until",
+    "small_memories": "The keys of a full cache",
+    "workers_take_over": "through a takeover",
+    "your_topology": "Keys behind",
+    "live_cluster": "real nodes",
+}
+"""For each notebook, words in the title of the picture that the guide shows."""
+
+
+def pictures(notebook: nbformat.NotebookNode) -> list[str]:
+    """The drawings in the outputs."""
+    outputs = [out.get("data", {}) for cell in notebook.cells for out in cell.get("outputs", ())]
+    return [kinds["image/svg+xml"] for kinds in outputs if "image/svg+xml" in kinds]
+
+
+def cover(path: Path, notebook: nbformat.NotebookNode) -> str:
+    """The picture of a notebook that the guide shows."""
+    return next(drawing for drawing in pictures(notebook) if COVERS[path.stem] in drawing)
+
+
+def executed(path: Path) -> nbformat.NotebookNode:
+    """The notebook after a run from top to bottom in a new process. Raises where a cell does."""
+    notebook = nbformat.read(path, as_version=4)
+    for cell in notebook.cells:
+        cell.metadata = {}
+        if cell.cell_type == "code":
+            cell.update(outputs=[], execution_count=None)
+    client = NotebookClient(notebook, timeout=300, record_timing=False, resources={"metadata": {"path": TOP}})
+    asyncio.run(client.async_execute())  # `execute` leaves the event loop of its thread open
+    notebook.metadata = METADATA
+    return notebook
+
+
+if __name__ == "__main__":
+    with ThreadPoolExecutor(2) as pool:
+        for path, notebook in zip(NOTEBOOKS, pool.map(executed, NOTEBOOKS), strict=True):
+            nbformat.write(notebook, path)
+            (path.parent / "pictures" / f"{path.stem}.svg").write_text(cover(path, notebook) + "\n")

@@ -1,0 +1,51 @@
+"""Every notebook runs from top to bottom, and was committed with its pictures."""
+
+from __future__ import annotations
+
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+pytest.importorskip("nbclient", reason="needs pip install -e '.[notebooks]'")
+pytest.importorskip("ipykernel", reason="needs pip install -e '.[notebooks]'")
+
+import nbformat
+
+from tests.system.sim.notebooks import NOTEBOOKS, TOP, cover, executed, pictures
+
+AGAIN = "the committed notebook is an old one: python -m tests.system.sim.notebooks"
+
+
+def shown(notebook):
+    """What each cell of code shows, by kinds."""
+    cells = [cell for cell in notebook.cells if cell.cell_type == "code"]
+    return [(cell.source, [sorted(out.get("data", [out.output_type])) for out in cell.outputs]) for cell in cells]
+
+
+@pytest.fixture(scope="module")
+def runs():
+    """All notebooks run anew, two at a time."""
+    with ThreadPoolExecutor(2) as pool:
+        yield {path: pool.submit(executed, path) for path in NOTEBOOKS}
+
+
+def test_the_guide_shows_a_picture_of_each_notebook():
+    guide = (TOP / "notebooks/README.md").read_text()
+    assert sorted(re.findall(r"\((\w+)\.ipynb\)", guide)) == [path.stem for path in NOTEBOOKS]
+    for path in NOTEBOOKS:
+        assert f'"pictures/{path.stem}.svg"' in guide
+        picture = (TOP / f"notebooks/pictures/{path.stem}.svg").read_text()
+        assert picture.strip() == cover(path, nbformat.read(path, as_version=4)), AGAIN
+
+
+@pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
+def test_a_notebook_runs_and_was_committed_with_its_pictures(path, runs):
+    committed = nbformat.read(path, as_version=4)
+    nbformat.validate(committed)
+    assert path.stat().st_size < 500_000
+    assert str(TOP) not in path.read_text()
+    again = runs[path].result()
+    assert shown(committed) == shown(again), AGAIN
+    assert len(pictures(committed)) == len(pictures(again)) >= 1
+    assert all(picture.startswith("<svg") and "<rect" in picture for picture in pictures(committed))

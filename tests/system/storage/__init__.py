@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.storage` that need sockets or processes."""

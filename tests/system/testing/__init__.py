@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.testing` that need sockets or processes."""
