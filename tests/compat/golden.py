@@ -22,7 +22,8 @@ WRITTEN_AT = 1_735_689_600  # long ago, so the folders are old whenever a test o
 
 def write(release: str, tree: Path) -> None:
     archive(release).extractall(tree)
-    (DATA / f"rows-{release}.txt").write_text(output(tree, "rows"))
+    if (rows := output(tree, "rows")) not in map(Path.read_text, DATA.glob("rows-*.txt")):
+        (DATA / f"rows-{release}.txt").write_text(rows)
     with running(tree, path=str(tree / "closed"), clock=WRITTEN_AT, **SETTINGS) as alone:
         alone("contents.fill(node)")
     with running(tree, cluster="golden", clock=WRITTEN_AT) as peer:

@@ -71,9 +71,9 @@ def test_a_released_data_folder_opens_whole(packed, maxsize, tmp_path):
 
 
 @pytest.mark.slow
-def test_the_release_opens_a_folder_of_this_version(released, tmp_path):
+def test_the_release_opens_a_folder_of_this_version(each_release, tmp_path):
     with opened(tmp_path) as node:
         contents.fill(node)
-    with running(released, path=str(tmp_path), **SETTINGS) as rolled_back:
+    with running(each_release, path=str(tmp_path), **SETTINGS) as rolled_back:
         assert rolled_back("contents.faults(node)") == []
     assert not (tmp_path / "aside.db").exists()

@@ -13,8 +13,8 @@ def test_everything_that_was_released_is_still_offered():
 
 
 @pytest.mark.slow
-def test_no_line_of_the_release_was_taken_off_the_list(released):
-    assert missing(output(released, "surface").splitlines(), LIST.read_text().splitlines()) == []
+def test_no_line_of_the_release_was_taken_off_the_list(each_release):
+    assert missing(output(each_release, "surface").splitlines(), LIST.read_text().splitlines()) == []
 
 
 @pytest.mark.parametrize(
