@@ -5,8 +5,9 @@
     receiver -> source   FETCH(length 0)       the receiver has the value now
 
 If the member that told of the write does not have the value, the nearest other one is asked. A caller may also want
-the value of a ghost that was evicted (`bring`). Then the nearest member is asked, and the next one if that is slow. If
-no other one has the value, the slow ones are asked again, with more patience.
+the value of a ghost that was evicted (`bring`). Then the members of the own region are asked in turn, the nearest
+first, and after them all others at once (L7). If no other one has the value, the slow ones are asked again, with more
+patience.
 
 Decision: the receiver decides which parts it needs, and from which member. A source keeps no state but the requests
 that it has not answered. So a transfer goes on with another source after a link is lost.
@@ -16,7 +17,7 @@ from __future__ import annotations
 
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.content import part_of, value_of
-from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Key
+from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STATE, VALUE, Key
 from crdtcache.core.exchange.link import Link
 from crdtcache.core.exchange.transfer import Transfer
 from crdtcache.core.map.lwwmap import LWWMap
@@ -31,6 +32,9 @@ _UNREAD = Reading(0, 0)  # for changes that need no clock
 _ABSENT = 255  # the kind of a part that says: the value is not here
 _MOST_REQUESTS = 1_024  # of one peer that are not answered yet; it loses its link if it has more
 _MOST_LOST = 4_096
+_MOST_ABSENT = 16_384
+_ABSENT_NS = 60_000 * MS  # a busy disk may have denied a value that it has
+_LEAST_POLL = 256  # bytes that a member is asked for when many are asked at once
 _ROUNDS = 3  # of asking all members, after which an awaited value counts as lost
 _MOST_ROUNDS = 8
 _SLOWEST = 3  # the pause between two rounds is doubled so often
@@ -51,6 +55,7 @@ class Fetches:
         self._transfers: dict[Key, Transfer] = {}
         self._begun: dict[Key, Transfer] = {}  # those of which parts were requested
         self._lost: dict[Key, tuple[int, int]] = {}  # versions that no member had; one may come back with them on disk
+        self._absent: dict[Key, tuple[tuple[int, int], int]] = {}  # evicted everywhere: the version, and until when
         self.due_ns = NEVER  # when `look` has something to do
 
     def bytes_here(self, key: Key) -> int | None:
@@ -66,11 +71,12 @@ class Fetches:
         for key in filter(self._held.large.is_awaited, keys):
             self._begin(key, link.number, now_ns)
 
-    def bring(self, key: Key, now_ns: int, teller: int = 0) -> bool:
-        """A caller wants the value of a ghost. Returns whether a member is being asked for it.
+    def bring(self, key: Key, now_ns: int, teller: int = 0, within_ms: int | None = None) -> bool:
+        """The value of a ghost is wanted. Returns whether a member is being asked for it.
 
         A value that is nearer than any member, such as one on disk, is to be looked up before this call.
-        `teller`: the link to a member that is known to have it.
+        `teller`: the link to a member that is known to have it. `within_ms`: a caller waits, and for another region at
+        most so long. Members of other regions with a longer round trip are not asked.
         """
         entry = self._held.table.entries.get(key)
         if entry is None or entry[STATE] != GHOST or not self._links:
@@ -80,27 +86,47 @@ class Fetches:
             return False
         transfer = self._transfers.get(key)
         if transfer is None or transfer.version != entry[:2]:
-            self._begin(key, teller, now_ns)
-        return self.asks(key, now_ns)
+            version, until_ns = self._absent.get(key, (None, 0))
+            if version == entry[:2] and now_ns < until_ns and not teller:
+                return False
+            self._begin(key, teller, now_ns, within_ms)
+        elif transfer.within_ms is not None:
+            transfer.within_ms = max(transfer.within_ms, NEVER if within_ms is None else within_ms)
+        elif within_ms is not None:
+            transfer.within_ms = NEVER
+        return self.asks(key, now_ns, NEVER if within_ms is None else within_ms)
 
-    def asks(self, key: Key, now_ns: int) -> bool:
-        """Whether a member is still being asked for the value of `key`."""
+    def asks(self, key: Key, now_ns: int, within_ms: int = NEVER) -> bool:
+        """Whether a member is still being asked for the value of `key`; in another region, for under `within_ms`."""
         self.look(now_ns)
         transfer = self._transfers.get(key)
-        return transfer is not None and transfer.source is not None
+        if transfer is None or transfer.source is None:
+            return False
+        return transfer.far_ns is None or now_ns - transfer.far_ns < within_ms * MS
 
-    def _begin(self, key: Key, teller: int, now_ns: int) -> None:
+    def _begin(self, key: Key, teller: int, now_ns: int, within_ms: int | None = None) -> None:
         entry = self._held.table.entries[key]
         if key in self._transfers:
             self._end(key, now_ns)
         value = entry[VALUE]
         transfer = self._transfers[key] = Transfer(entry[:2], value if value.__class__ is tuple else None, teller)
+        transfer.within_ms = within_ms
+        writer = self._members.known.get(entry[ORIGIN])
+        if teller and writer is not None and writer.row.region != self._region:
+            transfer.far_ns = now_ns  # also through a gateway of this region
         self._choose(key, transfer, now_ns)
 
     def _choose(self, key: Key, transfer: Transfer, now_ns: int) -> None:
         """Select the next source: the member that told of the write, else the nearest."""
-        left = transfer.left(self._links.values())
+        for number in [each for each in transfer.polled if each in transfer.refused or each not in self._links]:
+            del transfer.polled[number]
+        if transfer.polled:
+            transfer.source = next(iter(transfer.polled))
+            self.due_ns = min(self.due_ns, self._next_ns(transfer))
+            return
+        left = transfer.left([link for link in self._links.values() if self._is_in_reach(transfer, link)])
         if not left:
+            self._note_absent(key, transfer, now_ns)
             self._pause(key, transfer, now_ns)
             return
 
@@ -110,11 +136,47 @@ class Fetches:
 
         link = min(left, key=distance)
         transfer.source, transfer.heard_ns = link.number, now_ns
-        link.values.fetches[key] = None
-        if not transfer.teller and not transfer.upto and not link.values.pace.owes_many:
-            self._request(key, transfer, link, now_ns)  # a caller waits: before the parts of other values
-        self._ask(link, now_ns)
+        is_far = link.hello.region != self._region
+        if is_far and transfer.far_ns is None:
+            transfer.far_ns = now_ns
+        able = [each for each in sorted(left, key=distance) if not each.values.pace.owes_many]
+        if is_far and len(able) > 1 and transfer.within_ms is not None and not (transfer.teller or transfer.got):
+            self._poll(key, transfer, able)
+        else:
+            link.values.fetches[key] = None
+            if not transfer.teller and not transfer.upto and not link.values.pace.owes_many:
+                self._request(key, transfer, link, now_ns)  # a caller waits: before the parts of other values
+            self._ask(link, now_ns)
         self.due_ns = min(self.due_ns, self._next_ns(transfer))
+
+    def _is_in_reach(self, transfer: Transfer, link: Link) -> bool:
+        """Whether the peer can answer before the callers stop waiting."""
+        if link.hello.region == self._region or transfer.within_ms is None or transfer.teller:
+            return True
+        return self._members.round_trip_ms(link.hello.origin) < transfer.within_ms
+
+    def _poll(self, key: Key, transfer: Transfer, links: list[Link]) -> None:
+        """Request the first part on all `links`. It is short enough that all answers take about two usual parts."""
+        inline = self._held.tuning.inline_bytes
+        length = min(inline, max(_LEAST_POLL, 2 * inline // len(links)))
+        for link in self._links.values():
+            transfer.take_back(link)
+            link.values.fetches.pop(key, None)
+        transfer.restart()
+        transfer.source, transfer.polled = links[0].number, {link.number: length for link in links}
+        for link in links:
+            link.values.pace.owed += 1
+            link.say(encode(Fetch(key, *transfer.version, 0, length)))
+            self._ready[link.number] = None
+
+    def _note_absent(self, key: Key, transfer: Transfer, now_ns: int) -> None:
+        """Remember if every member has denied the value. Its writer must be one of them, or it may still come."""
+        writer = transfer.version[1]
+        denied = not (transfer.slow or transfer.teller) and self._links.keys() <= transfer.refused.keys()
+        if denied and (self._members.has_ended(writer) or self._members.known[writer].link is not None):
+            self._absent[key] = transfer.version, now_ns + _ABSENT_NS
+            if len(self._absent) > _MOST_ABSENT:
+                del self._absent[next(iter(self._absent))]
 
     def _next_ns(self, transfer: Transfer) -> int:
         """When another member is to be asked for a value."""
@@ -125,7 +187,8 @@ class Fetches:
             pace = link.values.pace
             return pace.heard_ns + self._held.tuning.session_idle_ms * MS if pace.owed else NEVER
         last = bool(transfer.got) or transfer.patient or len(self._links) <= len(transfer.refused) + 1
-        return transfer.heard_ns + self._members.patience_ns(link.hello.origin, last=last)
+        usual_ns = self._members.patience_ns(link.hello.origin, last=False)
+        return transfer.heard_ns + max(usual_ns, self._members.patience_ns(link.hello.origin, last=last))
 
     def _pause(self, key: Key, transfer: Transfer, now_ns: int) -> None:
         """No connected member has the value. Ask again later, or when another one is connected."""
@@ -220,6 +283,14 @@ class Fetches:
         key, now_ns = part.key, reading.mono_ns
         link.values.pace.owed -= 1
         transfer = self._transfers.get(key)
+        if transfer is not None and link.number in transfer.polled and part[1:4] == (*transfer.version, 0):
+            if part.kind == _ABSENT:
+                self._refused(key, transfer, link, now_ns)
+                return
+            # The first member that has the value is asked for the rest.
+            transfer.source, transfer.upto, transfer.polled = link.number, transfer.polled[link.number], {}
+            transfer.asked[0] = transfer.upto, link.number, transfer.heard_ns
+            link.values.pace.waiting += transfer.upto
         asked = transfer.asked.get(part.offset) if transfer is not None else None
         if transfer is None or asked is None or transfer.version != part[1:3]:
             self._ask(link, now_ns)  # another member was quicker, or the value is not wanted any more
@@ -269,6 +340,7 @@ class Fetches:
             self._held.large.remember(self._held.table.entries[key])
             self._held.fill(key, value, reading)
             self._lost.pop(key, None)
+            self._absent.pop(key, None)
             link.say(encode(Fetch(key, *transfer.version, 0, 0)))
         self._end(key, reading.mono_ns)
 
@@ -340,6 +412,7 @@ class Fetches:
 
     def joined(self, link: Link, now_ns: int) -> None:
         """A member is connected by `link`. Ask it for the values that no other one has."""
+        self._absent.clear()
         for key, transfer in list(self._transfers.items()):
             if transfer.source is None and key in self._transfers:
                 transfer.rounds = 0

@@ -21,6 +21,9 @@ class Transfer:
         self.size, self.proof = announced or (None, 0)
         self.kind = 0
         self.teller = teller  # the link on which the write came; 0: a caller wants the value
+        self.within_ms: int | None = None  # the longest that a caller waits for another region; None: no caller waits
+        self.polled: dict[int, int] = {}  # link -> bytes, of the first parts that were requested from all at once
+        self.far_ns: int | None = None  # since when the value is awaited from another region
         self.heard_ns = 0  # when the last part came, or when a member was selected
         self.source: int | None = None  # the link on which parts are requested; None: no member has the value now
         self.refused: dict[int, None] = {}  # the links to peers that do not have the value, or did not answer in time
