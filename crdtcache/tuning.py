@@ -77,7 +77,7 @@ class Tuning:
     forget_ms: int = 7_776_000_000  # members that are gone are kept so long, with addresses and rows (90 days)
     origins: int = 4_096  # rows of processes; above it, rows of processes that ended first are pruned
     # links
-    dial_timeout_ms: int = 1_000
+    dial_timeout_ms: int = 1_000  # for a TCP connection; up to four times as long after a failure
     redial_ms: int = 1_000  # the cap of the back-off in the first redial_patience_ms
     redial_patience_ms: int = 600_000
     redial_slow_ms: int = 60_000  # the cap afterwards

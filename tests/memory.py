@@ -208,7 +208,9 @@ class _Host(trio.abc.Listener):
         def delay_s() -> float:
             return self._cluster._latency.get(pair, 0.0)
 
-        await trio.sleep(2 * delay_s())  # the handshake of TCP
+        await trio.sleep(min(2 * delay_s(), timeout_s))  # the handshake of TCP
+        if 2 * delay_s() > timeout_s:
+            return f"no answer within {timeout_s:g} s"
         if callee is None or pair in self._cluster._cuts:
             return "Network is unreachable"
         if callee._backlog is None:

@@ -84,6 +84,15 @@ class Admission:
         with self._lock:
             return self._replica.links.hello(self._clock.reading(), calling)._replace(at=at, compresses=self._compress)
 
+    def dial_s(self, address: str) -> float:
+        """How long a dial of `address` may take now. It grows after a failure."""
+        with self._lock:
+            return self._replica.links.directory.book.timeout_ms(address) / 1_000
+
+    def _greeting_s(self, address: str, usual_ms: int) -> float:
+        """How long a greeting at `address` may take. It has two round trips, so it grows twice as fast as a dial."""
+        return (usual_ms - 2 * self._tuning.dial_timeout_ms) / 1_000 + 2 * self.dial_s(address)
+
     async def call(self, stream: trio.abc.Stream, address: str, advice: Callable[[], str]) -> Greeted | str:
         """Greet the node at `address`, which was dialled. Returns why if there is no link. `advice` ends a refusal."""
 
@@ -92,7 +101,7 @@ class Admission:
             self._check_use(address)
             return self._hello(connection, address)
 
-        limit_s = _PATIENCE * self._tuning.silent_ms / 1_000
+        limit_s = self._greeting_s(address, _PATIENCE * self._tuning.silent_ms)
         greeted: Greeted | str = f"no greeting within {limit_s:g} s"
         try:
             self._check_use(address)
@@ -163,7 +172,8 @@ class Admission:
             return self._hello(connection)._replace(origin=0)
 
         # The node may be busy for seconds, with forty workers on two cores.
-        with trio.move_on_after(self._tuning.silent_ms / 1_000), suppress(NotAPeer, LinkLost, Refused):
+        limit_s = self._greeting_s(address, self._tuning.silent_ms)
+        with trio.move_on_after(limit_s), suppress(NotAPeer, LinkLost, Refused):
             link, _, hello = await self._knock(stream, address, introduce, FOREIGN if quietly else [])
             await link.close()
             return hello

@@ -116,7 +116,7 @@ class Doors:
         )
 
     async def _connect(self, address: str) -> trio.abc.Stream | str:
-        return await self._transport.call(address, self._tuning.dial_timeout_ms / 1_000, self._limiter)
+        return await self._transport.call(address, self._admission.dial_s(address), self._limiter)
 
     async def open(self) -> None:
         """Listen as `listen` says. Raises `ConfigError`, with nothing left open."""

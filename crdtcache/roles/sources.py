@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from crdtcache.core.members.redial import PATIENT
 from crdtcache.core.wire.messages import Hello
 from crdtcache.follow.attachment import Attachment
 from crdtcache.network import transport
@@ -108,6 +109,7 @@ class PeerSource:
         self._failures: dict[str, str] = {}  # of the last search, by address
         self._refusals: dict[str, str] = {}
         self._lacks_s: float | None = None  # since when there is no upstream
+        self._patience = 1  # the factor of the timeouts; it grows while no replica answers
         self._orphaned = False  # its upstream leaves, and no other replica will do
 
     async def connect(self) -> Channel | str:
@@ -124,6 +126,7 @@ class PeerSource:
         if found is None and "is not ready" in self._failures.values():
             found = await self._search(groups, lambda _: True)
         self.refusal = next(iter(self._refusals.values())) if self._refusals.keys() >= {*seeds} > set() else ""
+        self._patience = min(2 * self._patience, PATIENT) if found is None else 1
         if found is None:
             self._orphaned = self._attachment.retiring
             return "; ".join(f"{address}: {why}" for address, why in list(self._failures.items())[:3]) or "no address"
@@ -217,10 +220,10 @@ class PeerSource:
         return found[0] if found else None
 
     async def _dial(self, address: str) -> trio.abc.Stream | str:
-        return await transport.call(address, self._tuning.dial_timeout_ms / 1_000, self._limiter)
+        return await transport.call(address, self._patience * self._tuning.dial_timeout_ms / 1_000, self._limiter)
 
     async def _greet(self, address: str, stream: trio.abc.Stream, fits: Callable[[Hello], bool]) -> Channel | str:
-        limit_s = self._tuning.silent_ms / 1_000
+        limit_s = self._patience * self._tuning.silent_ms / 1_000
         with trio.move_on_after(limit_s):
             try:
                 link, _, hello = await knock(stream, self._credentials(), lambda _: self._hello(), self._dial, address)

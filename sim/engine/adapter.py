@@ -348,7 +348,10 @@ class SimNode:
 
     def dial(self, address: str) -> None:
         """Call an address."""
-        self.network.dial(self, address, self.tuning.dial_timeout_ms * MS)
+        timeout_ms = self.tuning.dial_timeout_ms  # that of an earlier release does not grow
+        if isinstance(self.replica, Replica):
+            timeout_ms = self.replica.links.directory.book.timeout_ms(address)
+        self.network.dial(self, address, timeout_ms * MS)
 
     def accept(self, connection: TcpConnection) -> None:
         """A call has come in."""

@@ -24,6 +24,7 @@ BUFFER_BYTES = 131_072
 """A direction takes this much from its writer before the first byte has arrived."""
 
 _RTO = 200 * MS
+_SYN_NS = SECOND  # TCP repeats an unanswered SYN
 _GREETING_BYTES = 300
 
 
@@ -198,7 +199,10 @@ class Network:
     def _knock(self, caller: Endpoint, process: int, target: Endpoint, address: str, deadline: int) -> None:
         now = self._engine.now
         if self.blocked(caller, target) or not target.powered:
-            self._fail(caller, process, address, max(now, deadline), "timed out")
+            if now + _SYN_NS < deadline:
+                self._engine.at(now + _SYN_NS, Rank.DELIVER, self._knock, caller, process, target, address, deadline)
+            else:
+                self._fail(caller, process, address, max(now, deadline), "timed out")
             return
         back = now + self.latency(target, caller)
         if not target.process or self._refusing.get(target.index, 0) > 0:

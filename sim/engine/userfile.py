@@ -204,8 +204,8 @@ def _plan(file: _File, raw: dict[str, Any], seed: int) -> Plan:
     if matrix is None:
         return plan
     longest = max(map(max, matrix))
-    if longest >= tuned.dial_timeout_ms:
-        text = f"a round trip of {longest:g} ms; it must be below dial_timeout_ms = {tuned.dial_timeout_ms} of [tuning]"
+    if longest > 2 * tuned.dial_timeout_ms:
+        text = f"a round trip of {longest:g} ms; the limit is 2 x dial_timeout_ms = {tuned.dial_timeout_ms} of [tuning]"
         raise file.mistake("cluster", 0, "rtt", text)
     return plan.but(matrix_ms=matrix)
 

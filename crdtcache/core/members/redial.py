@@ -1,6 +1,6 @@
 """When to dial which address: back-off after failed dials, jitter, and taking turns with members that are long gone.
 
-    a failed dial                   wait longer each time, up to `redial_ms`
+    a failed dial                   wait longer each time, up to `redial_ms`, and give the next dial more time
     failures for `redial_patience_ms`   wait up to `redial_slow_ms`
     many members that are dead      they share a few dials per `redial_ms`; a seed never waits for them
     a link that ended               dial again after a short random time
@@ -24,7 +24,7 @@ from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.members.claims import Standing
 from crdtcache.core.members.members import Members
 
-__all__ = ["ANSWERS", "IN_VAIN_MS", "Contact", "AddressBook", "host_of", "is_localhost"]
+__all__ = ["ANSWERS", "IN_VAIN_MS", "PATIENT", "Contact", "AddressBook", "host_of", "is_localhost"]
 
 ANSWERS = 24
 """The answers of a shared seed that stand for all nodes behind it. Each new process makes so many calls, so together
@@ -32,6 +32,9 @@ they miss the one old process at most once in 2 ** 24 times."""
 
 IN_VAIN_MS = 30_000
 """How long a new replica calls seeds that do not answer, before it founds a cluster; and how long a refusal counts."""
+
+PATIENT = 4
+"""The longest dial, in `dial_timeout_ms`. TCP repeats its SYN meanwhile, so a healed network is noticed as soon."""
 
 _BURST = 64  # dials that may begin within `redial_ms`; peers can invent thousands of addresses
 _QUICK_DIALS = 5  # of an address, in about `redial_ms`, before it takes turns with others
@@ -134,6 +137,21 @@ class AddressBook:
         if own:
             entry.due_ns = now_ns + round(self._tuning.redial_slow_ms * self._rng.uniform(0.5, 1.0) * MS)
             self.recall(entry, now_ns)
+
+    def timeout_ms(self, address: str) -> int:
+        """How long a dial of `address` may take: two known round trips, and the longest time after a failure.
+
+        A member that was near is most likely down if it does not answer. Only every fourth dial waits longer for it.
+        """
+        usual_ms, entry = self._tuning.dial_timeout_ms, self.addresses.get(address)
+        if entry is None:
+            return usual_ms
+        member = self._members.known.get(entry.origin)
+        needed_ms = 2 * member.round_trip_ms if member is not None else 0
+        was_near = member is not None and member.up_ns > 0 and needed_ms <= usual_ms
+        if entry.failures and not (was_near and entry.failures % 4):
+            return PATIENT * usual_ms
+        return min(max(usual_ms, needed_ms), PATIENT * usual_ms)
 
     def answered(self, address: str, *, shared: bool) -> None:
         """A node of this cluster answers at `address`. `shared`: its own address is another one."""
@@ -301,7 +319,8 @@ class AddressBook:
 
     def _call_ends(self, entry: Contact) -> int:
         # If a driver forgets to report the result of a dial, the wait ends after the longest possible dial.
-        return entry.calling_ns + 10 * self._tuning.dial_timeout_ms * MS if entry.calling_ns else 0
+        most_ms = (20 if entry.failures else 10) * self._tuning.dial_timeout_ms
+        return entry.calling_ns + most_ms * MS if entry.calling_ns else 0
 
     def wants(self, address: str) -> bool:
         """Whether a dial of this address is of use now."""

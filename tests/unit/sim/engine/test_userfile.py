@@ -149,7 +149,7 @@ def mistake(write, old: str, new: str) -> str:
             'rtt = "pings.csv"',
             'rtt = "moon.csv"',
             "line 4, [cluster]",
-            "2560 ms; it must be below dial_timeout_ms = 1000",
+            "2560 ms; the limit is 2 x dial_timeout_ms = 1000",
         ),
     ],
 )
