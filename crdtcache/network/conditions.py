@@ -13,11 +13,10 @@ connections cannot hide the one condition that matters, nor fill the log.
 from __future__ import annotations
 
 import logging
+import sys
 import time
 from collections.abc import Iterator
 from math import inf
-
-import trio
 
 from crdtcache.core.outcome import Anew, Event, PeerDown, PeerGone, PeerUp
 
@@ -151,10 +150,11 @@ def reason(error: BaseException) -> str:
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
     """The exceptions in a group, cancellations left out; empty if there was nothing but a cancellation."""
+    trio = sys.modules.get("trio")  # a follower does not import it
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from leaves(inner)
-    elif isinstance(error, trio.TrioInternalError) and error.__cause__ is not None:
+    elif isinstance(error, getattr(trio, "TrioInternalError", ())) and error.__cause__ is not None:
         yield from leaves(error.__cause__)
-    elif not isinstance(error, trio.Cancelled):
+    elif not isinstance(error, getattr(trio, "Cancelled", ())):
         yield error

@@ -21,7 +21,7 @@ from __future__ import annotations
 import hmac
 import ssl
 from collections.abc import Callable, Collection
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import NoReturn, get_type_hints
 
 import trio
@@ -220,7 +220,9 @@ def _mismatch(hello: Hello, own: Hello) -> tuple[bytes, str]:
 async def _refuse(stream: trio.abc.Stream, code: bytes, reason: str = "") -> NoReturn:
     """Send the code, and wait until the other side has read it. Closing at once could reset the connection before."""
     last = b""
-    with trio.move_on_after(_REFUSING_S), suppress(*_NETWORK):
+    # A follower calls outside trio, on a blocking socket that has its own timeout.
+    limit = trio.move_on_after(_REFUSING_S) if trio.lowlevel.in_trio_run() else nullcontext()
+    with limit, suppress(*_NETWORK):
         await stream.send_all(code)
         for _ in range(_REFUSING_READS):
             data = await stream.receive_some(GREETING_BYTES)

@@ -1,0 +1,90 @@
+"""Frames on a stream of bytes: four bytes of length, then the frame. Followers use it without trio."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+__all__ = ["HEADER", "FrameTooLong", "LinkLost", "Splitter", "joined"]
+
+HEADER = 4
+
+
+class LinkLost(Exception):
+    """Fault: of neither side. The other side closed the link, or the network failed. Never leaves `network/`.
+
+    State: the link is unusable. Writes that the peer has not accounted for are sent again on the next link.
+    Do: close it and tell the core, which asks for a new one.
+    """
+
+
+class FrameTooLong(LinkLost):
+    """Fault: the other side's. Perhaps it is no peer at all, and its first bytes were read as a length.
+
+    State: nothing of the frame was kept. The start of the next frame is unknown.
+    Do: as for `LinkLost`.
+    """
+
+    def __init__(self, length: int, limit: int) -> None:
+        super().__init__(f"a frame of {length} bytes is announced; the limit is {limit}")
+        self.start = length.to_bytes(HEADER, "big")  # the bytes that were read as a length
+
+
+class Splitter:
+    r"""Cuts a stream of bytes into frames. It holds at most one unfinished frame and one read.
+
+    >>> splitter = Splitter(limit=100)
+    >>> splitter.feed(joined([b"one", b"two"]) + b"\0")
+    [b'one', b'two']
+    """
+
+    __slots__ = ("_rest", "limit", "stuck")
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit  # the greatest accepted frame, in bytes without the header
+        self.stuck = False  # the next frame is above the limit: the next `feed` raises, unless the limit was raised
+        self._rest = bytearray()
+
+    def feed(self, data: bytes | bytearray) -> list[bytes]:
+        """The frames that `data` completes, in order. Good frames before one that is too long are returned first.
+
+        Raises `FrameTooLong`.
+        """
+        if self._rest:
+            self._rest += data
+            data = self._rest
+        elif int.from_bytes(data[:HEADER]) == len(data) - HEADER <= self.limit:  # one whole frame, as on an idle link
+            return [bytes(data[HEADER:])]
+        frames: list[bytes] = []
+        limit = self.limit
+        start, end = 0, len(data)
+        while end - start >= HEADER:
+            length = int.from_bytes(data[start : start + HEADER], "big")
+            if length > limit:
+                if not frames:
+                    raise FrameTooLong(length, limit)
+                self.stuck = True
+                break
+            stop = start + HEADER + length
+            if stop > end:
+                break
+            frames.append(bytes(data[start + HEADER : stop]))
+            start = stop
+        if data is self._rest:
+            del self._rest[:start]
+        elif start < end:
+            self._rest += data[start:]
+        return frames
+
+    @property
+    def held(self) -> int:
+        """The size of the unfinished frame, in bytes."""
+        return len(self._rest)
+
+
+def joined(frames: Iterable[bytes]) -> bytes:
+    """The bytes of some frames, each after its length, for one send."""
+    parts: list[bytes] = []
+    for frame in frames:
+        parts.append(len(frame).to_bytes(HEADER, "big"))
+        parts.append(frame)
+    return b"".join(parts)
