@@ -30,6 +30,7 @@ from crdtcache.errors import ConfigError
 from crdtcache.follow.follower import Follower
 from crdtcache.loading.single_flight import Flights
 from crdtcache.native import extension
+from crdtcache.network.control import Control, is_answering
 from crdtcache.network.lifecycle import Life
 from crdtcache.process.clocks import CorrectedClock, SystemClock
 from crdtcache.process.reloads import close_former
@@ -43,7 +44,6 @@ if TYPE_CHECKING:  # these import trio, or the packages of the web port
     from starlette.types import ASGIApp
 
     from crdtcache.network.client_port import ClientPorts
-    from crdtcache.network.control import Control
     from crdtcache.network.tls import CredentialSource
     from crdtcache.roles.shifts import Shifts
     from crdtcache.server.redis.keyspace import Keyspace
@@ -135,7 +135,8 @@ class Assembly:
         """Go on with another backend, and with its disk."""
 
         def wait() -> None:
-            if saver is not None and not self.life.inside:  # all peers would wait for the thread of the network
+            # All peers would wait for the thread of the network, and a command would time out.
+            if saver is not None and not (self.life.inside or is_answering()):
                 saver.wait()
 
         self.state.overflow = saver.overflow if saver is not None else None
@@ -206,7 +207,6 @@ class Assembly:
     def control(self) -> Control | None:
         """The socket for the `crdtcache` command, unless it is switched off."""
         from crdtcache.cluster.requests import answer, changes
-        from crdtcache.network.control import Control
 
         origin = self.state.backend.origin
         return (

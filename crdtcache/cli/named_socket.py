@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,21 +20,23 @@ from crdtcache.process.system import unix_user
 __all__ = ["answering_at"]
 
 
-class _Named(Control):
-    async def serve_at(self, listening: socket.socket) -> None:
-        await trio.serve_listeners(self._converse, [trio.SocketListener(trio.socket.from_stdlib_socket(listening))])
-
-
 @asynccontextmanager
 async def answering_at(path: Path | None, node: Any) -> AsyncIterator[None]:
     """Answer the requests of the `crdtcache` command at `path` while the block runs. Raises `ConfigError`."""
     if path is None:
         yield
         return
-    with _listening(path) as listening:
+    answers = partial(answer, node, node._loads)  # noqa: SLF001 - as for the usual socket
+    control = Control(answers, partial(changes, node), 0)
+
+    async def serve(listening: socket.socket) -> None:
+        while True:
+            await trio.lowlevel.wait_readable(listening)
+            control.accept(listening)
+
+    with _listening(path) as listening, closing(control):
         async with trio.open_nursery() as nursery:
-            answers = partial(answer, node, node._loads)  # noqa: SLF001 - as for the usual socket
-            nursery.start_soon(_Named(answers, partial(changes, node), 0).serve_at, listening)
+            nursery.start_soon(serve, listening)
             yield
             nursery.cancel_scope.cancel()
 
@@ -58,6 +60,7 @@ def _listening(path: Path) -> Iterator[socket.socket]:
     try:
         path.chmod(0o600)  # before `listen`, so no other user can connect in between
         listening.listen()
+        listening.setblocking(False)
         yield listening
     finally:
         listening.close()

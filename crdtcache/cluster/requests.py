@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
@@ -128,16 +128,20 @@ def _inspect(node: Any, request: dict[str, Any]) -> dict[str, Any]:
     return {"sentence": node.inspect(key), "found": key in node}
 
 
-async def changes(node: Any, request: dict[str, Any]) -> AsyncGenerator[dict[str, Any], None]:
-    """Answer "watch": each change of a `Node` from now on. A bad request gets an `error`."""
+def changes(node: Any, request: dict[str, Any]) -> tuple[Iterator[dict[str, Any]], Callable[[], None]]:
+    """Answer "watch": each change of a `Node` from now on, and a function with which any thread ends the iteration.
+
+    A bad request gets an `error`.
+    """
     try:
         watch = node.watch("set", "deleted", "expired", "evicted", "lost", prefix=request.get("prefix") or "")
     except (CrdtCacheError, ValueError, TypeError) as error:
-        yield {"error": f"{type(error).__name__}: {error}"}
-        return
-    with watch:
-        async for event in watch:
-            yield {"kind": event.kind, "key": _shown(event.key), "value": _value_of(event), "remote": event.remote}
+        return iter([{"error": f"{type(error).__name__}: {error}"}]), lambda: None
+    return map(_change, watch), watch.close
+
+
+def _change(event: Any) -> dict[str, Any]:
+    return {"kind": event.kind, "key": _shown(event.key), "value": _value_of(event), "remote": event.remote}
 
 
 def _value_of(event: Any) -> object:

@@ -4,8 +4,9 @@
 
 "watch" has many answers: one for each change, until the connection is closed.
 
-Every running node has one, `/tmp/crdtcache-1000/PID-ORIGIN.sock` for the user 1000. It is served by the task group of
-the network, so it needs no thread. A node without one works as well, and says so in `status()["conditions"]`.
+Every running node has one, `/tmp/crdtcache-1000/PID-ORIGIN.sock` for the user 1000. The node's driver accepts
+connections, and each one is served by a short-lived thread. So a request never delays replication, and a follower needs
+no trio. A node without the socket works as well, and says so in `status()["conditions"]`.
 
 Decision: a Unix socket in a directory that only its user may open, because requests contain keys and values. A port
 would need a second secret. The directory does not depend on XDG_RUNTIME_DIR, which a service and a login do not share.
@@ -17,115 +18,141 @@ import json
 import logging
 import os
 import socket
-from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing, suppress
-from functools import partial
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeAlias, cast
-
-import trio
+from typing import Any, TypeAlias
 
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.forks import close_in_children
 from crdtcache.process.own_sockets import LOOK_S, listen_at, own_directory, remove_if_left
-from crdtcache.process.system import Unsupported, close_here
+from crdtcache.process.system import Unsupported, close_here, now
 
-__all__ = ["Control"]
+__all__ = ["Control", "is_answering"]
 
 _LONGEST = 1 << 20  # bytes of a request; a value of the greatest size fits, written as JSON
+_THREAD = "crdtcache control"
 _FAILED = "no control socket, so the `crdtcache` command cannot ask this node: set TMPDIR, or control=False"
 
 _log = logging.getLogger("crdtcache")
 
-
 _Answer: TypeAlias = dict[str, Any]
-_Changes: TypeAlias = AsyncGenerator[_Answer, None]
+_Watch: TypeAlias = Callable[[_Answer], tuple[Iterator[_Answer], Callable[[], None]]]
+
+
+def is_answering() -> bool:
+    """Whether the calling thread carries out a request of a control socket."""
+    return threading.current_thread().name == _THREAD
 
 
 class Control:
     """Serves the control socket of one node. `answer` gets each request as JSON types, and returns the answer.
 
-    `watch` gets the requests to watch, and has an answer for each change.
+    `watch` gets the requests to watch (`cluster.requests.changes`). `origin` names the socket.
     """
 
-    def __init__(self, answer: Callable[[object], _Answer], watch: Callable[[_Answer], _Changes], origin: int) -> None:
-        self._answer, self._watch = answer, watch
-        self._origin = origin
-        self._socket: socket.socket | None = None
+    def __init__(self, answer: Callable[[object], _Answer], watch: _Watch, origin: int) -> None:
+        self.listener: socket.socket | None = None
+        self._answer, self._watch, self._origin = answer, watch, origin
         self._path = Path()
+        self._check_s = 0.0
+        self._connections: set[socket.socket] = set()
 
     def open(self, conditions: Conditions) -> bool:
         """Open the socket, and return whether it is open. A failure becomes a condition."""
+        self.abandon()
+        self._check_s = now() + LOOK_S
         try:
-            self._path = self._bind()
+            folder = own_directory()
+            for other in folder.glob("*.sock"):
+                remove_if_left(other, refused=False)
+            self._path = folder / f"{os.getpid()}-{self._origin >> 32:08x}.sock"
+            self.listener = listen_at(self._path)
         except Unsupported:  # no problem of this node; the command says why it cannot ask
             return False
         except OSError as error:
-            self.abandon()
             conditions.begin("control", _FAILED, warn=False, error=error)
             return False
+        self.listener.setblocking(False)
         conditions.end("control", "the control socket is open now")
         return True
 
-    async def serve(self, conditions: Conditions) -> None:
-        """Answer requests at the open socket until cancelled. A failure becomes a condition.
+    def maintain(self, conditions: Conditions) -> None:
+        """Open the socket again if a cleaner of temporary files has removed it. Cheap, so call it often."""
+        if now() >= self._check_s:
+            self._check_s = now() + LOOK_S
+            if self.listener is None or not os.path.lexists(self._path):
+                self.open(conditions)
 
-        Many systems clean the folder for temporary files. If the socket is removed, it is opened again.
-        """
-        own = self._socket
-        assert own is not None, "`open` comes first"
+    async def serve(self, conditions: Conditions) -> None:
+        """In trio: accept connections at the open socket until cancelled."""
+        import trio
+
+        own = self.listener
         try:
-            async with trio.open_nursery() as conversations:
-                while True:
-                    await self._accept_while_there(own, conversations)
-                    while not self.open(conditions):  # noqa: ASYNC110 - there is no event for it
-                        await trio.sleep(LOOK_S)
-                    own = cast("socket.socket", self._socket)
-        except* Exception as error:  # noqa: BLE001 - the node works without it
-            conditions.begin("control", _FAILED, warn=False, error=error)
+            while True:
+                with trio.move_on_after(LOOK_S):
+                    if own is None:
+                        await trio.sleep_forever()
+                    await trio.lowlevel.wait_readable(own)
+                    self.accept(own)
+                self.maintain(conditions)
+                own = self.listener
         finally:
             # Python may end an abandoned task late: in a forked child, or when the next run has opened its own socket.
-            if self._socket is own and self._path.name.startswith(f"{os.getpid()}-"):
-                with suppress(OSError):
-                    self._path.unlink()
-                self.abandon()
+            if self.listener is own:
+                self.close()
 
-    async def _accept_while_there(self, own: socket.socket, conversations: trio.Nursery) -> None:
-        listener = trio.SocketListener(trio.socket.from_stdlib_socket(own))
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(partial(trio.serve_listeners, self._converse, [listener], handler_nursery=conversations))
-            await trio.sleep(LOOK_S)
-            while self._path.exists():  # noqa: ASYNC110 - there is no event for it
-                await trio.sleep(LOOK_S)
-            nursery.cancel_scope.cancel()
+    def accept(self, listener: socket.socket | None) -> None:
+        """Serve a connection that waits at `listener`, in a new thread."""
+        if listener is None:
+            return
+        try:
+            connection, _ = listener.accept()
+        except OSError:  # the caller has gone again, or there are too many open files
+            time.sleep(0.001)  # it may still wait, and the driver would spin
+            return
+        connection.setblocking(True)
+        close_in_children(connection)
+        self._connections.add(connection)
+        try:
+            threading.Thread(target=self._converse, args=(connection,), name=_THREAD, daemon=True).start()
+        except (RuntimeError, MemoryError):  # the system gives no thread
+            self._connections.discard(connection)
+            connection.close()
+
+    def close(self) -> None:
+        """Remove the socket, and end all connections."""
+        if self.listener is not None and self._path.name.startswith(f"{os.getpid()}-"):
+            with suppress(OSError):
+                self._path.unlink()
+        self.abandon()
+        for connection in list(self._connections):
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
 
     def abandon(self) -> None:
         """Close the socket in this process only. The parent of a fork goes on serving it."""
-        own, self._socket = self._socket, None
+        own, self.listener = self.listener, None
         if own is not None:
             close_here(own)
 
-    def _bind(self) -> Path:
-        place = own_directory()
-        for other in place.glob("*.sock"):
-            remove_if_left(other, refused=False)
-        path = place / f"{os.getpid()}-{self._origin >> 32:08x}.sock"
-        self._socket = listen_at(path)
-        return path
-
-    async def _converse(self, stream: trio.SocketStream) -> None:
-        close_in_children(stream.socket)
+    def _converse(self, connection: socket.socket) -> None:
         try:
-            async with stream:
-                await self._answer_lines(stream)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            with connection:
+                self._answer_lines(connection)
+        except OSError:
             pass
-        except Exception:  # noqa: BLE001 - a bug here costs one answer, and must not cost the cluster a node
+        except Exception:  # noqa: BLE001 - a bug here costs one answer
             _log.exception("a control connection was closed")
+        finally:
+            self._connections.discard(connection)
 
-    async def _answer_lines(self, stream: trio.SocketStream) -> None:
+    def _answer_lines(self, connection: socket.socket) -> None:
         rest = b""
-        async for part in stream:
+        while part := connection.recv(65_536):
             *lines, rest = (rest + part).split(b"\n")
             for line in lines:
                 try:
@@ -133,25 +160,26 @@ class Control:
                 except (ValueError, RecursionError):
                     request = None
                 if isinstance(request, dict) and request.get("do") == "watch":
-                    await _send_all(stream, self._watch(request))
+                    _send_all(connection, *self._watch(request))
                     return
-                await stream.send_all(json.dumps(self._answer(request)).encode() + b"\n")
+                connection.sendall(json.dumps(self._answer(request)).encode() + b"\n")
             if len(rest) > _LONGEST:
-                await stream.send_all(b'{"error": "a request above %d bytes"}\n' % _LONGEST)
+                connection.sendall(b'{"error": "a request above %d bytes"}\n' % _LONGEST)
                 return
 
 
-async def _send_all(stream: trio.SocketStream, answers: _Changes) -> None:
+def _send_all(connection: socket.socket, answers: Iterator[_Answer], end: Callable[[], None]) -> None:
     """Send answers until there are no more, or until the other side sends anything or goes away."""
 
-    async def await_end(scope: trio.CancelScope) -> None:
-        with suppress(trio.BrokenResourceError):
-            await stream.receive_some()
-        scope.cancel()
+    def await_hangup() -> None:
+        with suppress(OSError):
+            connection.recv(1)
+        end()
 
-    async with aclosing(answers), trio.open_nursery() as nursery:
-        nursery.start_soon(await_end, nursery.cancel_scope)
-        with suppress(trio.BrokenResourceError):
-            async for answer in answers:
-                await stream.send_all(json.dumps(answer).encode() + b"\n")
-        nursery.cancel_scope.cancel()
+    try:
+        threading.Thread(target=await_hangup, name=_THREAD, daemon=True).start()
+        for answer in answers:
+            connection.sendall(json.dumps(answer).encode() + b"\n")
+    finally:
+        end()
+        connection.shutdown(socket.SHUT_RDWR)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import asyncio
 import enum
 import logging
 import pickle
@@ -197,15 +196,10 @@ def test_the_ports_and_the_command_line_neither_load_a_pickle_nor_write_one():
 
 def test_watching_from_the_command_line_loads_no_pickle():
     node = Node(pickle_key=KEY)
-
-    async def first_change():
-        watching = changes(node, {})
-        asyncio.get_running_loop().call_soon(node.set, "k", Tripwire())
-        told = await anext(watching)
-        await watching.aclose()
-        return told
-
-    assert asyncio.run(first_change())["value"].startswith("<a pickle of")
+    watching, close = changes(node, {})
+    node["k"] = Tripwire()
+    assert next(watching)["value"].startswith("<a pickle of")
+    close()
     assert not loaded
 
 
