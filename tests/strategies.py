@@ -19,6 +19,7 @@ from crdtcache.core.wire.messages import (
     End,
     Equal,
     Fetch,
+    Forgotten,
     Gone,
     HasFollowers,
     Heard,
@@ -173,6 +174,7 @@ messages = st.one_of(
     st.builds(Reached, st.booleans()),
     st.builds(HasFollowers, st.booleans()),
     st.builds(InUse, st.lists(keys, max_size=3)),
+    st.builds(Forgotten, words64, words64, st.lists(words64).map(tuple), st.lists(words64).map(tuple)),
     st.builds(Mark, words64, words64, words64, st.booleans()),
     st.builds(Ahead, origins, stamps, offered, st.booleans()),
 )

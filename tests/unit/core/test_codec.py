@@ -31,6 +31,7 @@ from crdtcache.core.wire.messages import (
     End,
     Equal,
     Fetch,
+    Forgotten,
     Gone,
     HasFollowers,
     Heard,
@@ -141,6 +142,7 @@ SAMPLES: dict[str, Message] = {
     "reached": Reached(True),
     "followed": HasFollowers(True),
     "in use": InUse(["k", 1]),
+    "forgotten": Forgotten(4, 4_000_000, (7, 3_999_999), (26_562_500_000, 26_562_500_016)),
     "mark": Mark(70_000, 65_536, 1_234, returned=False),
     "ahead": Ahead(A, S, [("k", live_entry(S, A, 0, "v"))], gateway=True),
 }
