@@ -19,8 +19,9 @@ from setuptools import Distribution, Extension
 from setuptools.errors import BaseError, CCompilerError
 
 NATIVE = Path(__file__).resolve().parent / "crdtcache" / "native"
-FLAGS = ["-std=gnu11", "-fvisibility=hidden", "-Wall"]
-ACROSS_FILES = ["-flto"]  # lets the compiler inline a function of one file in another
+MSVC = sysconfig.get_platform().startswith("win")
+FLAGS = ["/std:c11", "/experimental:c11atomics"] if MSVC else ["-std=gnu11", "-fvisibility=hidden", "-Wall"]
+ACROSS_FILES = [] if MSVC else ["-flto"]  # lets the compiler inline a function of one file in another
 
 
 def compile_extension(folder: Path) -> Path:
@@ -38,7 +39,7 @@ def _compile(folder: Path, flags: list[str]) -> Path:
         sorted(map(str, NATIVE.glob("*.c"))),
         define_macros=[("FINGERPRINT", f"{fingerprint}UL")],
         extra_compile_args=flags,
-        extra_link_args=flags,
+        extra_link_args=[] if MSVC else flags,
     )
     command = Distribution({"ext_modules": [extension]}).get_command_obj("build_ext")
     command.build_lib = command.build_temp = str(folder)

@@ -1,0 +1,131 @@
+"""Builds the manual as a site in build/site. It needs the extra `docs`, and fails on a warning.
+
+The pages are the repository's own Markdown files, copied with their folders so that every link stays right. Notebooks
+and linked source files become pages, too. The reference is made from the docstrings of the public names.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import griffe
+
+import crdtcache
+
+TOP = Path(__file__).resolve().parent.parent
+BUILD = TOP / "build"
+PAGES = BUILD / "pages"
+
+_LINK = re.compile(r'(\]\(|src=")(?!\w+:|#)([^)"#]+)')
+_LANGUAGES = {".py": "python", ".toml": "toml", ".yml": "yaml", ".yaml": "yaml"}
+_REFERENCE = {
+    "Node": ["crdtcache.Node"],
+    "Other classes and functions": [
+        f"crdtcache.{name}" for name in crdtcache.__all__ if name[0] != "_" and name != "Node"
+    ],
+    "Testing": ["crdtcache.testing"],
+}
+
+
+class Doctests(griffe.Extension):
+    """Shows the examples in docstrings as code. Markdown would take `>>>` for a quotation."""
+
+    def on_instance(self, *, obj: griffe.Object, **_: Any) -> None:
+        """Griffe calls this for each object that it finds."""
+        if obj.docstring is not None:
+            obj.docstring.value = re.sub(r"(?m)^>>> .*(?:\n.+)*", r"```pycon\n\g<0>\n```", obj.docstring.value)
+
+
+def copy_page(source: Path) -> None:
+    """Copy a file into the site, and all that it links to."""
+    target = PAGES / page_of(source).relative_to(TOP)
+    if target.exists():
+        return
+    target.parent.mkdir(parents=True, exist_ok=True)
+    if target.suffix != ".md":
+        shutil.copy(source, target)
+        return
+    target.touch()  # pages link to each other
+
+    def follow(link: re.Match[str]) -> str:
+        linked = (source.parent / link[2]).resolve()
+        copy_page(linked)
+        return link[1] + Path(os.path.relpath(page_of(linked), source.parent)).as_posix()
+
+    text = source.read_text(encoding="utf-8")
+    if source.suffix == ".ipynb":
+        text = "\n\n".join(cells(json.loads(text), target))
+    if source.suffix in _LANGUAGES:
+        text = f"# {source.relative_to(TOP).as_posix()}\n\n````{_LANGUAGES[source.suffix]}\n{text}````\n"
+    else:
+        pieces = re.split(r"(?ms)(^```.*?^```$)", text)  # prose and code in turn
+        # Python-Markdown nests a list only at four spaces.
+        pieces[::2] = [re.sub(r"(?m)^  - ", "    - ", _LINK.sub(follow, prose)) for prose in pieces[::2]]
+        text = "".join(pieces)
+    target.write_text(text, encoding="utf-8")
+
+
+def page_of(source: Path) -> Path:
+    """The name that a file of the repository has in the site."""
+    return source.with_name(f"{source.name}.md") if source.suffix in (".ipynb", *_LANGUAGES) else source
+
+
+def cells(notebook: dict[str, Any], page: Path) -> Iterator[str]:
+    """The cells of a notebook with their outputs, as Markdown. Pictures are written beside `page`."""
+    for number, cell in enumerate(notebook["cells"]):
+        text = "".join(cell["source"])
+        yield text if cell["cell_type"] == "markdown" else f"```python\n{text}\n```"
+        for output in cell.get("outputs", ()):
+            data = output.get("data", {"text/plain": output.get("text", "")})
+            if "image/svg+xml" in data:
+                picture = page.with_name(f"{page.name.partition('.')[0]}-{number}.svg")
+                picture.write_text("".join(data["image/svg+xml"]), encoding="utf-8")
+                yield f"<img alt='The output of the cell' width='900' src='{picture.name}'>"
+            else:
+                yield f"```\n{''.join(data['text/plain']).rstrip()}\n```"
+
+
+def navigation() -> str:
+    """The table of pages in the README, and the reference, as the value of `nav`."""
+    table = (TOP / "README.md").read_text(encoding="utf-8").partition("\n## Manual\n")[2]
+    topics = {
+        topic.capitalize(): re.findall(r"\[(.+?)\]\((.+?)\)", links)
+        for topic, links in re.findall(r"(?m)^\| (.+?) \| (\[.+) \|$", table)
+    }
+    topics["Reference"] = [(title, reference_page(title)) for title in _REFERENCE]
+    sections = [{topic: [{title: page} for title, page in pages]} for topic, pages in topics.items()]
+    return json.dumps([{"Overview": "README.md"}, *sections], separators=(", ", " = "))  # that is TOML
+
+
+def reference_page(title: str) -> str:
+    """Write a page of the reference. Returns its path in the site."""
+    page = PAGES / "reference" / f"{title.split(maxsplit=1)[0].lower()}.md"
+    page.parent.mkdir(exist_ok=True)
+    page.write_text(
+        "\n\n".join([f"# {title}", *(f"::: {name}" for name in _REFERENCE[title])]) + "\n", encoding="utf-8"
+    )
+    return page.relative_to(PAGES).as_posix()
+
+
+def main() -> int:
+    """Build the site. Returns the exit status."""
+    shutil.rmtree(PAGES, ignore_errors=True)
+    copy_page(TOP / "README.md")
+    settings = (TOP / "docs" / "zensical.toml").read_text(encoding="utf-8")
+    (BUILD / "zensical.toml").write_text(settings.replace("nav = []", f"nav = {navigation()}"), encoding="utf-8")
+    status = subprocess.call([sys.executable, "-m", "zensical", "build", "--clean", "--strict"], cwd=BUILD)
+    if not status:
+        sys.stdout.write(f"To read it: {sys.executable} -m http.server --bind 127.0.0.1 --directory {BUILD / 'site'}\n")
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())
