@@ -22,7 +22,7 @@ METADATA = {
 
 
 COVERS = {
-    "one_write": "When each of",
+    "one_write": "crdtcache: 19 copies",
     "split_and_heal": "Keys behind",
     "find_one_difference": "The way to",
     "deleted_stays_deleted": "each node: crdtcache",
