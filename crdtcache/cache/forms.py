@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import (
     Iterable,
 )
@@ -20,6 +19,7 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.map.keys import counter_of, space_of
 from crdtcache.errors import KeyTypeError
+from crdtcache.process.forks import rng
 from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values.custom_codec import decoder, encoder
 from crdtcache.values.pickled import NO_KEY, PICKLED, Pickles, Sealed, in_use
@@ -148,4 +148,4 @@ class Forms:
 
     def jitter_ms(self, span: int) -> int:
         """How much earlier than `span` an entry expires. So entries written together do not all expire together."""
-        return int(span * self.ttl_jitter * random.random()) if self.ttl_jitter else 0
+        return int(span * self.ttl_jitter * rng.random()) if self.ttl_jitter else 0

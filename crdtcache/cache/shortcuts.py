@@ -13,7 +13,6 @@ rules of the protocol where the simulator cannot test them.
 
 from __future__ import annotations
 
-import random
 from datetime import timedelta
 from typing import Any, Final
 
@@ -25,7 +24,7 @@ from crdtcache.core.batches import Batch, Batches
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Version
 from crdtcache.native import compiled, extension
-from crdtcache.process.forks import same_process
+from crdtcache.process.forks import rng, same_process
 from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values import format as values
 from crdtcache.values.tagged import TAGGED
@@ -99,7 +98,7 @@ class Shortcuts:
             terms = replica.batches.terms(evicts=state.subscriptions.beginnings("evicted") == ())
             if terms is not None:
                 self._batches = replica.batches
-                self._front.allow(terms, heard, state.driver, random.random)
+                self._front.allow(terms, heard, state.driver, rng.random)
         if state.postponed:  # perhaps by a finalizer just now. The change ends the terms again.
             state.postponed.catch_up()
 

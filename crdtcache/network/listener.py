@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import copy
 import logging
-import random
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import TypeAlias
@@ -39,6 +38,7 @@ from crdtcache.network.reach import learn_own_address
 from crdtcache.network.tls import NONE, CredentialSource
 from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken, Seeds, SeedSource, Transport
 from crdtcache.process.clocks import TimeSource
+from crdtcache.process.forks import rng
 from crdtcache.process.system import close_here
 from crdtcache.tuning import Tuning
 
@@ -214,7 +214,7 @@ class Doors:
         assert listening is not None, "it listens at another port"
         heirs: Sequence[trio.abc.Listener[trio.abc.Stream]] = ()
         while not heirs:
-            await trio.sleep(_INHERIT_S * random.uniform(0.8, 1.2))
+            await trio.sleep(_INHERIT_S * rng.uniform(0.8, 1.2))
             heirs = discovery.inherit(listening.hosts, taken)
         self._listening = listening._replace(listeners=[*listening.listeners, *heirs])
         for listener in heirs:
@@ -395,7 +395,7 @@ class Doors:
             # Also after a lost link the waits grow step by step: a name server may list the ended pod for a while.
             wait_ms = min(wait_ms * 2, self._tuning.redial_slow_ms)
             self._fewer = trio.Event()
-            with trio.move_on_after(wait_ms * random.uniform(0.8, 1.2) / 1_000):
+            with trio.move_on_after(wait_ms * rng.uniform(0.8, 1.2) / 1_000):
                 await self._fewer.wait()
                 wait_ms = self._tuning.redial_ms
                 await trio.sleep(wait_ms / 1_000)  # if many members are lost at once, look up only once

@@ -10,7 +10,6 @@ ended half way may have left the others in any state.
 
 from __future__ import annotations
 
-import random
 import time
 from contextlib import suppress
 from math import inf
@@ -20,6 +19,7 @@ import trio
 from crdtcache.errors import ConfigError
 from crdtcache.network.conditions import PASSING_S, leaves
 from crdtcache.network.stages import Runner
+from crdtcache.process.forks import rng
 
 __all__ = ["Supervisor"]
 
@@ -45,7 +45,7 @@ class Supervisor:
         with suppress(Exception):  # there may be no memory left to say it
             text = "the network of this node failed and is started again"
             self._driver.conditions.begin("network", text, lasts_s=PASSING_S, error=error)
-        return self._pause_s * random.uniform(0.8, 1.2)
+        return self._pause_s * rng.uniform(0.8, 1.2)
 
     @trio.lowlevel.enable_ki_protection
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

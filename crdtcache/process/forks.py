@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import mmap
 import os
+import random
 import sys
 import threading
 import weakref
@@ -27,7 +28,7 @@ from typing import Any, Final, Protocol
 
 from crdtcache.process.system import close_here
 
-__all__ = ["abandon", "close_in_children", "free", "notice", "same_process", "unforked", "watch_forks"]
+__all__ = ["abandon", "close_in_children", "free", "notice", "rng", "same_process", "unforked", "watch_forks"]
 
 
 class Forked(Protocol):
@@ -59,6 +60,9 @@ def _cleared_in_children() -> MutableSequence[int]:
 
 same_process: Final = _cleared_in_children()
 """`same_process[0]` is 0 in a child until `notice` has been called."""
+
+rng: Final = random.Random()
+"""The generator for jitter. That of the module `random` belongs to the application. Each child seeds it anew."""
 
 unforked: Final = threading.RLock()
 """No fork happens while a thread holds this lock. It is held during calls of OpenSSL, which has locks of its own.
@@ -98,6 +102,7 @@ def notice() -> None:
         if _pid == [os.getpid()]:  # also for the calls that come back here from `after_fork`
             return
         _pid[0] = os.getpid()
+        rng.seed()
         free(unforked)
         for sock in list(_sockets):
             close_here(sock)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -20,6 +19,7 @@ from crdtcache.network.link import LinkLost
 from crdtcache.network.tls import NONE, CredentialSource
 from crdtcache.network.transport import Seeds, SeedSource
 from crdtcache.process.clocks import TimeSource
+from crdtcache.process.forks import rng
 from crdtcache.process.system import other_user
 from crdtcache.roles.channel import Channel
 from crdtcache.roles.place import Place
@@ -115,11 +115,11 @@ class PeerSource:
     async def connect(self) -> Channel | str:
         """A connection to the nearest replica that is ready; if none is, to any."""
         self._lacks_s = self._lacks_s or trio.current_time()
-        self.pause_s = min(2 * self.pause_s, self._tuning.redial_ms / 1_000) * random.uniform(0.8, 1.2)
+        self.pause_s = min(2 * self.pause_s, self._tuning.redial_ms / 1_000) * rng.uniform(0.8, 1.2)
         seeds, self._failures = await self._seeds.resolve(self._limiter)
         self._refusals = {}
         first = [self._wanted.address] if self._wanted is not None else []
-        groups = [first, *self._members(), random.sample(seeds, len(seeds))]
+        groups = [first, *self._members(), rng.sample(seeds, len(seeds))]
         if self._address:  # it has just failed, so it is tried last
             groups = [*([each for each in group if each != self._address] for group in groups), [self._address]]
         found = await self._search(groups, lambda hello: not hello.joining)
@@ -167,7 +167,7 @@ class PeerSource:
         for peer, distance in zip(peers[1:], distances[1:], strict=True):
             if peer.address and not peer.indirect and peer.standing == "alive" and peer.origin not in retired:
                 groups[distance].append(peer.address)
-        return [random.sample(group, len(group)) for group in groups[: distances[0] if nearer else None]]
+        return [rng.sample(group, len(group)) for group in groups[: distances[0] if nearer else None]]
 
     async def _search(self, groups: Sequence[Sequence[str]], fits: Callable[[Hello], bool]) -> Channel | None:
         tried: dict[str, None] = {}
