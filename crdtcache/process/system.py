@@ -15,6 +15,7 @@ import struct
 import sys
 import time
 from contextlib import suppress
+from functools import cache
 from typing import Any, Final
 
 __all__ = [
@@ -25,6 +26,7 @@ __all__ = [
     "Selector",
     "Unsupported",
     "apart_from_terminal",
+    "ask_with_gil",
     "bind_alone",
     "close_here",
     "confine",
@@ -207,6 +209,33 @@ def apart_from_terminal() -> dict[str, Any]:
 
     group = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", None)
     return {"start_new_session": True} if group is None else {"creationflags": group}
+
+
+def ask_with_gil(file: int, question: bytes, wait_ms: int) -> tuple[int, bytes]:
+    """Write a short `question` to a socket, and read what comes within `wait_ms`. Returns the bytes sent, and these.
+
+    The thread keeps the GIL. Beside a busy thread, it would wait for a switch interval after each system call. Without
+    ctypes, and after an error, less or nothing is done: the caller goes on in the usual way.
+    """
+    if (loaded := _c_library()) is None:
+        return 0, b""
+    ctypes, library = loaded
+    sent = library.write(file, question, ctypes.c_size_t(len(question)))
+    waits = ctypes.create_string_buffer(struct.pack("ihh", file, select.POLLIN, 0))
+    if sent < len(question) or library.poll(waits, ctypes.c_ulong(1), wait_ms) < 1:
+        return max(sent, 0), b""
+    answer = ctypes.create_string_buffer(4_096)
+    return sent, answer[: max(library.read(file, answer, ctypes.c_size_t(len(answer))), 0)]
+
+
+@cache
+def _c_library() -> tuple[Any, Any] | None:
+    try:
+        import ctypes
+
+        return ctypes, ctypes.PyDLL(None)
+    except (ImportError, OSError):
+        return None
 
 
 def confine(memory_bytes: int) -> None:

@@ -41,13 +41,13 @@ command("unlink", -2, "write fast", _LAST, since="4.0.0")(delete)
 @command("exists", -2, "readonly fast", _LAST)
 def exists(client: Client, args: list[bytes]) -> bytes:
     """Returns how many of the keys are here."""
-    return number(sum([name in client.space for name in args[1:]]))
+    return number(sum([name in client.space for name in client.server.lua.in_time(args[1:])]))
 
 
 @command("touch", -2, "readonly fast", _LAST, since="3.2.1")
 def touch(client: Client, args: list[bytes]) -> bytes:
     """Counts as a use of the keys, and returns how many are here."""
-    return number(sum([client.space.find(name) is not None for name in args[1:]]))
+    return number(sum([client.space.find(name) is not None for name in client.server.lua.in_time(args[1:])]))
 
 
 @command("type", 2, "readonly fast", ONE_KEY)
@@ -224,7 +224,7 @@ def keys(client: Client, args: list[bytes]) -> bytes:
     """Returns all keys that match a pattern. SCAN does it in steps."""
     matches = matcher(args[1])
     client.pauses = True  # it has looked at every key, so others get their turn now
-    return bulks([name for name in listing.names(client.space) if matches(name)])
+    return bulks([name for name in listing.names(client.space, client.server.lua.in_time) if matches(name)])
 
 
 @command("scan", -2, "readonly", since="2.8.0")
@@ -249,7 +249,8 @@ def scan(client: Client, args: list[bytes]) -> bytes:
                 raise CommandError(_SYNTAX)
     client.pauses = True  # as in `keys`
     following, names = listing.scan(client.space, cursor % (1 << 64), count)
-    found = [name for name in names if matches(name) and (not kind or _type_of(client, name).encode() == kind)]
+    matching = filter(matches, client.server.lua.in_time(names))
+    found = [name for name in matching if not kind or _type_of(client, name).encode() == kind]
     return array([bulk(b"%d" % following), bulks(found)])
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import random
 from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from crdtcache.core.entry import Key
+from crdtcache.process.forks import rng
 from crdtcache.server.redis.databases import NAMESPACES, database_of, locate
 from crdtcache.server.redis.keyspace import Keyspace
 from crdtcache.server.redis.replies import CommandError
@@ -25,18 +26,18 @@ def sizes(space: Keyspace) -> Counter[int]:
     return found + Counter({0: space.cluster.count() - found.total()})
 
 
-def names(space: Keyspace) -> list[bytes]:
-    """The names in the selected database."""
-    return _names(space, _candidates(space))
+def names(space: Keyspace, each: Callable[[list[Key]], Iterable[Key]]) -> Iterator[bytes]:
+    """The names in the selected database. `each` goes through the keys, and may end that by an error."""
+    return _each_name(space, each(_candidates(space)))
 
 
 def any_name(space: Keyspace) -> bytes | None:
     """A random name in the selected database, or None."""
     keys = _candidates(space)
     # A key may have expired, be no text, or be in another database.
-    found = _names(space, random.sample(keys, min(len(keys), 10)))
+    found = _names(space, rng.sample(keys, min(len(keys), 10)))
     found = [name for name in found if name in space] or _names(space, keys)
-    return random.choice(found) if found else None
+    return rng.choice(found) if found else None
 
 
 def scan(space: Keyspace, cursor: int, count: int) -> tuple[int, list[bytes]]:
@@ -50,12 +51,16 @@ def _candidates(space: Keyspace) -> list[Key]:
 
 
 def _names(space: Keyspace, keys: list[Key]) -> list[bytes]:
+    return list(_each_name(space, keys))
+
+
+def _each_name(space: Keyspace, keys: Iterable[Key]) -> Iterator[bytes]:
     places = ((key, *locate(key)) for key in keys)
-    return [
+    return (
         name
         for key, database, name in places
         if database == space.database and name is not None and not space.has_expired(key)
-    ]
+    )
 
 
 def apart_from_others(space: Keyspace) -> list[Key] | None:

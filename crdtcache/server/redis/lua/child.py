@@ -5,7 +5,8 @@
     to the node      [version, name, argument, ...]          a command of the script; the node sends the reply
     to the node      bytes                                   the reply for the client
 
-Replies are RESP, and `version` is the version of that protocol.
+Replies are RESP, and `version` is the version of that protocol. Each message to the node but the first is sent as
+`[seconds, message]`, with the CPU time of this process since the last one.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import hashlib
 import json
 import os
 import signal
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -36,6 +38,7 @@ class _Child:
 
     def __init__(self) -> None:
         self._messages = msgpack.Unpacker(max_buffer_size=4 * MEMORY_BYTES)
+        self._cpu_s = 0.0  # when the last message came
         self._lua = lua51.LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -67,12 +70,13 @@ class _Child:
     def _exchange(self, message: object) -> Any:
         """Send one message, and return the next one of the node."""
         with suppress(OSError):
-            unsent = memoryview(msgpack.packb(message))
+            unsent = memoryview(msgpack.packb(message and [time.process_time() - self._cpu_s, message]))
             while unsent:
                 unsent = unsent[os.write(_SOCKET, unsent) :]
             while data := os.read(_SOCKET, 65_536):
                 self._messages.feed(data)
                 for answer in self._messages:
+                    self._cpu_s = time.process_time()
                     return answer
         os._exit(0)  # a script could catch SystemExit
 

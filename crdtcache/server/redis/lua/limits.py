@@ -3,7 +3,7 @@
 from typing import Final
 
 TIME_S: Final = 0.7
-"""Of one script with its commands, or of all scripts of one transaction. Peers probe a node after a silent second."""
+"""The work of one script, or of all scripts of one transaction. Peers probe a node after a silent second."""
 MEMORY_BYTES: Final = 64 << 20
 """Of all values in Lua."""
 SOURCE_BYTES: Final = 1 << 20

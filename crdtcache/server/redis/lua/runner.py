@@ -1,4 +1,8 @@
-"""Starts the child process that runs scripts, answers its commands, and ends it when the time of a script is up."""
+"""Starts the child process that runs scripts, answers its commands, and ends it when the time of a script is up.
+
+A script is charged with the CPU time of the child and of its commands, and with the time in which the child gives no
+answer. It is not charged for the other threads of the application, which would end it half-way.
+"""
 
 from __future__ import annotations
 
@@ -10,21 +14,25 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgpack
 import trio
 
-from crdtcache.process.system import POSIX, apart_from_terminal, close_here
+from crdtcache.process.system import POSIX, apart_from_terminal, ask_with_gil, close_here
 from crdtcache.server.redis.lua.limits import MEMORY_BYTES, TIME_S
 from crdtcache.server.redis.replies import CommandError
 
 __all__ = ["LuaRunner"]
 
+T = TypeVar("T")
+
 _STEP_S: Final = 0.05  # the longest wait for the child before the time is looked at
+_QUICK_MS: Final = 2  # the wait for it without giving up the GIL; it answers a command within a tenth of that
+_SHORT_BYTES: Final = 2_048  # fit into the buffer of any socket
+_MOST_WAITS: Final = 10  # times `TIME_S`: the limit with all waits, because the lock of the node is held meanwhile
 _LONG_S: Final = 0.01  # after a script that took longer, the next one waits as long, so that the network gets its turn
 _START_S: Final = 10.0
 _RETRY_S: Final = 1.0  # after a start that failed
@@ -47,12 +55,13 @@ class LuaRunner:
         self._starting = trio.Lock()
         self._failure = ""  # why the child could not be started
         self._until_s = 0.0  # monotonic; the end of the rest after a long script, or of `_failure`
-        self._spent_s = 0.0  # since `begin`
-        self._marks = 0.0, 0.0  # wall and CPU time that `_spent_s` includes
+        self._spent_s = 0.0  # charged since `begin`
+        self._passed_s = 0.0  # on the clock since then
+        self._marks: tuple[float, float] | None = None  # wall and CPU time that these two include; None between scripts
 
     def begin(self) -> bool:
         """Give the next scripts their time. Returns False if the caller has to wait for `prepare` first."""
-        self._spent_s = 0.0
+        self._spent_s = self._passed_s = 0.0
         early = time.monotonic() < self._until_s
         return early if self._failure else not early and self._is_running()
 
@@ -80,6 +89,8 @@ class LuaRunner:
         """Start the child. Returns the reason if that fails."""
         if not POSIX:
             return "scripts need a node on Linux, macOS or WSL"
+        if getattr(sys, "frozen", False):
+            return "scripts need an interpreter for their child process, which a frozen program does not have"
         if importlib.util.find_spec("lupa") is None:
             return _NO_LUPA
         command = [_python(), "-S", "-c", _PROGRAM, *map(str, sys.path), str(Path(__file__).parents[4])]
@@ -127,35 +138,52 @@ class LuaRunner:
             _log.warning("a script of a Redis client failed: %s", reason)
             raise CommandError(f"ERR {reason}") from None
         finally:
-            self._count_time()
-            if self._spent_s > _LONG_S:
-                self._until_s = time.monotonic() + self._spent_s
+            self.is_overdue()
+            self._marks = None
+            if self._passed_s > _LONG_S:
+                self._until_s = time.monotonic() + min(self._passed_s, TIME_S)
         return bytes(message)
 
     def _exchange(self, message: object) -> Any:
         """Send one message, and return the next one of the child. Raises TimeoutError, or OSError if it has ended."""
         assert self._socket is not None, "it is ready"
-        number, unsent = self._socket.fileno(), memoryview(msgpack.packb(message))
-        while self._count_time() < TIME_S:
-            with suppress(BlockingIOError):
-                if unsent and (unsent := unsent[os.write(number, unsent) :]):
-                    continue
-                data = os.read(number, 65_536)
-                if not data:
-                    raise ConnectionResetError
-                self._messages.feed(data)
-                for answer in self._messages:
-                    return answer
-        raise TimeoutError
+        number, unsent, silent_s = self._socket.fileno(), msgpack.packb(message), 0.0
+        if len(unsent) <= _SHORT_BYTES and not self.is_overdue():
+            sent, data = ask_with_gil(number, unsent, _QUICK_MS)
+            unsent = unsent[sent:]
+            self._messages.feed(data)
+        unsent = memoryview(unsent)
+        while True:
+            for cpu_s, answer in self._messages:
+                self._spent_s += cpu_s - silent_s
+                return answer
+            if self.is_overdue():
+                raise TimeoutError
+            try:
+                if not (unsent and (unsent := unsent[os.write(number, unsent) :])):
+                    self._messages.feed(_not_ended(os.read(number, 65_536)))
+            except BlockingIOError:
+                silent_s += _STEP_S
+                self._spent_s += _STEP_S
 
-    def _count_time(self) -> float:
-        """Add the time since the last call, and return the sum.
+    def is_overdue(self) -> bool:
+        """Add the time since the last call. Returns whether a script runs, and its time is up.
 
-        A pause of this whole process counts as one step. Otherwise it would end a script between INCR and EXPIRE.
+        A pause of this whole process counts as two steps. Otherwise it would end a script between INCR and EXPIRE.
         """
+        if self._marks is None:
+            return False
         (wall_s, cpu_s), self._marks = self._marks, (time.monotonic(), time.thread_time())
-        self._spent_s += max(min(self._marks[0] - wall_s, 2 * _STEP_S), self._marks[1] - cpu_s)
-        return self._spent_s
+        self._spent_s += self._marks[1] - cpu_s
+        self._passed_s += max(min(self._marks[0] - wall_s, 2 * _STEP_S), self._marks[1] - cpu_s)
+        return self._spent_s >= TIME_S or self._passed_s >= _MOST_WAITS * TIME_S
+
+    def in_time(self, items: Sequence[T]) -> Iterator[T]:
+        """`items`, for a command that looks at each. Raises `CommandError` if that overruns the time of a script."""
+        for start in range(0, len(items), 64):
+            if self.is_overdue():
+                raise CommandError("ERR the time of the script is up")
+            yield from items[start : start + 64]
 
     def stop(self) -> None:
         """End the child, if there is one."""
@@ -175,6 +203,12 @@ class LuaRunner:
         if self._process is not None:
             self._process.poll()  # after a fork this finds no such child, and `Popen` does not warn of it later
         self._process, self._socket, self._ready = None, None, False
+
+
+def _not_ended(data: bytes) -> bytes:
+    if not data:
+        raise ConnectionResetError
+    return data
 
 
 def _python() -> str:
