@@ -13,17 +13,17 @@ the garbage collector whether a node whose handlers are its only purpose goes on
 
 from __future__ import annotations
 
-import gc
+import faulthandler
 import logging
+import re
 import sys
 import threading
 import time
+import traceback
 import weakref
 from contextlib import suppress
 from types import CodeType, FrameType
 from typing import Final, Protocol
-
-from crdtcache.process.forks import unforked
 
 __all__ = ["close_former", "close_in_supervisor"]
 
@@ -107,17 +107,27 @@ def _watch(found: weakref.ref[Closable]) -> None:
 
 def _only_restarts() -> bool:
     """Whether the main thread waits in one of the functions of `_SUPERVISORS`."""
-    with unforked:  # a child would never collect garbage
-        collects = gc.isenabled()
-        # CPython 3.11 stands still for ever, or crashes, if it collects while it makes the frames of a running thread.
-        gc.disable()
-        try:
-            frame = sys._current_frames().get(threading.main_thread().ident or 0)  # noqa: SLF001
-            while frame is not None:
-                if _SUPERVISORS.get(frame.f_globals.get("__name__", "")) == frame.f_code.co_name:
-                    return True
-                frame = frame.f_back
-            return False
-        finally:
-            if collects:
-                gc.enable()
+    if not any(module in sys.modules for module in _SUPERVISORS):
+        return False
+    calls = _calls_of_main_thread() if sys.version_info >= (3, 12) else _calls_of_all_threads()
+    modules = [(re.sub(r"[\\/]", ".", file).removesuffix(".py"), called) for file, called in calls]
+    return any(
+        path.endswith(module) and called == name for path, called in modules for module, name in _SUPERVISORS.items()
+    )
+
+
+def _calls_of_main_thread() -> list[tuple[str, str]]:
+    """The file and the function of each frame."""
+    top = sys._current_frames().get(threading.main_thread().ident or 0)  # noqa: SLF001
+    return [(frame.f_code.co_filename, frame.f_code.co_name) for frame, _ in traceback.walk_stack(top)] if top else []
+
+
+def _calls_of_all_threads() -> list[tuple[str, str]]:
+    """The same for CPython 3.11, which hangs or crashes if it collects garbage inside `sys._current_frames`."""
+    import tempfile  # it takes some ms, and few processes come here
+
+    with suppress(OSError), tempfile.TemporaryFile("w+") as dump:
+        faulthandler.dump_traceback(dump)
+        dump.seek(0)
+        return re.findall(r'File "(.*)", line \S+ in (.*)', dump.read())
+    return []
