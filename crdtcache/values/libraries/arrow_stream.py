@@ -61,7 +61,7 @@ def check_stream(stream: bytes) -> None:
     rest = memoryview(stream)
     try:
         while rest:
-            _require(rest[:4] == _CONTINUATION)
+            _require(bytes(rest[:4]) == _CONTINUATION)
             (size,) = struct.unpack_from("<i", rest, 4)
             if not size:
                 return
