@@ -450,6 +450,7 @@ class Node(MutableMapping[K, V]):
         if_present: bool = False,
         keep_ttl: bool = False,
         tags: Iterable[str] = (),
+        pin: bool = False,
     ) -> Version | None:
         """Store `value` here now, and on every other node as soon as the network allows. Returns the version of the
         write.
@@ -457,10 +458,10 @@ class Node(MutableMapping[K, V]):
         `ttl`: seconds, "1h30m" or a `timedelta`; None for never; the node's `ttl=` if left out. `expires_at`: an aware
         `datetime` or Unix seconds, instead of `ttl`. `if_absent`, `if_present`: store only if the key is missing, or
         present, on this node; else None is returned. `keep_ttl`: the entry that is replaced, if any, gives its expiry.
-        `tags`: names by which `invalidate_tags` removes the value.
+        `tags`: names by which `invalidate_tags` removes the value. `pin`: no replica evicts it; it needs an expiry.
 
-        Raises `KeyTypeError`, `EncodeError`, `ValueTooLarge` or ValueError, the caller's fault. Then nothing has
-        changed.
+        Raises `KeyTypeError`, `EncodeError`, `ValueTooLarge` (also if pins fill their half of the memory) or
+        ValueError, the caller's fault. Then nothing has changed.
 
         >>> version = cache.set("session", "abc", ttl="30m")
         >>> cache.set("session", "xyz", if_absent=True) is None
@@ -468,6 +469,8 @@ class Node(MutableMapping[K, V]):
         >>> cache["session"]
         'abc'
         """
+        if pin:
+            return self._writer.set_pinned(key, value, ttl, expires_at, (if_absent, if_present, keep_ttl), tags)
         return self._writer.set(key, value, ttl, expires_at, if_absent, if_present, keep_ttl, tags)
 
     put = set  # noqa: A003 - the method above is meant
@@ -838,6 +841,7 @@ class Node(MutableMapping[K, V]):
         if_present: bool = False,
         keep_ttl: bool = False,
         tags: Iterable[str] = (),
+        pin: bool = False,
     ) -> Version | None:
         """As `set`, in trio or asyncio. The loop goes on while it waits for a disk, or for an upstream.
 
@@ -846,6 +850,7 @@ class Node(MutableMapping[K, V]):
         True
         """
         conditions = {"if_absent": if_absent, "if_present": if_present, "keep_ttl": keep_ttl}
+        conditions |= {"pin": True} if pin else {}  # a subclass may override `set` without it
         store = partial(self.set, key, value, ttl, expires_at=expires_at, tags=tags, **conditions)
         asks = self._state.line is not None and bool(tags or any(conditions.values()))
         return await in_thread(store) if asks or self._state.saved is not None else store()
@@ -865,7 +870,8 @@ class Node(MutableMapping[K, V]):
         By default only this node is checked, so another node may add the key too. `confirm="region"`: wait one round
         trip for the nodes of this region. Of simultaneous calls, one then returns True. A node that does not answer
         within `timeout` is passed over until it answers again, so each side of a split has a winner, as has each
-        region. Raises `WouldBlock` inside an event loop: use `await node.aadd(...)` there.
+        region. The entry is pinned, as by `set(..., pin=True)`, while pins have room. Raises `WouldBlock` inside an
+        event loop: use `await node.aadd(...)` there.
 
         `counter`: the value is the first increment of a counter (`incr`). If there are several winners, all count.
 
@@ -892,11 +898,7 @@ class Node(MutableMapping[K, V]):
         if confirm is None and not counter:
             return await self.aset(key, value, ttl, if_absent=True) is not None
         patience = seconds(timeout)
-        begin = partial(
-            self._waiting.begin_add, key, value, ttl, patience if _confirms(confirm) else None, counter=counter
-        )
-        may_block = self._state.saved is not None or self._state.line is not None
-        return await self._waiting.await_(await in_thread(begin) if may_block else begin(), patience)
+        return await self._waiting.aelect(key, value, ttl, patience if _confirms(confirm) else None, counter=counter)
 
     # ---- loading --------------------------------------------------------------------------------------------------
 

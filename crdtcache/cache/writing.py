@@ -36,6 +36,8 @@ from crdtcache.core.entry import (
     Version,
 )
 from crdtcache.core.map.counter_value import number_of
+from crdtcache.core.table.budget import weight
+from crdtcache.errors import ValueTooLarge
 from crdtcache.process.forks import notice, same_process
 from crdtcache.values.tagged import Marks, overhead, wrap
 
@@ -153,6 +155,41 @@ class Writer:
             return self._state.backend.put(own, wrap(stored, marks), expires, reading)
 
         return self._state.change(put, None)
+
+    def set_pinned(
+        self,
+        key: Any,
+        value: object,
+        ttl: Seconds | Default | None,
+        expires_at: datetime | float | None,
+        conditions: tuple[bool, bool, bool],
+        tags: Iterable[str],
+    ) -> Version | None:
+        """As `Node.set` with `pin=True`. `conditions`: `if_absent`, `if_present` and `keep_ttl`."""
+        if tags:
+            raise ValueError("pin=True cannot be combined with tags=: the value would be lost with an evicted tag")
+        state, own = self._state, self._forms.as_key(key)
+        stored = self._forms.pack(value, self._forms.largest, own)
+        state.use()
+        recalled = self.recall_tagged(own) if any(conditions) else None
+        is_refused = state.inquire("admits_pin", own, weight(stored)) is False
+
+        def put(reading: Reading) -> Version | None:
+            expires, held = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._held(own, recalled, reading)
+            if not _allowed(held is not None, *conditions):
+                return None
+            expires = held[EXPIRES] if conditions[2] and held is not None else expires
+            if not expires:
+                raise ValueError(f"set({key!r}, ..., pin=True) needs a ttl=: nothing else would free its memory")
+            if is_refused or not state.backend.admits_pin(own, weight(stored), reading):
+                raise ValueTooLarge(
+                    f"{key!r} cannot be pinned: pinned entries may take half of maxsize= and of max_bytes=, and it "
+                    "does not fit beside the others. Raise these limits on every replica, or use shorter ttls"
+                )
+            state.writes += 1
+            return state.backend.put_pinned(own, stored, expires, reading)
+
+        return state.change(put, None)
 
     def recall_tagged(self, key: Key) -> Entry | None:
         """As `recall`. It brings the tags of the value, too, because nothing is asked under the lock."""

@@ -11,6 +11,8 @@ that was begun first wins. A loser takes its increment back. But registers are n
 just a mark. So if all members take part in the election, the number is written as a value. It is turned into a register
 only if a member then fails to answer.
 
+The winner's value is pinned (`table.pins`), because a second winner follows once it is forgotten.
+
 Decision: no message of its own, so nodes of earlier releases take part as voters. A member that does not answer in time
 is passed over: each side of a split has a winner.
 """
@@ -25,6 +27,7 @@ from crdtcache.cluster.receipts import Receipts
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, Entry, Key, Value, Version, cleared, version_of
 from crdtcache.core.replica import Replica
+from crdtcache.core.table.budget import weight
 
 __all__ = ["Bid", "Election", "add_here", "bid_count", "bid_value", "has_all_voters"]
 
@@ -39,19 +42,22 @@ class Bid(NamedTuple):
     in_register: bool = False
 
 
-def bid_value(backend: Backend, key: Key, value: Value, expires_at: int, reading: Reading) -> Bid | None:
-    """Write `value` unless `key` is visible. Call it under the lock."""
+def bid_value(backend: Backend, key: Key, value: Value, expires_at: int, reading: Reading, *, pin: bool) -> Bid | None:
+    """Write `value` unless `key` is visible; with a `pin`, if there is room for one. Call it under the lock."""
     if backend.entry(key, reading) is not None:
         return None
     long_ago = reading._replace(wall_ms=reading.wall_ms - backend.tuning.load_ms())
-    version = backend.put_loaded(key, value, expires_at, backend.began(key, long_ago), reading)
+    pin = pin and backend.admits_pin(key, weight(value), reading)
+    version = backend.put_loaded(key, value, expires_at, backend.began(key, long_ago), reading, pin=pin)
     return Bid(key, version, reading.wall_ms) if version is not None else None
 
 
-def add_here(backend: Backend, key: Key, value: Value, expires_at: int, reading: Reading, *, counter: bool) -> bool:
+def add_here(
+    backend: Backend, key: Key, value: Value, expires_at: int, reading: Reading, *, counter: bool, pin: bool
+) -> bool:
     """An `add` without an election. `counter`: the value is a first increment. Call it under the lock."""
     if not counter or value.__class__ is not int:
-        return bid_value(backend, key, value, expires_at, reading) is not None
+        return bid_value(backend, key, value, expires_at, reading, pin=pin) is not None
     if backend.entry(key, reading) is not None:
         return False
     backend.add(key, value, expires_at, reading)
@@ -69,7 +75,7 @@ def bid_count(
 ) -> Bid | None:
     """Begin a counter with `number` unless `key` is visible. Call it under the lock."""
     if as_value:
-        bid = bid_value(replica.operations, key, number, expires_at, reading)
+        bid = bid_value(replica.operations, key, number, expires_at, reading, pin=True)
         return bid and bid._replace(counted=number)
     if replica.operations.entry(key, reading) is not None:
         return None

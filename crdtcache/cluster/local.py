@@ -182,18 +182,27 @@ class Local:
             commit=self._commit if followed else None,
         )
 
-    def elect(self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool) -> Wait[bool]:  # noqa: ARG002
+    def elect(
+        self,
+        key: Key,
+        value: Value,
+        expires_at: int,
+        seconds: float,  # noqa: ARG002
+        *,
+        counter: bool,
+        pin: bool = True,
+    ) -> Wait[bool]:
         """As `Node.add` with `confirm="region"`."""
-        return self._elect(None, self._change, key, value, expires_at, counter)
+        return self._elect(None, self._change, key, value, expires_at, counter, pin)
 
     def _elect(
-        self, caller: Served | None, change: Changer, key: Key, value: Any, expires_at: int, counter: bool
+        self, caller: Served | None, change: Changer, key: Key, value: Any, expires_at: int, counter: bool, pin: bool
     ) -> Wait[bool]:
         replica = self._replica
 
         def write(reading: Reading) -> Bid | None:
             if not counter:
-                return bid_value(replica.operations, key, value, expires_at, reading)
+                return bid_value(replica.operations, key, value, expires_at, reading, pin=pin)
             as_value = bool(value) and has_all_voters(replica, reading)
             return bid_count(replica, key, value, expires_at, reading, as_value=as_value)
 
@@ -223,6 +232,7 @@ class Local:
             "repair": lambda _, peer: self.repair(peer if peer != replica.name else None, 0),
             "replicated": self._replicated_for,
             "elect": self._elect_for,
+            "admits_pin": self._admits_pin_for,
         }
 
     def _swept(self, result: Callable[[], object], is_ready: Callable[[], bool] = lambda: True) -> Wait[object]:
@@ -266,7 +276,12 @@ class Local:
         others = 0 if to == "one" else max(0, to - 1) if to.__class__ is int else to
         return self._receipts(versions, others, skips=bool(skips), asks_for=own, caller=served)
 
-    def _elect_for(self, served: Served, key: Key, value: Value, expires_at: int, counter: bool) -> Wait[object]:
+    def _admits_pin_for(self, _served: Served, key: Key, size: int) -> Wait[object]:
+        check_numbers(size)
+        return Done(self._replica.operations.admits_pin(checked_key(key), size, self._clock.reading()))
+
+    def _elect_for(self, served: Served, key: Key, value: Value, expires_at: int, counter: bool | None) -> Wait[object]:
+        """`counter` is None for a value without a pin. An upstream of release 0.3.0 takes no further argument."""
         check_numbers(expires_at, bits=54)
         if counter and value.__class__ is not int:
             raise ValueError("a counter begins with a whole number")
@@ -277,4 +292,5 @@ class Local:
             served.versions[self._replica.origin] = self._replica.operations.written.stamp
             return result
 
-        return self._elect(served, change, checked_key(key), checked_value(value), expires_at, bool(counter))
+        key, value = checked_key(key), checked_value(value)
+        return self._elect(served, change, key, value, expires_at, bool(counter), counter is not None)

@@ -86,7 +86,9 @@ class Cluster(Protocol):
         """As `Node.repair`."""
         ...
 
-    def elect(self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool) -> Wait[bool]:
+    def elect(
+        self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
+    ) -> Wait[bool]:
         """As `Node.add` with `confirm="region"`."""
         ...
 

@@ -14,9 +14,10 @@ from crdtcache.cluster.repair import RepairReport
 from crdtcache.cluster.view import Cluster
 from crdtcache.config.units import MISSING, Default, Seconds, seconds
 from crdtcache.core.entry import Version
+from crdtcache.core.table.budget import weight
 from crdtcache.follow.waits import Done, Wait
 from crdtcache.network.lifecycle import Life
-from crdtcache.process.loops import event_loop
+from crdtcache.process.loops import event_loop, in_thread
 from crdtcache.process.spans import span
 from crdtcache.process.wait import Waiters, await_until, now, wait_until
 
@@ -97,19 +98,34 @@ class Waiting:
             driver.flush()
 
     def elect(
-        self, key: Any, value: object, ttl: Seconds | Default | None, patience_s: float | None, *, counter: bool
+        self,
+        key: Any,
+        value: object,
+        ttl: Seconds | Default | None,
+        patience_s: float | None,
+        *,
+        counter: bool,
+        pin: bool = True,
     ) -> bool:
         """As `add`, confirmed unless `patience_s` is None. It blocks an event loop, as a sync Redis client does."""
-        begin = partial(self.begin_add, key, value, ttl, patience_s if self.can_wait() else None, counter=counter)
+        patience_s = patience_s if self.can_wait() else None
+        begin = partial(self.begin_add, key, value, ttl, patience_s, counter=counter, pin=pin)
         try:
             return self.wait(self._waiters.hold(begin), patience_s or 0)
         finally:
             self._send_held()
 
     def begin_add(
-        self, key: Any, value: object, ttl: Seconds | Default | None, patience_s: float | None, *, counter: bool
+        self,
+        key: Any,
+        value: object,
+        ttl: Seconds | Default | None,
+        patience_s: float | None,
+        *,
+        counter: bool,
+        pin: bool = True,
     ) -> Wait[bool]:
-        """Begin an `add`, which is confirmed unless `patience_s` is None."""
+        """Begin an `add`, which is confirmed unless `patience_s` is None. Without `pin`, the value may be evicted."""
         if counter and value.__class__ is not int:
             raise TypeError(f"add({key!r}, {value!r}, counter=True): a whole number is needed")
         self._state.refuse_interrupt("add()")
@@ -118,14 +134,30 @@ class Waiting:
         if self._state.recall(own) is not None or self._state.disabled:
             return Done(False)
         if patience_s is None:
+            pin = pin and not counter and self._state.inquire("admits_pin", own, weight(stored)) is not False
             added = self._state.change(
-                lambda at: add_here(self._state.backend, own, stored, expires, at, counter=counter), False
+                lambda at: add_here(self._state.backend, own, stored, expires, at, counter=counter, pin=pin), False
             )
             wait: Wait[bool] = Done(added)
         else:
-            wait = self._viewer.cluster.elect(own, stored, expires, patience_s, counter=counter)
+            wait = self._viewer.cluster.elect(own, stored, expires, patience_s, counter=counter, pin=pin)
         self._state.writes += not isinstance(wait, Done) or wait.result()
         return wait
+
+    async def aelect(
+        self,
+        key: Any,
+        value: object,
+        ttl: Seconds | Default | None,
+        patience_s: float | None,
+        *,
+        counter: bool,
+        pin: bool = True,
+    ) -> bool:
+        """As `elect`, in trio or asyncio."""
+        begin = partial(self.begin_add, key, value, ttl, patience_s, counter=counter, pin=pin)
+        may_block = self._state.saved is not None or self._state.line is not None
+        return await self.await_(await in_thread(begin) if may_block else begin(), patience_s or 0)
 
     # ---- lookups ---------------------------------------------------------------------------------------------------
 

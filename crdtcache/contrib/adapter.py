@@ -89,26 +89,29 @@ class Adapter:
         node.delete(key)
         return False
 
-    def _add(self, key: str, value: Any, ttl: float | None, *, counts: bool = True) -> bool:
-        """Store `value` unless the key exists. `counts`: 0 and 1 begin a counter, as rate limits mean them."""
+    def _add(self, key: str, value: Any, ttl: float | None, *, guards: bool = True) -> bool:
+        """Store `value` unless the key exists.
+
+        `guards`: it may be a lock, a one-time code or a rate limit. So it is pinned, and 0 and 1 begin a counter.
+        """
         node = self._first_use.node()
         if _is_over(ttl):
             return node.version(key) is None
         with self._storing(key):
             won = parts_of(node).waiting.elect(
-                key, self._prepared(key, value), ttl, self._wait_s, counter=counts and _begins(value)
+                key, self._prepared(key, value), ttl, self._wait_s, counter=guards and _begins(value), pin=guards
             )
             return won or parts_of(node).loads.is_disabled  # as a dummy cache answers; a log-in insists on it
         return False
 
-    async def _aadd(self, key: str, value: Any, ttl: float | None, *, counts: bool = True) -> bool:
+    async def _aadd(self, key: str, value: Any, ttl: float | None, *, guards: bool = True) -> bool:
         await self._first_use.aready()
         if self._wait_s is None or _is_over(ttl):
-            return self._add(key, value, ttl, counts=counts)
-        node, counter = self._first_use.node(), counts and _begins(value)
+            return self._add(key, value, ttl, guards=guards)
+        node, counter = self._first_use.node(), guards and _begins(value)
         with self._storing(key):
             value = self._prepared(key, value)
-            won = await node.aadd(key, value, ttl, confirm="region", timeout=self._wait_s, counter=counter)
+            won = await parts_of(node).waiting.aelect(key, value, ttl, self._wait_s, counter=counter, pin=guards)
             return won or parts_of(node).loads.is_disabled
         return False
 

@@ -168,12 +168,15 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         """Store `value` unless the key exists; whether it was stored. One of the processes of a region gets True.
 
         `add(key, 0)` and `add(key, 1)` begin a counter. So no `incr` is lost, even if several regions begin it.
+        Other values are pinned, except for sessions.
         """
-        return self._add(self.make_and_validate_key(key, version), value, self._ttl(timeout))
+        own = self.make_and_validate_key(key, version)
+        return self._add(own, value, self._ttl(timeout), guards=not is_session(key))
 
     async def aadd(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """As `add`, in an event loop."""
-        return await self._aadd(self.make_and_validate_key(key, version), value, self._ttl(timeout))
+        own = self.make_and_validate_key(key, version)
+        return await self._aadd(own, value, self._ttl(timeout), guards=not is_session(key))
 
     def get_or_set(self, key: str, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         """The value. If there is none, store `default` or its result; the processes of a region agree on one."""
@@ -181,7 +184,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         value = self._get(own, MISSING)
         if value is MISSING:
             value = default() if callable(default) else default
-            if not self._add(own, value, ttl, counts=False):
+            if not self._add(own, value, ttl, guards=False):
                 return self._winner(own, self._get(own, MISSING), value, ttl)
         return value
 
@@ -193,7 +196,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         value = await self._aget(own, MISSING)
         if value is MISSING:
             value = default() if callable(default) else default
-            if not await self._aadd(own, value, ttl, counts=False):
+            if not await self._aadd(own, value, ttl, guards=False):
                 return self._winner(own, await self._aget(own, MISSING), value, ttl)
         return value
 

@@ -228,19 +228,23 @@ class Followed:
 
         return _Asking(self, "repair", (peer,), seconds, result, lambda to: to.repair(peer, seconds))
 
-    def elect(self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool) -> Wait[bool]:
+    def elect(
+        self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
+    ) -> Wait[bool]:
         """As `Node.add` with `confirm="region"`: the upstream is the candidate. Without one, this process decides."""
 
         def result(told: Any, sent: bool) -> bool:
             if told is not None or sent:
                 return bool(told)
             follower = self.line.follower
-            return self._change(lambda at: add_here(follower, key, value, expires_at, at, counter=counter), False)
+            return self._change(
+                lambda at: add_here(follower, key, value, expires_at, at, counter=counter, pin=pin), False
+            )
 
         def again(cluster: Cluster) -> Wait[bool]:
-            return cluster.elect(key, value, expires_at, seconds, counter=counter)
+            return cluster.elect(key, value, expires_at, seconds, counter=counter, pin=pin)
 
-        arguments = (key, portable_value(value), expires_at, counter)
+        arguments = (key, portable_value(value), expires_at, counter if counter or pin else None)
         return _Asking(self, "elect", arguments, seconds, result, again, skips=True, once=True)
 
 

@@ -17,6 +17,7 @@ from crdtcache.config.units import MAX_MS, MISSING
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key, Packed, Value
 from crdtcache.core.map.counter_value import fits
+from crdtcache.core.table.budget import weight
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CounterError, EncodeError
 from crdtcache.server.backing import AllKeys, Backing
@@ -294,6 +295,21 @@ class Keyspace:
             self._later[key] = value, 0
         else:
             self._put(name, value, expires)
+
+    def put_guard(self, name: bytes, text: bytes, expires: int | None) -> None:
+        """As `put`, for SET NX. With an expiry, that is how clients take a lock, so it is pinned if there is room."""
+        self.check_size(len(text))
+        key, value, line = self.key(name), text_or_bytes(text), self._backing.line
+        if (
+            expires is not None
+            and expires > self.now_ms
+            and self._backend.admits_pin(key, weight(value), self._reading)
+            and (line is None or line.inquire("admits_pin", key, weight(value)) is not False)
+        ):
+            self.counts.writes += 1
+            self._backend.put_pinned(key, value, min(expires, MAX_MS), self._reading)
+        else:
+            self.put(name, text, expires)
 
     def bid(self, name: bytes, text: bytes, expires: int | None) -> Callable[[], Awaitable[bool]] | None:
         """The election for a missing key, to be awaited without the lock. None if the key has an evicted value."""

@@ -122,7 +122,7 @@ def _put_missing(client: Client, args: list[bytes], expires: int | None, won: by
     """
     space = client.space
     if not space.confirms or client.atomic or (expires is not None and expires <= space.now_ms):
-        space.put(args[1], args[2], expires)
+        space.put_guard(args[1], args[2], expires)
         return won
     has_won = space.bid(args[1], args[2], expires)
     if has_won is None:
@@ -217,7 +217,7 @@ def getex(client: Client, args: list[bytes]) -> bytes:
 def mget(client: Client, args: list[bytes]) -> bytes:
     """Returns the values of several keys."""
     replies, size = [], 0
-    for name in args[1:]:
+    for name in client.server.lua.in_time(args[1:]):
         try:
             value = client.space.get(name)
         except CommandError:  # it has a value that is no text

@@ -152,7 +152,8 @@ def test_an_evicted_number_is_counted_on_by_django():
         cache._first_use = FirstUse(cluster[0], timeout=0)
 
         def calls(key):
-            assert cache.add(key, 1) and cluster.converged() and cluster[0].evict(cache.make_key(key))
+            cache.set(key, 1)  # as `add` stores it while pins have no room
+            assert cluster.converged() and cluster[0].evict(cache.make_key(key))
             assert not cache.add(key, 1)
 
         calls("ada")
