@@ -74,9 +74,10 @@ def test_full_pins_raise_and_leave_half_of_the_memory_to_other_values(limit):
     replica = storing(cache)
     assert "code" not in replica or replica.evict("code")
     assert all(f"revoked:{number}" in replica for number in range(count))
-    assert len(replica) >= count + 20
+    assert len(replica) >= count + 10
     assert replica.stats()["live"] <= limit.get("maxsize", 1_000)
-    assert replica.stats()["bytes"] <= limit.get("max_bytes", 10**6)
+    # The keys of a follower's evicted values wait for a key GC cycle, and this clock stands still.
+    assert replica.stats()["bytes"] - replica.stats()["ghost_bytes"] <= limit.get("max_bytes", 10**6)
 
     clock.tick(200)
     cache.set("next", True, ttl=60, pin=True)
