@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from crdtcache.core.clock import MS, STEP, Reading, stamp_ms
+from crdtcache.core.clock import MS, NEVER, STEP, Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, LOADING, STAMP, STATE, TOUCH, TOUCHER, Entry, Key, Value, Version
 from crdtcache.core.exchange.parts import Exchange
 from crdtcache.core.exchange.state import ReplicaState, recovering
@@ -15,6 +15,7 @@ from crdtcache.core.map import clearing, expiry
 from crdtcache.core.map.keys import named, space_key
 from crdtcache.core.members.claims import Standing
 from crdtcache.core.outcome import Event
+from crdtcache.core.wire.regional import is_foreign
 
 __all__ = ["Operations"]
 
@@ -117,14 +118,22 @@ class Operations:
         return self._held.evict(key, reading)
 
     @recovering
-    def bring(self, key: Key, reading: Reading) -> bool:
-        """Ask other members for a value that was evicted here. Returns whether one was asked."""
-        return self._state.fetches.bring(key, reading.mono_ns)
+    def bring(self, key: Key, reading: Reading, within_ms: int | None = NEVER) -> bool:
+        """Ask other members for a value that was evicted here. Returns whether one was asked.
+
+        `within_ms`: how long the caller waits for another region (L7); None if no caller waits.
+        """
+        return self._state.fetches.bring(key, reading.mono_ns, within_ms=within_ms)
 
     @recovering
-    def asks(self, key: Key, reading: Reading) -> bool:
-        """Whether a member is still being asked for the value of `key`."""
-        return self._state.fetches.asks(key, reading.mono_ns)
+    def asks(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
+        """Whether a member is still being asked for the value of `key`; in another region, for under `within_ms`."""
+        return self._state.fetches.asks(key, reading.mono_ns, within_ms)
+
+    def is_far(self, origin: int) -> bool:
+        """Whether `origin` is a member in another region."""
+        member = self._members.known.get(origin)
+        return member is not None and member.row.region != self._state.region
 
     # ---- loads ----------------------------------------------------------------------------------------------------
 
@@ -180,9 +189,8 @@ class Operations:
         """
         entry = self.table.entries.get(key)
         stamp = entry[STAMP] if entry is not None else 0
-        return all(
-            link.rows.get(self.origin, 0) >= stamp for link in self._links.values() if link.feed.carries is not None
-        )
+        links = [link for link in self._links.values() if not is_foreign(key, link.hello.region)]
+        return all(link.rows.get(self.origin, 0) >= stamp for link in links if link.feed.carries is not None)
 
     def announces(self, key: Key) -> bool:
         """Whether a load of `key` is announced, so that its end may have to be told. Needs no lock."""

@@ -48,7 +48,7 @@ class Attachment:
 
     def connected(self, reading: Reading) -> None:
         """There is a new connection."""
-        self._requests = [(messages.ATTACH, *self.identity)]
+        self._requests = [(messages.ATTACH, *self.identity, self.identity.region)]
         self._number, self._ping_ns, self._heard_ns = 0, 0, reading.mono_ns
         self._answers = self._listens = self._leaves = self.retiring = self.dismissed = False
 
@@ -152,7 +152,7 @@ class Attachment:
             self._listens = follower.listening
             requests.append((messages.LISTEN, self._listens))
         if queue.unsent:
-            requests += queue.take(self._largest)
+            requests += queue.take(self._largest, follower.home)
             follower.forget_spoiled()
         if follower.calls.unsent:
             requests += follower.calls.take(queue.sent, reading.mono_ns)
@@ -217,9 +217,10 @@ class Attachment:
             case messages.CHANGE:
                 follower.events.append(Change(*notice[1:6]))
             case messages.WELCOME:
-                self._welcome(*notice[1:4])
+                self._welcome(*notice[1:5])
             case messages.PEERS:
                 self.peers = [Peer(*fields[: len(Peer._fields)]) for fields in notice[1]]
+                follower.far = {peer.origin for peer in self.peers if peer.region != self.identity.region}
             case messages.MEMBER:
                 follower.events.append(_member_event(*notice[1:6]))
             case messages.RETIRE:
@@ -233,8 +234,9 @@ class Attachment:
         if self.may_succeed and self._requests is not None:
             self._requests.append((messages.SUCCEED,))
 
-    def _welcome(self, origin: int, last: int, largest: int) -> None:
+    def _welcome(self, origin: int, last: int, largest: int, home: str = "") -> None:
         follower = self.follower
+        follower.home = home
         asked = dict(follower.calls.asked)  # none of them was sent, so their answers are good
         follower.forget()
         follower.calls.asked.update(asked)

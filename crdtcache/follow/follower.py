@@ -71,10 +71,12 @@ class Follower:
         self.tell: Callable[[list[Event]], None] | None = None
         self.events: list[Event] = []
         self.lease_ms = NEVER  # N6, in wall time; NEVER while nothing that an upstream has told is held
+        self.home = ""  # the region whose regional values the upstream may get; none if it runs an earlier release
+        self.far: set[int] = set()  # the origins of the members in other regions
         self.announcing: dict[Key, Call] = {}
         self.written = Version(0, 0)  # the last write; for an increment or a touch, a version that no entry has
         self.logged = Version(0, 0)  # the last write with a version
-        self._fetching: dict[Key, Call] = {}
+        self._fetching: dict[tuple[Key, int], Call] = {}
         self._rng = rng
         self.origin = self._last = 0
         self.renew()
@@ -326,21 +328,26 @@ class Follower:
         entry = self.table.entries.get(key)
         return entry is not None and entry[STATE] == LOADING and reading.wall_ms < entry[EXPIRES]
 
-    def bring(self, key: Key, reading: Reading) -> bool:
+    def is_far(self, origin: int) -> bool:
+        """Whether `origin` is a member in another region."""
+        return origin in self.far
+
+    def bring(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
         """Let the upstream fetch a value that it has evicted, or send an entry that is overdue. Whether it may come."""
         entry = self.table.entries.get(key) if self.holds(key, reading.wall_ms) else None
         if self.lease_ms == NEVER or (entry is not None and entry[STATE] in (LIVE, DEAD, LOADING)):
             return False
-        if not self.asks(key, reading):
+        if not self.asks(key, reading, within_ms):
             self.ask(key, reading)
             self._fetching = {each: call for each, call in self._fetching.items() if not call.done}
-            self._fetching[key] = self.call("fetch", (key,), reading.mono_ns + ASK_NS)
+            arguments = (key, within_ms) if self.home else (key,)  # an earlier release knows no limit
+            self._fetching[key, within_ms] = self.call("fetch", arguments, reading.mono_ns + ASK_NS)
         return True
 
-    def asks(self, key: Key, reading: Reading) -> bool:
+    def asks(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
         """Whether the value of `key` may still come."""
         self.check_lease(reading.wall_ms)
-        call = self._fetching.get(key)
+        call = self._fetching.get((key, within_ms))
         return call is not None and not call.done and self.lease_ms != NEVER
 
     # ---- the rest -------------------------------------------------------------------------------------------------

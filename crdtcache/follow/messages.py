@@ -19,13 +19,14 @@ import msgpack
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, STATE, VALUE, Entry, Key, Packed, is_key, key_bytes
 from crdtcache.core.entry import pack as pack_plain
 from crdtcache.core.map.keys import REGISTER_BYTES
+from crdtcache.core.wire.regional import exported
 from crdtcache.tuning import LONGEST_KEY
 
 # Requests. The first three are writes, which `applied` and `safe` count.
 WRITE: Final = 0  # origin, the origin's stamp before, stamp, key, entry; a clear has neither key nor entry
 ADD: Final = 1  # stamp, key, delta, expiry of a new counter
 TOUCH: Final = 2  # key, stamp and origin of the version, expiry
-ATTACH: Final = 3  # `Identity`
+ATTACH: Final = 3  # `Identity`, its home (H1)
 GET: Final = 4  # number of the call, key; the follower holds the key from now on
 DROP: Final = 5  # keys that it does not hold any more
 USED: Final = 6  # keys that it has read lately
@@ -35,7 +36,7 @@ LEAVE: Final = 9  # it writes no more, and returns its origin
 SUCCEED: Final = 10  # answers RETIRE: it becomes a replica if it finds no other one, and is then to be filled
 
 # Notices.
-WELCOME: Final = 0  # an origin, its last stamp, the largest value in bytes
+WELCOME: Final = 0  # an origin, its last stamp, the largest value in bytes, its home (H1)
 ENTRY: Final = 1  # key, entry
 FOUND: Final = 2  # number of the GET, entry
 REPLY: Final = 3  # number of the CALL, result, error
@@ -70,8 +71,10 @@ class Identity(NamedTuple):
     generation: int
 
 
-def portable(entry: Entry | None) -> Sequence[object] | None:
-    """`entry` as `pack` takes it. msgpack would send an encoded value as plain bytes."""
+def portable(entry: Entry | None, key: Key | None = None, home: str = "") -> Sequence[object] | None:
+    """`entry` as `pack` takes it, for a receiver with this `home` (H1). msgpack would send `Packed` as plain bytes."""
+    if entry is not None and key.__class__ is tuple:
+        entry = exported(key, entry, home)
     if entry is None or entry[VALUE].__class__ is not Packed:
         return entry
     return (*entry[:VALUE], portable_value(entry[VALUE]))

@@ -50,11 +50,11 @@ class QueuedWrite:
         value = self.entry[VALUE] if self.entry is not None and self.entry[STATE] == DEAD else None
         return value[0] if isinstance(value, tuple) else 0
 
-    def request(self) -> Sequence[object]:
-        """As it is sent."""
+    def request(self, home: str) -> Sequence[object]:
+        """As it is sent to an upstream with this home."""
         entry = self.entry
         if entry is None or self.code == WRITE:
-            return WRITE, self.origin, self.lo, self.stamp, self.key, portable(entry)
+            return WRITE, self.origin, self.lo, self.stamp, self.key, portable(entry, self.key, home)
         if self.code == ADD:
             return ADD, self.stamp, self.key, entry[VALUE], entry[EXPIRES]
         return TOUCH, self.key, *entry[:2], entry[EXPIRES]
@@ -144,7 +144,7 @@ class Queue:
         """Whether an increment of `key` is not applied yet."""
         return any(write.code == ADD for write in self._of_key.get(key, ()))
 
-    def take(self, largest: int) -> list[Sequence[object]]:
+    def take(self, largest: int, home: str) -> list[Sequence[object]]:
         """The next writes for one frame. A value above `largest` bytes, which the upstream refuses, is buried."""
         requests: list[Sequence[object]] = []
         room = FRAME_BYTES
@@ -156,7 +156,7 @@ class Queue:
             write.sent = True
             self._unapplied.append(write)
             del self.unsent[0]  # last: an exception of a signal handler may double a write, and must not lose it
-            requests.append(write.request())
+            requests.append(write.request(home))
             room -= write.size
         return requests
 

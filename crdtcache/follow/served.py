@@ -46,6 +46,7 @@ class Served:
     beside: bool
     heard_ns: int
     identity: Identity | None = None
+    home: str = ""  # the region whose regional values it may get; none if it runs an earlier release
     origin: int = 0  # the one that it was lent
     upstream: int = 0  # the origin of the replica at that time
     held: dict[Key, None] = field(default_factory=dict)
@@ -86,7 +87,7 @@ class Served:
                 parts.append([])
                 room = FRAME_BYTES
             entry = view(key)
-            parts[-1].append((code, subject, portable(entry)))
+            parts[-1].append((code, subject, portable(entry, key, self.home)))
             room -= _NOTICE_BYTES + weight(entry[VALUE])
         parts[-1] += self.notices
         self.stale, self.flushes, self.gets, self.notices = {}, {}, [], []

@@ -59,8 +59,13 @@ class Upstream:
         self.due: dict[Served, None] = {}  # those that have a report to get
         self.showing = Showing(replica, self.served, self._make_due)
         self._replica, self._relay, self._rng, self._wake = replica, replica.relay, rng, wake
-        self._services: dict[str, Service] = {"announce": self._announce, "fetch": self._fetch, "seen": self._seen}
-        self._services |= {"sync": lambda _: Done(True), **services}
+        self._services: dict[str, Service] = {
+            "announce": self._announce,
+            "fetch": self._fetch,
+            "seen": self._seen,
+            "sync": lambda _: Done(True),
+            **services,
+        }
         self._holders = Holders(self._make_due)
         self.intake = Intake(replica, self._holders)
         self._lent: deque[tuple[int, int]] = deque(maxlen=_MOST_LENT)  # returned origins, each with the replica's
@@ -180,7 +185,7 @@ class Upstream:
         clock = self._replica.map.clock.last
         served.told = (clock, served.applied, self.ready)
         state = (served.number, echo_ms, reading.wall_ms, clock, served.applied, served.safe, self.ready, False)
-        return pack((*state, ((messages.FOUND, call, portable(entry)),)))
+        return pack((*state, ((messages.FOUND, call, portable(entry, key, served.home)),)))
 
     def receive(self, number: int, frame: bytes, reading: Reading) -> None:
         """Process one frame. Raises `Broken`."""
@@ -227,6 +232,7 @@ class Upstream:
                 served.listens = request[1] is True
             case messages.ATTACH:
                 self._welcome(served, Identity(*request[1:6]), reading)
+                served.home = str(request[6]) if len(request) > 6 else ""
             case messages.SUCCEED:
                 self._replica.handover.await_heir(reading)
             case messages.LEAVE if served.origin:
@@ -243,7 +249,8 @@ class Upstream:
         served.identity, served.upstream = identity, self._replica.origin
         served.origin = origin if lender == served.upstream else fresh
         last = self._replica.map.context.frontier.get(served.origin, 0)
-        self._say(served, (messages.WELCOME, served.origin, last, self._replica.profile.limits.value_bytes))
+        profile = self._replica.profile
+        self._say(served, (messages.WELCOME, served.origin, last, profile.limits.value_bytes, profile.region))
         self.showing.arrived(identity.number)
         if not (served.beside and self._tell_peers(reading)):
             self._say(served, (messages.PEERS, self.peers(reading.mono_ns)))
@@ -278,9 +285,10 @@ class Upstream:
         )
         return Until(lambda: not begins or self._replica.operations.is_announced(key))
 
-    def _fetch(self, _served: Served, key: Key) -> Wait[object]:
-        comes = self._replica.operations.bring(checked_key(key), self._now)
-        return Until(lambda: not (comes and self._replica.operations.asks(key, self._now)))
+    def _fetch(self, _served: Served, key: Key, within_ms: int = NEVER) -> Wait[object]:
+        check_numbers(within_ms, bits=64)
+        comes = self._replica.operations.bring(checked_key(key), self._now, within_ms)
+        return Until(lambda: not (comes and self._replica.operations.asks(key, self._now, within_ms)))
 
     def _seen(self, _served: Served, stamp: int, origin: int) -> Wait[object]:
         check_numbers(stamp, origin, bits=64)
@@ -295,10 +303,10 @@ class Upstream:
         for event in events:
             if isinstance(event, Change):
                 own = event.key == written and event.kind in ("set", "deleted")
-                told = (event.kind, event.key, portable(event.entry), portable(event.previous))
                 for served in listeners:
                     if not (own and served is writer):
-                        self._say(served, (messages.CHANGE, *told, served is not writer))
+                        entries = [portable(each, event.key, served.home) for each in (event.entry, event.previous)]
+                        self._say(served, (messages.CHANGE, event.kind, event.key, *entries, served is not writer))
             elif isinstance(event, PeerUp | PeerDown | PeerGone):
                 self._look_ns = 0
                 for served in self.served.values():

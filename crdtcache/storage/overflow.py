@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
 
+from crdtcache.core.clock import NEVER
 from crdtcache.core.content import wire_size
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.eviction import Evicted
@@ -68,6 +69,7 @@ class Overflow:
         self._evicted = Evicted(_WAITING_BYTES)
         self._writing: dict[Key, Entry] = {}  # taken from there, and not yet in the file
         self._wanted: dict[Key, bool] = {}  # whether a lookup of this node wants the value, or only a peer
+        self._within_ms: dict[Key, int] = {}  # how long the callers of these keys wait for another region
         self._wake = threading.Event()
         self._open = False
         self.room = Room(folder)
@@ -77,11 +79,12 @@ class Overflow:
 
     # ---- lookups --------------------------------------------------------------------------------------------------
 
-    def bring(self, key: Key) -> bool:
-        """A caller wants an evicted value. Returns whether the disk is asked for it now."""
+    def bring(self, key: Key, within_ms: int = NEVER) -> bool:
+        """A caller wants an evicted value. Returns whether the disk is asked for it now. `within_ms`: as in L7."""
         entry = self._replica.table.entries.get(key)
         if not self._open or entry is None or entry[STATE] != GHOST:
             return False
+        self._within_ms[key] = max(within_ms, self._within_ms.get(key, 0))
         self._wanted[key] = True
         self._wake.set()
         return True
@@ -167,7 +170,7 @@ class Overflow:
         self._wake = threading.Event()
         self._files = threading.Lock()
         self._open = False
-        self._wanted = {}
+        self._wanted, self._within_ms = {}, {}
         self._replica.persistence.keep_evicted(None)
 
     def _fails(self, error: Exception) -> None:
@@ -279,8 +282,9 @@ class Overflow:
         with self._lock:
             reading = self._clock.reading()
             found = saved is not None and self._replica.persistence.take_back(key, saved, reading)
+            within_ms = self._within_ms.pop(key, None)
             if self._wanted.pop(key, False) and not found:
-                self._replica.operations.bring(key, reading)
+                self._replica.operations.bring(key, reading, within_ms)
             self._replica.persistence.recalled(key)
         self._changed()
 

@@ -1,0 +1,73 @@
+"""H1: a regional value is sent only to processes of its home region.
+
+Its key names the home, so every process applies the rule without any setting:
+
+>>> key = regional_key("eu", "user:42")
+>>> home_of(key), home_of("user:42")
+('eu', None)
+
+Both encoders (`frames.encode`, `follow.messages.portable`) take the home of the receiver, and remove all other regional
+values. The entry remains as a ghost without size and hash, so logs and digests are the same in all regions.
+
+Decision: the default receiver has no home. So a sender that forgets the argument withholds a value, and leaks none.
+Processes of releases before this rule have no home either, because they would pass the values on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, cast
+
+from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key
+from crdtcache.core.wire.messages import ItemColumns, Message, Part, Slice
+
+__all__ = ["ABSENT", "exported", "home_of", "is_foreign", "regional_key", "restricted"]
+
+ABSENT: Final = 255
+"""The kind of a PART that says: the value is not here."""
+
+_MARK: Final = b"@region"
+
+
+def regional_key(region: str, key: Any) -> Key:
+    """The key under which `region` keeps its own value of `key`."""
+    return (_MARK, region, key)
+
+
+def home_of(key: object) -> str | None:
+    """The region that the value of `key` must not leave; None for an ordinary key."""
+    if key.__class__ is tuple and len(key) == 3 and key[0].__class__ is bytes and key[0] == _MARK:
+        return key[1] if key[1].__class__ is str else None
+    return None
+
+
+def is_foreign(key: object, home: str) -> bool:
+    """Whether the value of `key` is withheld from a process with this home; "" is no home."""
+    needed = home_of(key)
+    return needed is not None and not (home and needed == home)
+
+
+def exported(key: object, entry: Entry, home: str) -> Entry:
+    """`entry` as a process with this home may get it."""
+    return (*entry[:STATE], GHOST, None) if entry[STATE] in (LIVE, GHOST) and is_foreign(key, home) else entry
+
+
+def restricted(message: Message, home: str) -> Message:
+    """`message` as a member with this home may get it."""
+    if message.__class__ is Slice:
+        items = ItemColumns.of(message.items)
+        if not _has_foreign(items.keys, home):
+            return message
+        entries = [exported(key, entry, home) for key, entry in zip(items.keys, items.entries, strict=True)]
+        return message._replace(items=ItemColumns(items.keys, entries, items.odd))
+    if message.__class__ is Part:
+        return message._replace(size=0, kind=ABSENT, data=b"") if is_foreign(message.key, home) else message
+    pairs: Sequence[tuple[Key, Entry]] = getattr(message, "entries", ())  # also of messages that are added later
+    if not pairs or not _has_foreign([key for key, _ in pairs], home):
+        return message
+    allowed = [(key, exported(key, entry, home)) for key, entry in pairs]
+    return cast("Message", cast("Any", message)._replace(entries=allowed))
+
+
+def _has_foreign(keys: list[Key], home: str) -> bool:
+    return tuple in map(type, keys) and any(is_foreign(key, home) for key in keys)
