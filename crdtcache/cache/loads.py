@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
 from collections import deque
-from typing import Any
+from typing import Any, Final, TypeAlias
 
 from crdtcache.cache import tags as tagging
 from crdtcache.cache.forms import Forms
@@ -12,34 +13,47 @@ from crdtcache.cache.front import Front
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.cache.writing import Writer
-from crdtcache.config.units import DEFAULT, MAX_MS, Default, Seconds
+from crdtcache.config.units import DEFAULT, MAX_MS, MISSING, Default, Seconds
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import (
     AS_OF,
     EXPIRES,
+    LIVE,
+    ORIGIN,
     STAMP,
+    STATE,
     TOUCH,
+    VALUE,
     Value,
     Version,
+    key_bytes,
 )
-from crdtcache.values.tagged import Marks, wrap
+from crdtcache.errors import EncodeError
+from crdtcache.values.format import size
+from crdtcache.values.tagged import Marks, is_tagged, unwrap, wrap
 
-__all__ = ["Loads"]
+__all__ = ["Loads", "Moment"]
 
 log = logging.getLogger("crdtcache")
+
+Moment: TypeAlias = tuple[int, int]
+"""A point in the life of a node: its time in Unix ms, and the stamp of its last own write."""
+
+_RENEWAL: Final = "__renewal__"
 
 
 class Loads:
     """The calls that no user makes. `mapping` is the node, for those that users make too, and may have overridden.
 
     `faults`: function -> why none of its results was stored; "" once one was. `refused`: the last results that could
-    not be stored, with key, Unix ms and why. `unstored` counts them.
+    not be stored, with key, Unix ms and why. `unstored` counts them. `unstored_in_transaction` counts the results that
+    were not stored because the caller's transaction may have shown it other rows than others see.
     """
 
     def __init__(self, mapping: Front, state: State, forms: Forms, reader: Reader, writer: Writer) -> None:
         self.mapping, self.forms, self.reader, self.writer = mapping, forms, reader, writer
         self.interrupts = state.interrupts
-        self.unstored = 0
+        self.unstored = self.unstored_in_transaction = 0
         self.faults: dict[str, str] = {}
         self.refused: deque[tuple[object, int, str]] = deque(maxlen=100)
         self._state = state
@@ -79,22 +93,120 @@ class Loads:
     def loaded_with(self, key: Any) -> tuple[Seconds | Default, list[str]]:
         """The time to live and the tags that a function has given to the entry of `key`."""
         entry = self.reader.visible(key)
-        tags = [mark[0].removeprefix(tagging.PREFIX) for mark in self.reader.marks_in(entry)]
+        tags = [mark[0].removeprefix(tagging.PREFIX) for mark in self.reader.marks_in(entry) if mark != tagging.VOID]
         if entry is None or entry[AS_OF] == entry[STAMP] or not entry[EXPIRES]:
             return DEFAULT, tags
         span_ms = entry[EXPIRES] - stamp_ms(entry[TOUCH])
         return (span_ms / 1_000 if 0 < span_ms < (self.forms.ttl_ms or MAX_MS) else DEFAULT), tags
 
-    def is_fresh(self, key: Any, stale_ms: int) -> bool:
-        """Whether `key` is visible and has more than `stale_ms` left.
+    def is_fresh(self, key: Any, stale_ms: int, share: float = 1.0) -> bool:
+        """Whether `key` is visible, and has not used up this `share` of the time before its last `stale_ms`.
 
         An entry whose whole time to live is at most `stale_ms` came from `set`, which adds no stale time. It is fresh.
         """
         entry = self.reader.visible(key)
         if entry is None or not entry[EXPIRES]:
             return entry is not None
-        loaded = entry[EXPIRES] - stamp_ms(entry[0]) > stale_ms
-        return not loaded or entry[EXPIRES] - self._state.wall_ms() > stale_ms
+        written_ms = stamp_ms(entry[STAMP])
+        fresh_ms = entry[EXPIRES] - written_ms - stale_ms
+        return fresh_ms <= 0 or self._state.wall_ms() - written_ms < fresh_ms * share
+
+    def is_unknown(self, key: Any) -> bool:
+        """Whether `key` certainly has no entry: no value here, on the disk or upstream, and no announcement."""
+        state = self._state
+        table = state.table
+        if state.line is not None or state.overflow is not None:
+            return False
+        own = self.forms.as_key(key)
+        return own not in table.entries and own not in table.pinned
+
+    def value_with_marks(self, key: Any, found: object) -> tuple[object, Marks, bool]:
+        """The value of `key` or MISSING, its marks, and whether it is valid. `found`: what a lookup has just returned.
+
+        A value that is not valid is given only if `keep_stale` has kept it.
+        """
+        entry = self.reader.shown(key)
+        if entry is None:
+            return MISSING, (), False
+        stored, marks = entry[VALUE], self.reader.marks_in(entry)
+        if not (marks and is_tagged(stored)):
+            value = found if found is not MISSING else self.reader.open(stored, key)
+            return value, (), value is not MISSING
+        invalid = [mark for mark in marks if not self.reader.accepts(*mark)]
+        value = self.reader.open(unwrap(stored)[0], key) if all(map(self._is_kept, invalid)) else MISSING
+        return value, marks, value is not MISSING and not invalid
+
+    def _is_kept(self, mark: tuple[str, int, int]) -> bool:
+        if mark == tagging.VOID:
+            return True
+        tag = self.reader.visible(mark[0])
+        return tag is not None and tagging.is_kept(tag, mark[1])
+
+    def retire(self, key: Any) -> bool:
+        """As `delete`, but the value stays behind a void mark, for `value_with_marks`. Older nodes see a miss too."""
+        own, *others = self.forms.as_keys(key)
+        was_visible = key in self.mapping
+        self._state.recall(own)
+
+        def hide(reading: Reading) -> None:
+            backend = self._state.backend
+            entry = backend.entry(own, reading)
+            kept = _behind_void(entry[VALUE]) if entry is not None and entry[STATE] == LIVE else None
+            if entry is not None and kept is not None and size(kept) <= self.forms.largest:
+                backend.put(own, kept, entry[EXPIRES], reading)
+            else:
+                backend.delete(own, reading)
+            for other in others:
+                backend.delete(other, reading)
+
+        self._state.change(hide, None)
+        return was_visible
+
+    def invalidate_tags(self, tags: list[str], *, keep_stale: bool = False) -> None:
+        """Give `tags` new versions, on every node."""
+        keys = [own for key in tagging.tag_keys(tags) for own in self.forms.as_keys(key)]
+        for key in keys:
+            self._state.recall(key)
+        if keys:
+            state = self._state
+            state.change(lambda reading: tagging.invalidate(state.backend, keys, reading, keep_stale=keep_stale), None)
+
+    def marks_now(self, tags: list[str]) -> Marks:
+        """The marks that the tags with these keys have now; a void one if no value can be stored with them."""
+        if not tags:
+            return ()
+        state, known = self._state, self.writer.recall_tags(tags)
+        if state.interrupts():
+            return (tagging.VOID,)
+        return state.change_now(lambda now: tagging.marks_of(state.backend, known, now), None) or (tagging.VOID,)
+
+    def moment(self) -> Moment:
+        """The present, for `may_have_changed`."""
+        return self._state.wall_ms(), self._state.written()[0]
+
+    def may_have_changed(self, tag: str, since: Moment) -> bool:
+        """Whether the tag with this key may have been invalidated `since` then.
+
+        That is known exactly of this node's own writes. The clock of another node may be behind, so its writes count
+        from half of `max_drift` earlier.
+        """
+        state, (wall_ms, written) = self._state, since
+        state.recall(tag)
+        with state.lock:
+            backend = state.backend
+            entry, latest = backend.table.entries.get(tag), backend.latest(tag)
+        is_own, stamp = (entry[ORIGIN] == backend.origin, entry[STAMP]) if entry else (not self.is_member, 0)
+        if is_own and max(latest, stamp) <= written:
+            return False
+        return stamp_ms(latest) >= wall_ms - backend.tuning.max_drift_ms // 2
+
+    def announcement_key(self, key: Any) -> Any:
+        """The key under which a load of `key` is announced: itself, unless it has a value that is being replaced."""
+        if self.reader.visible(key) is None:
+            return key
+        beside = _RENEWAL, hashlib.blake2b(key_bytes(self.forms.as_key(key)), digest_size=16).digest()
+        self._state.recall(beside, patient=False)
+        return beside
 
     def latest(self, key: Any) -> int:
         """The time of the latest change of `key` that is known here: a load that `began` before it is out of date."""
@@ -184,3 +296,12 @@ class Loads:
             return version
 
         return self._state.change(put, None)
+
+
+def _behind_void(stored: Value) -> Value | None:
+    """`stored` with a void mark beside its own; None if its envelope is damaged."""
+    try:
+        inner, marks = unwrap(stored) if is_tagged(stored) else (stored, ())
+    except EncodeError:
+        return None
+    return wrap(inner, tuple(dict.fromkeys((*marks, tagging.VOID))))

@@ -8,6 +8,9 @@ Decision: equal versions, not a comparison of times. A version is never used twi
 new one is created and all values of the old one are misses. With "invalidated at" in the entry, its loss would bring
 them back. An evicted entry keeps its version, so eviction alone changes nothing.
 
+An invalidation with `keep_stale` writes a number into the entry: the time of the last invalidation without. The values
+that were marked since then are misses too, but a cached function may serve them if its source fails.
+
 The functions that take a backend run under the lock of the node.
 """
 
@@ -19,13 +22,15 @@ from typing import Final
 from crdtcache.cache.backend import Backend
 from crdtcache.config.units import MAX_MS
 from crdtcache.core.clock import Reading, stamp_ms
-from crdtcache.core.entry import AS_OF, EXPIRES, ORIGIN, STAMP, Entry, Key, Version, version_of
+from crdtcache.core.entry import AS_OF, EXPIRES, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Version, version_of
 from crdtcache.errors import KeyTypeError
 from crdtcache.values.tagged import Marks
 
-__all__ = ["PREFIX", "accepts", "invalidate", "keep_alive", "marks_of", "tag_keys"]
+__all__ = ["PREFIX", "VOID", "accepts", "invalidate", "is_kept", "keep_alive", "marks_of", "tag_keys"]
 
 PREFIX: Final = "__tag__:"
+VOID: Final = (PREFIX, 0, 0)
+"""A mark that is never valid, because no tag has an empty name."""
 _SPARE_MS: Final = 3_600_000  # a tag outlives its values by at least so long, and a load may take so long
 
 
@@ -55,6 +60,15 @@ def accepts(tag: Entry, stamp: int, origin: int, max_drift_ms: int) -> bool:
     return is_creation and tag[AS_OF] < stamp and abs(stamp_ms(tag[STAMP]) - stamp_ms(stamp)) < max_drift_ms // 2
 
 
+def is_kept(tag: Entry, stamp: int) -> bool:
+    """Whether each invalidation of `tag` since it had the version with this `stamp` was one with `keep_stale`."""
+    return stamp >= (_kept_since(tag) or stamp + 1)
+
+
+def _kept_since(tag: Entry) -> int:
+    return tag[VALUE] if tag[STATE] == LIVE and type(tag[VALUE]) is int else 0
+
+
 def marks_of(backend: Backend, tags: Mapping[str, Entry | None], reading: Reading) -> Marks | None:
     """The marks of `tags`. A tag without an entry is created. None if the backend refuses that.
 
@@ -82,11 +96,11 @@ def keep_alive(backend: Backend, marks: Marks, expires_at: int, reading: Reading
             backend.touch(key, later, reading)
 
 
-def invalidate(backend: Backend, keys: list[Key], reading: Reading) -> None:
+def invalidate(backend: Backend, keys: list[Key], reading: Reading, *, keep_stale: bool = False) -> None:
     """Give the tags new versions. One that is not in use is deleted, which leaves no entry behind."""
     for key in keys:
         entry = backend.entry(key, reading)
         if entry is None:
             backend.delete(key, reading)
         else:
-            backend.put(key, None, entry[EXPIRES], reading)
+            backend.put(key, (_kept_since(entry) or entry[AS_OF]) if keep_stale else None, entry[EXPIRES], reading)
