@@ -1,12 +1,13 @@
 """Executes the notebooks: `python -m tests.system.sim.notebooks` writes them again with their pictures, for a commit.
 
 No times are written and the runs are functions of their seeds, so that a notebook whose pictures have not changed does
-not change. Needs `pip install -e '.[notebooks]'`.
+not change. Names as arguments select notebooks. Needs `pip install -e '.[notebooks]'`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -24,12 +25,13 @@ METADATA = {
 COVERS = {
     "one_write": "crdtcache: 19 copies",
     "split_and_heal": "Keys behind",
+    "a_slow_link": "still served",
     "find_one_difference": "The way to",
     "deleted_stays_deleted": "each node: crdtcache",
     "wrong_clocks": "each node: crdtcache",
     "a_thousand_nodes": "Time until",
     "small_memories": "The keys of a full cache",
-    "workers_take_over": "through a takeover",
+    "workers_take_over": "set-ups of a host",
     "your_topology": "Keys behind",
     "live_cluster": "real nodes",
 }
@@ -61,7 +63,8 @@ def executed(path: Path) -> nbformat.NotebookNode:
 
 
 if __name__ == "__main__":
+    chosen = [path for path in NOTEBOOKS if path.stem in sys.argv[1:]] or NOTEBOOKS
     with ThreadPoolExecutor(2) as pool:
-        for path, notebook in zip(NOTEBOOKS, pool.map(executed, NOTEBOOKS), strict=True):
+        for path, notebook in zip(chosen, pool.map(executed, chosen), strict=True):
             nbformat.write(notebook, path)
             (path.parent / "pictures" / f"{path.stem}.svg").write_text(cover(path, notebook) + "\n")
