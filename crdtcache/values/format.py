@@ -40,7 +40,7 @@ from crdtcache.values.sizes import CONTAINERS, least_size, room_after
 from crdtcache.values.subclasses import plain_writer
 from crdtcache.values.value_types import ATOM_READERS, zone_bytes
 
-__all__ = ["HALVES", "PLAIN", "NoEncoding", "decode", "encode", "explained", "native", "pack", "size"]
+__all__ = ["HALVES", "PLAIN", "NoEncoding", "cause_of", "decode", "encode", "explained", "native", "pack", "size"]
 
 PLAIN, RICH = 1, 2
 
@@ -125,10 +125,15 @@ def decode(value: Packed) -> object:
     except Exception as error:  # foreign bytes can fail in any way, and each is one error here
         if _is_readable(body):  # a signal handler has raised it
             raise
-        raise EncodeError(f"a packed value of {len(value)} bytes cannot be decoded: {error!r}") from error
+        raise EncodeError(f"a packed value of {len(value)} bytes cannot be decoded: {cause_of(error)}") from error
     raise EncodeError(
         f"a packed value of format {form}: this release reads {PLAIN} and {RICH}, and a codec= reads its own tag"
     )
+
+
+def cause_of(error: Exception) -> str:
+    """The cause of a failure to decode, for a log. The `repr` of some errors holds the whole value."""
+    return f"{type(error).__name__}: {error!s:.200}"
 
 
 def size(value: Value) -> int:

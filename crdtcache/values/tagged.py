@@ -15,6 +15,7 @@ import msgpack
 
 from crdtcache.core.entry import Packed, Value
 from crdtcache.errors import EncodeError
+from crdtcache.values.format import cause_of
 
 __all__ = ["TAGGED", "Marks", "is_tagged", "overhead", "unwrap", "wrap"]
 
@@ -50,7 +51,7 @@ def unwrap(envelope: Packed) -> tuple[Value, Marks]:
         for key, stamp, origin in marks:
             is_valid = is_valid and key.__class__ is str and stamp.__class__ is origin.__class__ is int
     except (ValueError, TypeError) as error:
-        raise EncodeError(f"a value with tags of {len(envelope)} bytes cannot be decoded: {error!r}") from error
+        raise EncodeError(f"a value with tags of {len(envelope)} bytes cannot be decoded: {cause_of(error)}") from error
     if not is_valid or (is_packed and stored[:1] == b"\x03"):
         raise EncodeError(f"a value with tags of {len(envelope)} bytes has parts of the wrong types")
     return (Packed(stored) if is_packed else stored), marks
