@@ -37,7 +37,7 @@ def checked(node: Node) -> None:
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Add the run with followers to each test of a module that makes nodes, unless it makes a cluster of its own."""
-    if not hasattr(metafunc.module, "Node") or "LocalCluster(" in inspect.getsource(metafunc.function):
+    if not hasattr(metafunc.module, "Node") or "Cluster(" in inspect.getsource(metafunc.function):
         return
     skips = [pytest.mark.skip(mark.args[0]) for mark in metafunc.definition.iter_markers("replica_only")]
     follower = pytest.param("follower", marks=[pytest.mark.slow, *skips])

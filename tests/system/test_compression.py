@@ -25,7 +25,7 @@ def test_values_are_compressed_only_between_regions_and_if_both_allow_it(here, t
         assert a.wait_ready(60, min_peers=1)
         assert b.wait_ready(60, min_peers=1)
         a.update(values)
-        assert a.wait_replicated(to="all", timeout=60)
+        assert a.wait_replicated(to="all", timeout=60).ok
         assert dict(b) == values
         crossed = a.status()["regions"][there["region"]]["sent_bytes"]
     assert crossed < len(PAGE) * 2 if shrinks else crossed > len(PAGE) * 21

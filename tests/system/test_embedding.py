@@ -11,8 +11,9 @@ import time
 
 import pytest
 
-from crdtcache.node import Node
+from crdtcache import Node
 from tests.ports import free_port
+from tests.unit.demo.test_cli import VERSION
 
 LOCAL = "127.0.0.1:0"
 
@@ -119,3 +120,36 @@ def test_dead_peers_delay_no_start_and_no_wildcard_is_told():
     ):
         assert not node.status()["ready"]  # the start did not wait for the end of the calls
         assert not node.status()["advertise"].startswith(("0.0.0.0", "["))
+
+
+def test_a_program_without_it_does_not_load_it():
+    code = "import sys; from crdtcache import Node; Node().get_or_set('a', int); print('opentelemetry' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "False\n"
+
+
+def test_neither_import_nor_constructor_loads_trio_or_asyncio():
+    code = (
+        "import sys, crdtcache\n"
+        "node = crdtcache.Node(['10.0.0.1']); node['a'] = 1; len(node)\n"
+        "node.cached(lambda x: x)(1); repr(node)\n"
+        "print([name for name in ('trio', 'asyncio') if name in sys.modules])"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert done.stdout.strip() == "[]"
+
+
+def test_the_module_runs_too_and_loads_no_trio_for_it():
+    code = """if True:
+        import sys
+        from crdtcache.cli.commands import main
+        try:
+            main(["--version"])
+        except SystemExit:
+            print("trio" in sys.modules)
+    """
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
+    assert done.stdout.splitlines() == [VERSION, "False"]
+    done = subprocess.run(
+        [sys.executable, "-m", "crdtcache", "--version"], capture_output=True, text=True, check=True, timeout=60
+    )
+    assert done.stdout == f"{VERSION}\n"

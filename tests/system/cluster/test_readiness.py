@@ -158,3 +158,15 @@ def test_an_address_that_no_member_can_reach_is_one_warning_and_a_condition(site
     [condition] = hidden.status()["conditions"]
     assert f"this node advertises {nowhere}, and {seed.name} cannot reach it there" in condition
     assert (caplog.messages, seed.status()["conditions"]) == ([condition], [])
+
+
+def test_a_node_that_is_being_filled_does_not_call_a_key_unknown():
+    with Node(listen="127.0.0.1:0") as old:
+        old.update((number, number) for number in range(10_000))
+        new = Node([old.status()["address"]], listen=None)
+        with old._parts.state.lock:  # so that it sends nothing yet
+            said = new.start().inspect("a")
+        with new:
+            assert "perhaps not yet: this node does not have all entries of its peers" in said
+            assert new.wait_ready(60)
+            assert "nothing is known of it; never written" in new.inspect("a")

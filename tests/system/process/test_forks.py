@@ -865,3 +865,18 @@ def test_a_child_holds_no_connection_of_its_parent_open():
         joined(fork(kept))
         node.close()
     """) == [{"kept": []}]
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
+def test_tasks_are_woken_in_a_forked_child():
+    code = """if True:
+    import asyncio, os
+    from crdtcache.process.wait import await_until
+    wait = lambda: asyncio.run(await_until(lambda: False, 0.05))
+    wait()
+    child = os.fork()
+    wait()
+    if child:
+        assert os.waitpid(child, 0)[1] == 0
+    """
+    assert subprocess.run([sys.executable, "-W", "ignore", "-c", code], timeout=30, check=False).returncode == 0

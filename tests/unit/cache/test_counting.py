@@ -8,12 +8,13 @@ from threading import Thread
 import pytest
 
 from crdtcache import KeyTypeError, Node
-from crdtcache.testing import FakeClock, LocalCluster
+from crdtcache.testing import FakeClock
 from tests.backends import storing
+from tests.memory import MemoryCluster
 
 
 def test_increments_in_all_regions_add_up_also_while_they_are_cut_off() -> None:
-    with LocalCluster(3, regions=["eu", "us", "asia"]) as cluster:
+    with MemoryCluster(3, regions=["eu", "us", "asia"]) as cluster:
         for node in cluster:
             node.incr("hits")
         assert cluster.converged()
@@ -151,7 +152,7 @@ def test_the_expiry_of_a_number_that_was_set_and_counted_is_told_once() -> None:
 
 
 def test_counts_that_are_taken_add_up_to_all_increments():
-    with LocalCluster(2) as cluster, ThreadPoolExecutor(4) as pool:
+    with MemoryCluster(2) as cluster, ThreadPoolExecutor(4) as pool:
         cluster.latency("5ms")
         counters = [cache.counter("views") for cache in cluster]
 

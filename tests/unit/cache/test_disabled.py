@@ -13,7 +13,7 @@ from crdtcache.node import Node
 
 @pytest.fixture
 def node():
-    node = Node()
+    node = Node(listen=None, control=False)
     node.update(a=1, b=[2])
     return node
 

@@ -14,7 +14,7 @@ def conditions(cache):
 
 
 def test_a_cache_that_is_merely_full_has_no_condition(backend):
-    cache = Node(listen=None, max_bytes="200KB")
+    cache = Node(listen=None, control=False, max_bytes="200KB")
     for number in range(3_000):
         cache.set(number, "x" * 100, ttl="1d")
     assert conditions(cache) == ""
@@ -25,19 +25,19 @@ def test_a_cache_that_is_merely_full_has_no_condition(backend):
 @pytest.mark.parametrize("policy", ["lru", "sieve"])
 def test_values_in_use_outlive_a_restart_with_less_room(policy, tmp_path):
     flags = [f"flag:{number}" for number in range(20)]
-    with Node(listen=None, path=tmp_path, maxsize=4_000, policy=policy) as first:
+    with Node(listen=None, control=False, path=tmp_path, maxsize=4_000, policy=policy) as first:
         first.update(dict.fromkeys(flags, True))
         for number in range(6_000):
             first[number] = "x"
             assert first[flags[number % 20]]
-    with Node(listen=None, path=tmp_path, maxsize=3_000, policy=policy) as second:
+    with Node(listen=None, control=False, path=tmp_path, maxsize=3_000, policy=policy) as second:
         assert len(second) == 3_000
         assert [flag for flag in flags if flag not in second] == []
 
 
 @pytest.mark.replica_only("only the upstream keeps counters and tombstones, and reports a lack of room")
 def test_a_crawl_past_a_rate_limit_leaves_the_sessions_and_is_reported():
-    cache = Node(listen=None, max_bytes="400KB")
+    cache = Node(listen=None, control=False, max_bytes="400KB")
     cache.update({f"session:{user}": {"user": user} for user in range(50)})
     for address in range(2_000):
         cache.incr(f"calls:{address}", ttl="1h")
@@ -49,7 +49,7 @@ def test_a_crawl_past_a_rate_limit_leaves_the_sessions_and_is_reported():
 
 @pytest.mark.replica_only("only the upstream keeps counters and tombstones, and reports a lack of room")
 def test_endless_deletes_keep_the_limit_and_are_reported():
-    cache = Node(listen=None, max_bytes="400KB")
+    cache = Node(listen=None, control=False, max_bytes="400KB")
     cache["flag"] = True
     for number in range(5_000):
         cache.delete(f"absent:{number}")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 import time
@@ -11,7 +10,8 @@ import pytest
 
 from crdtcache import Node, WouldBlock
 from crdtcache.cache import handlers, subscriptions
-from crdtcache.process.wait import wait_until
+from tests.memory import MemoryCluster
+from tests.waiting import eventually
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def test_a_handler_that_blocks_delays_no_write_and_no_watch_and_is_a_condition(n
         node["a"] = 1
         assert [next(watch).key, next(watch).key] == ["block", "a"]
     assert node.wait_handled(0.1) is False
-    assert wait_until(lambda: node.status()["conditions"], 5)  # its thread may have begun late
+    eventually(lambda: node.status()["conditions"])  # its thread may have begun late
     [condition] = node.status()["conditions"]
     assert " s; 1 events wait for it" in condition
     assert "blocked" in condition  # the name of the handler
@@ -142,20 +142,6 @@ def test_a_handler_that_causes_its_own_events_is_stopped_and_is_a_condition(node
     assert len(told) > 101
 
 
-def test_a_handler_may_close_its_node_and_another_thread_too():
-    with Node(listen="127.0.0.1:0") as node:
-        closed = threading.Event()
-
-        def close(event):
-            node.close()
-            closed.set()
-
-        node.on("set", call=close)
-        node["a"] = 1
-        assert closed.wait(5)
-        assert not node.running
-
-
 def test_a_handler_cannot_wait_for_itself(node):
     told = []
 
@@ -168,26 +154,6 @@ def test_a_handler_cannot_wait_for_itself(node):
     node["a"] = 1
     assert node.wait_handled()
     assert told == [1]
-
-
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
-def test_a_handler_may_fork_and_the_child_has_handlers_too(node):
-    children = []
-
-    def fork(event):
-        if event.key == "fork":
-            children.append(os.fork())
-            if not children[-1]:
-                told = []
-                node.on("set", prefix="child", call=lambda event: told.append(event.key))
-                node["child"] = 1
-                os._exit(0 if node.wait_handled() and told == ["child"] else 1)
-
-    node.on("set", call=fork)
-    node["fork"] = 1
-    assert node.wait_handled()
-    assert os.waitstatus_to_exitcode(os.waitpid(children[0], 0)[1]) == 0
 
 
 def test_without_a_thread_events_wait_and_the_next_one_tries_again(node, monkeypatch):
@@ -216,10 +182,7 @@ def test_the_thread_ends_when_it_is_idle_and_when_the_node_is_closed(node, monke
     told = []
     node.on("set", call=lambda event: told.append(event.key))
     node["a"] = 1
-    end = time.monotonic() + 5
-    while alive():
-        assert time.monotonic() < end
-        time.sleep(0.01)
+    eventually(lambda: not alive())
     monkeypatch.setattr(handlers, "_IDLE_S", 60)
     node["b"] = 1
     node.close()
@@ -304,8 +267,7 @@ def test_a_signal_in_the_middle_of_an_event_makes_no_later_one_wait(monkeypatch)
 
 def test_a_handler_that_exits_in_the_node_s_thread_does_not_end_the_node():
     """`sys.exit()`, or pytest's own `fail`, is no Exception: it tore the network thread down without a word."""
-    with Node(listen="127.0.0.1:0") as a, Node(peers=[a.status()["address"]], listen="127.0.0.1:0") as b:
-        assert b.wait_ready(5)
+    with MemoryCluster(2) as (a, b):
         heard = []
 
         @b.on("set")
@@ -313,11 +275,9 @@ def test_a_handler_that_exits_in_the_node_s_thread_does_not_end_the_node():
             heard.append(event.key)
             sys.exit(1)
 
-        end = time.monotonic() + 5
         for number in range(3):
             a[f"k{number}"] = number
-            while len(heard) <= number and time.monotonic() < end:
-                time.sleep(0.01)
+            eventually(lambda number=number: len(heard) > number)
         assert heard == ["k0", "k1", "k2"]
         assert b.running
         b["own"] = 1  # nor does it reach the thread that writes

@@ -10,7 +10,6 @@ from crdtcache import Node
 from crdtcache.cache.long_keys import short_key
 from crdtcache.errors import KeyTypeError
 from tests.node_clock import FakeClock
-from tests.system.server.support import Peer, door
 
 TOO_LONG = "search:" + "lorem " * 300
 NOT_UTF_8 = b"caf\xe9.txt".decode("utf-8", "surrogateescape")
@@ -60,25 +59,6 @@ def test_two_long_texts_are_two_keys_and_begin_as_they_did():
 
 def test_nobody_can_write_the_short_key_of_another_text_without_the_secret():
     assert short_key(TOO_LONG, 1_024, seed=1) != short_key(TOO_LONG, 1_024, seed=2)
-
-
-def test_a_delete_reaches_the_nodes_that_show_the_other_secret():
-    """While the secret was changed, a log-out with a long token had no effect on half of the nodes."""
-    with (
-        Node(listen="127.0.0.1:0", secret=["old", "new"]) as old,
-        door(peers=[old.status()["address"]], secret=["new", "old"]) as (new, port),
-        Peer(port) as client,
-    ):
-        keys = [f"{TOO_LONG}{number}" for number in range(4)]
-        old.set_many(dict.fromkeys(keys, "session"))
-        assert new.wait_ready()
-        assert old.wait_replicated().ok
-        new.delete(keys[0])
-        new.delete_many([keys[1]])
-        new.pop(keys[2], None)
-        client.ask("DEL", keys[3])
-        assert new.wait_replicated().ok
-        assert old.get_many(keys) == {}
 
 
 def test_short_keys_fit_any_limit():

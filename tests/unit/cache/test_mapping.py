@@ -9,8 +9,8 @@ import pytest
 from crdtcache.config.units import MISSING
 from crdtcache.errors import KeyTypeError
 from crdtcache.node import Node
-from crdtcache.testing import LocalCluster
 from tests.backends import storing
+from tests.memory import MemoryCluster
 from tests.node_clock import FakeClock
 from tests.unit.evicting import UNCOMPARED
 
@@ -73,7 +73,7 @@ def test_popitem_skips_what_has_expired(node, clock):
 
 
 def test_a_default_does_not_replace_a_value_that_was_evicted_here():
-    with LocalCluster(2, tuning=UNCOMPARED) as cluster:
+    with MemoryCluster(2, tuning=UNCOMPARED) as cluster:
         here, there = cluster
         there["settings"] = {"vat": 19}
         assert cluster.converged()
@@ -199,7 +199,7 @@ def test_a_delete_of_an_absent_key_is_a_write(node):
 
 def test_pop_deletes_on_every_node_also_what_is_evicted_here():
     """A log-out by `pop` left the session on all other nodes."""
-    with LocalCluster(2, tuning=UNCOMPARED) as cluster:
+    with MemoryCluster(2, tuning=UNCOMPARED) as cluster:
         here, there = cluster
         there["session"] = "Ada"
         assert cluster.converged()

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import subprocess
-import sys
-import textwrap
 import threading
 import weakref
 
@@ -148,49 +145,3 @@ def test_a_task_that_waits_keeps_its_watch(node):
         assert tasks[0]().cancel()
 
     asyncio.run(main())
-
-
-def test_a_node_that_is_closed_ends_the_threads_that_watch_it():
-    seen = []
-    with Node(listen="127.0.0.1:0") as node:
-        watch = node.watch("set")
-        taker = threading.Thread(target=lambda: seen.extend(event.key for event in watch), daemon=True)
-        taker.start()
-        node["a"] = 1
-    taker.join(10)
-    assert not taker.is_alive()
-    assert seen == ["a"]
-    later = node.watch("set")  # local calls go on, and so does who watches from now on
-    node["b"] = 1
-    assert next(later).key == "b"
-    node.close()
-    assert list(later) == []
-
-
-@both_loops
-def test_a_node_that_is_closed_ends_the_tasks_that_watch_it(run):
-    async def main():
-        async with Node(listen="127.0.0.1:0") as node:
-            watch, closing = node.watch(), threading.Event()
-
-            def close():
-                closing.wait(10)
-                node.close()
-
-            closer = threading.Thread(target=close, daemon=True)
-            closer.start()
-            node["a"] = 1
-            closing.set()
-            return [event.key async for event in watch]
-
-    assert run(main) == ["a"]
-
-
-def test_a_thread_that_watches_does_not_keep_its_process_alive():
-    code = """
-        import threading
-        from crdtcache import Node
-        cache = Node(listen="127.0.0.1:0").start()
-        threading.Thread(target=list, args=(cache.watch("set"),)).start()
-    """
-    subprocess.run([sys.executable, "-c", textwrap.dedent(code)], check=True, timeout=30)

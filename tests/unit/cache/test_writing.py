@@ -14,8 +14,8 @@ import pytest
 from crdtcache import Node
 from crdtcache.cache.events import Event
 from crdtcache.core.entry import GHOST, Packed
-from crdtcache.testing import LocalCluster
 from tests.backends import checked
+from tests.memory import MemoryCluster
 from tests.node_clock import FakeClock
 
 
@@ -29,7 +29,7 @@ def hasty() -> Iterator[None]:
 
 
 def test_popitem_deletes_no_value_that_only_other_nodes_can_read() -> None:
-    with LocalCluster(2) as (one, two):
+    with MemoryCluster(2) as (one, two):
         for number in range(3):
             with two._parts.state.lock:
                 two._parts.roles.replica.operations.put(
@@ -38,7 +38,7 @@ def test_popitem_deletes_no_value_that_only_other_nodes_can_read() -> None:
         two["last"] = 1
         assert one.wait_seen(two.version("last"), 10)
         assert one.popitem() == ("last", 1)
-        assert two.wait_seen(one.wait_replicated(to="all") and one._parts.roles.replica.operations.written, 10)
+        assert one.wait_replicated(to="all").ok
         assert two._parts.reader.known_keys() == [0, 1, 2]
 
 

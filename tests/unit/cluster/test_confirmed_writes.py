@@ -8,8 +8,9 @@ import threading
 import pytest
 
 from crdtcache.process import wait
-from crdtcache.process.wait import Waiters, wait_until
-from crdtcache.testing import LocalCluster
+from crdtcache.process.wait import Waiters
+from tests.memory import MemoryCluster
+from tests.waiting import eventually
 
 LONG_S = 60
 
@@ -41,18 +42,8 @@ def test_a_wait_that_is_rung_without_end_times_out():
     assert not waiters.wait_until(lambda: bool(waiters.ring()), 0.05)
 
 
-@pytest.mark.usefixtures("no_polling")
-def test_the_receipt_wakes_the_writer():
-    with LocalCluster(2) as (writer, peer):
-        began = wait.now()
-        for number in range(10):
-            writer._parts.waiting.write_confirmed(lambda number=number: writer.set("k", number), LONG_S)
-            assert peer["k"] == number
-        assert wait.now() - began < LONG_S
-
-
 def test_a_held_write_is_sent_although_the_call_fails():
-    with LocalCluster(2) as (writer, peer):
+    with MemoryCluster(2) as (writer, peer):
 
         def write():
             writer["k"] = 1
@@ -60,5 +51,5 @@ def test_a_held_write_is_sent_although_the_call_fails():
 
         with pytest.raises(KeyError):
             writer._parts.waiting.write_confirmed(write, LONG_S)
-        assert wait_until(lambda: "k" in peer, LONG_S)
+        eventually(lambda: "k" in peer)
         assert not writer._parts.waiting._waiters.holding

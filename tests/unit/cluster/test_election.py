@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 
 import pytest
 import trio
 
-from crdtcache import Node, Tuning, WouldBlock
-from crdtcache.process.wait import wait_until
-from crdtcache.testing import LocalCluster
+from crdtcache import Node, WouldBlock
+from tests.memory import MemoryCluster
+from tests.waiting import eventually
 
 PATIENT = {"confirm": "region", "timeout": 20}
 
@@ -31,7 +29,7 @@ def at_once(nodes, call):
 
 
 def test_one_of_simultaneous_adds_wins_and_all_nodes_show_its_value():
-    with LocalCluster(4) as cluster:
+    with MemoryCluster(4) as cluster:
         cluster.latency(0.005)
         for key in range(20):
             won = at_once(cluster, lambda node, key=key: node.add(key, node.name, **PATIENT))
@@ -41,7 +39,7 @@ def test_one_of_simultaneous_adds_wins_and_all_nodes_show_its_value():
 
 @pytest.mark.parametrize(("first", "regions"), [(0, ["eu"]), (1, ["eu"]), (1, ["eu", "eu", "eu", "us"])])
 def test_one_of_simultaneous_counters_wins_and_the_losers_leave_no_trace(first, regions):
-    with LocalCluster(4, regions=regions) as cluster:
+    with MemoryCluster(4, regions=regions) as cluster:
         cluster.latency(0.005)
         for key in range(8):
             won = at_once(cluster[:3], lambda node, key=key: node.add(key, first, 60, counter=True, **PATIENT))
@@ -54,7 +52,7 @@ def test_no_hit_is_lost_if_threads_of_several_nodes_begin_a_counter(regions):
     def hit(node, key):
         return node.add(key, 1, 60, counter=True, **PATIENT) or node.incr(key)
 
-    with LocalCluster(4, regions=regions) as cluster:
+    with MemoryCluster(4, regions=regions) as cluster:
         cluster.latency(0.005)
         for key in range(5):
             at_once([*cluster] * 3, lambda node, key=key: hit(node, key))
@@ -63,42 +61,13 @@ def test_no_hit_is_lost_if_threads_of_several_nodes_begin_a_counter(regions):
 
 
 def test_a_one_that_all_members_have_confirmed_can_be_evicted():
-    with LocalCluster(2, maxsize=3) as cluster:
+    with MemoryCluster(2, maxsize=3) as cluster:
         assert all(cluster[0].add(key, 1, counter=True, **PATIENT) for key in range(10))
         assert len(cluster[0]) <= 3
 
 
-def test_a_receipt_that_overtakes_the_rival_s_write_does_not_decide():
-    """The later write wins, and it waits behind 9 MB of earlier ones."""
-    with LocalCluster(2) as cluster:
-        early, late = cluster
-        with (
-            late._parts.state.lock
-        ):  # its network thread then finds the request for a receipt and all these writes together
-            adding = ThreadPoolExecutor(1).submit(early.add, "lock", "early", **PATIENT)
-            assert wait_until(lambda: "lock" in early, 10)
-            reading = late._parts.state.clock.reading()
-            for number in range(300):
-                late._parts.roles.replica.operations.put(number, os.urandom(30_000), 0, reading)
-            late._parts.roles.replica.operations.put("lock", "late", 0, reading)
-        assert adding.result() is False
-        assert early["lock"] == "late"
-
-
-@pytest.mark.parametrize("counter", [False, True])
-def test_workers_that_share_one_copy_have_one_winner(counter):
-    with ExitStack() as stack:
-        settings = {"cluster": os.urandom(4).hex(), "listen": "127.0.0.1:0", "one_copy_per_host": True}
-        nodes = [stack.enter_context(Node(**settings))]
-        nodes += [stack.enter_context(Node([nodes[0].status()["address"]], **settings)) for _ in range(2)]
-        assert wait_until(lambda: all(node.wait_ready(0) and len(node.peers) == 2 for node in nodes), 20)
-        for key in range(20):
-            won = at_once(nodes, lambda node, key=key: node.add(key, 1, counter=counter, **PATIENT))
-            assert won.count(True) == 1
-
-
 def test_a_key_can_be_won_again_after_a_delete_a_clear_and_its_expiry():
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         for counter in (False, True):
             for remove in (lambda: cluster[0].delete("k"), cluster[0].clear, lambda: cluster.clock.tick(0.9)):
                 assert cluster[0].add("k", 1, 0.8, counter=counter, **PATIENT)
@@ -110,7 +79,7 @@ def test_a_key_can_be_won_again_after_a_delete_a_clear_and_its_expiry():
 
 
 def test_an_add_does_not_replace_a_set_that_is_on_its_way():
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         cluster.latency(0.1)
         cluster[0]["k"] = "set"
         assert not cluster[1].add("k", "added", **PATIENT)
@@ -119,44 +88,26 @@ def test_an_add_does_not_replace_a_set_that_is_on_its_way():
 
 
 def test_each_side_of_a_split_has_a_winner_and_their_counts_add_up():
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         cluster.cut(0)
         for key in ("before they know of the split", "after it"):
             for node in cluster:
                 assert node.add(key, 1, counter=True, confirm="region", timeout=0.05)
                 assert node.incr(key) == 2
         cluster.heal()
-        assert wait_until(lambda: [[*node.values()] for node in cluster] == [[4, 4]] * 2, 20)
+        eventually(lambda: [[*node.values()] for node in cluster] == [[4, 4]] * 2)
 
 
 def test_other_regions_are_not_awaited():
-    with LocalCluster(2, regions=["eu", "us"]) as cluster:
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
         cluster.latency(2)
         assert cluster[0].add("k", 1, **PATIENT)
         assert "k" not in cluster[1]
         cluster.latency(0)
 
 
-def test_a_stalled_node_delays_one_wait_and_is_awaited_again_when_it_answers():
-    with LocalCluster(3, tuning=Tuning(silent_ms=120_000)) as cluster:
-        writer, healthy, stalled = cluster
-        with stalled._parts.state.lock:
-            writer["k"] = 1
-            assert writer.wait_replicated(to="one", timeout=20).ok
-            assert writer.wait_replicated(to="region", timeout=0.3, skip_stalled=True).elapsed >= 0.3
-            writer["k"] = 2
-            second = writer.wait_replicated(to="region", timeout=20, skip_stalled=True)
-            assert (second.ok, second.missing, healthy["k"]) == (False, [stalled.name], 2)
-            assert second.elapsed < 10
-        assert writer.wait_replicated(to="region").ok
-        cluster.latency(0.05, stalled)
-        writer["k"] = 3
-        assert writer.wait_replicated(to="region", skip_stalled=True).ok
-        assert stalled["k"] == 3
-
-
 def test_the_async_twin_has_one_winner_in_both_loops():
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         cluster.latency(0.005)
 
         async def both():

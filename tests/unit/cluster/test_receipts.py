@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
 
 from crdtcache import Node, Version, WouldBlock
 from crdtcache.cluster.receipts import Reach
-from crdtcache.testing import LocalCluster
+from tests.memory import MemoryCluster
 
 
 def test_a_wait_names_who_has_it_and_who_has_not() -> None:
-    with LocalCluster(4, regions=["eu", "us"]) as cluster:
+    with MemoryCluster(4, regions=["eu", "us"]) as cluster:
         first = cluster[0]
         others = [node.name for node in cluster[1:]]
         first["k"] = 1
@@ -30,7 +29,7 @@ def test_a_wait_names_who_has_it_and_who_has_not() -> None:
         assert not cut_off.ok
         assert cut_off.acked == ["eu-2"]
         assert sorted(cut_off.missing) == ["us-1", "us-2"]
-        assert 0.3 <= cut_off.elapsed < 5
+        assert cut_off.elapsed == pytest.approx(0.35, abs=0.051)
         assert not first.wait_replicated(to="regions", timeout=0).ok
         assert not first.wait_replicated(to="majority", timeout=0).ok
         assert first.wait_replicated(to=1).ok
@@ -42,23 +41,17 @@ def test_a_wait_names_who_has_it_and_who_has_not() -> None:
 
 
 def test_one_has_it_within_three_round_trips() -> None:
-    """A busy machine adds a fixed time, which a longer distance outweighs. A round trip too many grows with it."""
-    round_trips = []
-    with LocalCluster(3) as cluster:
-        for number, one_way_s in enumerate([0.02] * 5 + [0.1] * 5 + [0.5] * 5):
-            cluster.latency(one_way_s)
-            cluster[0]["k"] = number
-            done = cluster[0].wait_replicated(to="one", timeout=60)
-            assert done.ok
-            round_trips.append(done.elapsed / (2 * one_way_s))
-            if round_trips[-1] <= 3:
-                return
-    pytest.fail(f"the waits took {round_trips} round trips")
+    with MemoryCluster(3) as cluster:
+        cluster.latency(0.1)
+        cluster[0]["k"] = 1
+        done = cluster[0].wait_replicated(to="one")
+        assert done.ok
+        assert 0.15 < done.elapsed <= 0.6
 
 
 def test_who_has_a_large_write_has_its_value_too() -> None:
     """Otherwise it would be lost if the writer is killed then."""
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         cluster.latency(0.02)
         first, second = cluster
         for number in range(3):
@@ -69,7 +62,7 @@ def test_who_has_a_large_write_has_its_value_too() -> None:
 
 def test_a_version_that_was_handed_on_is_waited_for() -> None:
     """Read your own writes elsewhere: with the request goes the version."""
-    with LocalCluster(2, regions=["eu", "us"]) as cluster:
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
         eu, us = cluster
         version = eu.set("k", 1)
         assert us.wait_seen(str(version))
@@ -90,7 +83,7 @@ def test_the_twins_wait_in_a_loop_and_the_plain_ones_refuse_to() -> None:
         with pytest.raises(WouldBlock, match="aseen"):
             first.wait_seen(version)
 
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         asyncio.run(use(cluster[0], cluster[1]))
 
 
@@ -120,9 +113,9 @@ def test_what_cannot_be_waited_for_is_refused() -> None:
 def test_a_wait_that_comes_to_nothing_says_why() -> None:
     assert Node().wait_replicated(timeout=60).elapsed < 1
     assert Node().wait_replicated(timeout=0).why == "this node does not run: call start()"
-    with Node(listen="127.0.0.1:0") as alone:
+    with MemoryCluster(1) as (alone,):
         assert alone.wait_replicated(timeout=0).why == "no other node is known to be up"
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         first = cluster[0]
         first["k"] = 1
         assert first.wait_replicated().why == ""
@@ -136,25 +129,9 @@ def test_a_wait_that_comes_to_nothing_says_why() -> None:
 
 @pytest.mark.parametrize(("to", "silent"), [("region", ["eu-2"]), ("regions", ["us-1"]), ("all", ["us-1", "eu-2"])])
 def test_a_wait_for_some_regions_names_none_of_another(to: Reach, silent: list[str]) -> None:
-    with LocalCluster(3, regions=["eu", "us"]) as cluster:
+    with MemoryCluster(3, regions=["eu", "us"]) as cluster:
         assert cluster[0].wait_ready(min_peers=2)
         cluster.cut(0)
         cluster[0]["k"] = 1
         why = cluster[0].wait_replicated(to=to, timeout=0).why
         assert [name for name in ("us-1", "eu-2") if name in why] == silent
-
-
-@pytest.mark.slow
-async def test_all_of_twenty_four_confirm_a_write() -> None:
-    """In one thread and one process, which is more work at once than any of them would have alone."""
-    async with AsyncExitStack() as stack:
-        nodes: list[Node[str, int]] = []
-        for _ in range(24):
-            peers = [nodes[0].status()["address"]] if nodes else None
-            nodes.append(await stack.enter_async_context(Node(peers, listen="127.0.0.1:0")))
-        assert await nodes[0].aready(120, min_peers=23)
-        for number in range(3):
-            nodes[0]["k"] = number
-            done = await nodes[0].areplicated(to="all", timeout=60)
-            assert done.ok
-            assert len(done.acked) == 23

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
-import sys
-import time
 
 import pytest
 
@@ -15,11 +12,11 @@ from crdtcache.core.entry import Version, live_entry
 from crdtcache.core.report import Peer
 from crdtcache.errors import ConfigError, KeyTypeError
 from crdtcache.node import Node
-from crdtcache.process.wait import wait_until
-from crdtcache.testing import LocalCluster
 from crdtcache.tuning import LONGEST_KEY, Tuning
+from tests.memory import MemoryCluster
 from tests.node_clock import FakeClock
 from tests.unit.evicting import UNCOMPARED
+from tests.waiting import eventually
 
 
 @pytest.fixture
@@ -123,17 +120,6 @@ def test_default_names_differ():
     assert Node().name != Node().name
 
 
-def test_neither_import_nor_constructor_loads_trio_or_asyncio():
-    code = (
-        "import sys, crdtcache\n"
-        "node = crdtcache.Node(['10.0.0.1']); node['a'] = 1; len(node)\n"
-        "node.cached(lambda x: x)(1); repr(node)\n"
-        "print([name for name in ('trio', 'asyncio') if name in sys.modules])"
-    )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.strip() == "[]"
-
-
 # ---- a sentence about a key ----
 
 
@@ -190,18 +176,6 @@ def test_why_a_key_that_is_here_is_a_miss(clock):
     assert "not today" in node.inspect("a")
 
 
-def test_a_node_that_is_being_filled_does_not_call_a_key_unknown():
-    with Node(listen="127.0.0.1:0") as old:
-        old.update((number, number) for number in range(10_000))
-        new = Node([old.status()["address"]], listen=None)
-        with old._parts.state.lock:  # so that it sends nothing yet
-            said = new.start().inspect("a")
-        with new:
-            assert "perhaps not yet: this node does not have all entries of its peers" in said
-            assert new.wait_ready(60)
-            assert "nothing is known of it; never written" in new.inspect("a")
-
-
 def test_inspect_names_a_region_that_cannot_be_reached():
     """Once its nodes were down, a key that was written there counted as never written."""
 
@@ -217,14 +191,11 @@ def test_inspect_names_a_region_that_cannot_be_reached():
 
 
 def test_who_has_seen_a_key_and_who_cannot_be_asked():
-    with LocalCluster(3, tuning=UNCOMPARED) as cluster:
+    with MemoryCluster(3, tuning=UNCOMPARED) as cluster:
         one, other, cut_off = cluster
         cluster.cut(cut_off)
         one["a"] = one["b"] = 1
-        end = time.monotonic() + 30
-        while "seen by 1 of 2 peers (1 not connected)" not in one.inspect("b"):
-            assert time.monotonic() < end, one.inspect("b")
-            time.sleep(0.005)
+        eventually(lambda: "seen by 1 of 2 peers (1 not connected)" in one.inspect("b"))
         one.evict("b")
         assert other.wait_seen(one.set("a", 1), 30)  # so no second copy of "b" is still on its way
         other.evict("b")
@@ -233,18 +204,13 @@ def test_who_has_seen_a_key_and_who_cannot_be_asked():
         cluster.heal()
         assert cluster.converged()
         assert cut_off["a"] == 1
-        end = time.monotonic() + 30
-        while "(evicted before it was sent)" not in cut_off.inspect("b"):  # at first it asks both for the value
-            assert time.monotonic() < end, cut_off.inspect("b")
-            time.sleep(0.005)
+        eventually(lambda: "(evicted before it was sent)" in cut_off.inspect("b"))  # at first it asks both for it
         assert cut_off.wait_ready(min_peers=2)
         assert cut_off.inspect("c").endswith("forgotten")
         cluster.cut(cut_off)
-        end = time.monotonic() + 30
+        cluster.advance()
         for node, why in ((cut_off, "no peer is connected"), (one, "1 not connected")):
-            while f"or written where it is not heard of ({why})" not in node.inspect("c"):
-                assert time.monotonic() < end, node.inspect("c")
-                time.sleep(0.005)
+            assert f"or written where it is not heard of ({why})" in node.inspect("c")
 
 
 def test_a_notebook_shows_a_table_and_no_markup_of_others(clock):
@@ -255,9 +221,8 @@ def test_a_notebook_shows_a_table_and_no_markup_of_others(clock):
 
 
 def test_a_peer_that_was_closed_is_missing_from_no_region():
-    with Node(listen="127.0.0.1:0", region="eu") as node:
-        with Node([node.status()["address"]], listen=None, region="us") as peer:
-            assert peer.wait_ready(min_peers=1)
-            assert wait_until(lambda: node.regions["us"].connected == 1, 10)
-        assert wait_until(lambda: node.regions["us"] == (0, 0, None), 10)
+    with MemoryCluster(2, regions=["eu", "us"]) as (node, peer):
+        assert node.regions["us"].connected == 1
+        peer.close()
+        eventually(lambda: node.regions["us"] == (0, 0, None))
         assert [peer.standing for peer in node.peers] == ["left"]

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import pytest
 
 from crdtcache import __version__
@@ -63,20 +60,3 @@ def test_help_tells_the_defaults(capsys):
     out = capsys.readouterr().out
     for option in ("--seconds", "--regions", "--nodes", "--seed", "--json", "--keep-logs", "eu,us,ap", "55"):
         assert option in out
-
-
-def test_the_module_runs_too_and_loads_no_trio_for_it():
-    code = """if True:
-        import sys
-        from crdtcache.cli.commands import main
-        try:
-            main(["--version"])
-        except SystemExit:
-            print("trio" in sys.modules)
-    """
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
-    assert done.stdout.splitlines() == [VERSION, "False"]
-    done = subprocess.run(
-        [sys.executable, "-m", "crdtcache", "--version"], capture_output=True, text=True, check=True, timeout=60
-    )
-    assert done.stdout == f"{VERSION}\n"

@@ -526,9 +526,11 @@ def test_two_nodes_around_one_function(node):
 def test_each_waiter_gets_an_iterator_of_its_own(node):
     @node.cached
     def rows(table):
-        time.sleep(0.05)
+        eventually(lambda: all_wait.is_set() or waiters(node) == 3)
+        all_wait.set()
         return (f"{table} {number}" for number in range(3))
 
+    all_wait = threading.Event()
     with ThreadPoolExecutor(4) as requests:
         assert [len(list(found)) for found in requests.map(rows, ["users"] * 4)] == [3] * 4
 
@@ -666,7 +668,7 @@ def test_a_slow_function_releases_its_waiters_one_by_one(node, monkeypatch):
     @node.cached
     def report():
         runs.append(time.monotonic())
-        time.sleep(0.3)
+        eventually(lambda: len(runs) >= 4)
         return "ready"
 
     began = time.monotonic()

@@ -6,10 +6,7 @@ import asyncio
 import copy
 import logging
 import pickle
-import subprocess
-import sys
 import threading
-import time
 from dataclasses import dataclass
 from decimal import Decimal
 from uuid import UUID
@@ -822,7 +819,7 @@ def test_what_was_set_for_a_shorter_time_than_values_may_be_stale_is_fresh_to_it
 def test_a_function_runs_once_for_all_threads_that_get_or_set(node, runs):
     def produce() -> int:
         runs.append(1)
-        time.sleep(0.05)
+        eventually(lambda: waiters(node) == 7)
         return 5
 
     assert in_threads(*[lambda: node.get_or_set("k", produce)] * 8) == [5] * 8
@@ -919,19 +916,6 @@ def test_a_time_limit_that_strikes_anywhere_leaves_no_load_behind(node, monkeypa
         assert not later.is_alive(), f"another thread waits for a load that ended in {step}"
 
 
-@pytest.mark.parametrize("kind", ["markupsafe.Markup", "django.utils.safestring.SafeString"])
-def test_markup_stays_markup(kind):
-    """Otherwise a template would escape it from the second call on. A process of its own: Django changes others."""
-    module, _, name = kind.rpartition(".")
-    program = f"""
-from crdtcache import Node
-from {module} import {name}
-banner = Node(listen=None).cached(ttl=60)(lambda user: {name}(f"<b>{{user}}</b>"))
-assert [type(banner("Ada")) for _ in range(2)] == [{name}, {name}]
-"""
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
-
-
 def test_the_class_of_a_class_method_is_never_guessed(node):
     """From Python 3.13 on, `Rates.get.invalidate("EUR")` does not know its class. It deleted another key."""
 
@@ -951,7 +935,8 @@ def test_the_class_of_a_class_method_is_never_guessed(node):
 def test_a_disk_that_fails_does_not_fail_a_function_that_has_succeeded(tmp_path, caplog):
     """With two workers in one folder, only the first can save."""
     charged = []
-    with Node(listen=None, path=tmp_path) as _, Node(listen=None, path=tmp_path, durability="safe") as second:
+    settings = {"listen": None, "control": False, "path": tmp_path}
+    with Node(**settings) as _, Node(**settings, durability="safe") as second:
 
         @second.cached(key="receipt:{card}")
         def receipt(card: int) -> int:

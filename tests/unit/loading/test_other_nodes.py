@@ -7,15 +7,14 @@ import threading
 import pytest
 import trio
 
-from crdtcache.process.wait import await_until
-from crdtcache.testing import LocalCluster
+from tests.memory import MemoryCluster
 from tests.unit.loading.test_cached import in_threads
-from tests.waiting import eventually
+from tests.waiting import aeventually, eventually
 
 
 @pytest.fixture
 def nodes():
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         yield list(cluster)
 
 
@@ -123,7 +122,7 @@ def test_a_task_that_is_cancelled_before_its_load_begins_is_not_waited_for(nodes
     async def impatient():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(one.aget_or_set, "k", trio.sleep_forever)
-            assert await await_until(lambda: "k" in one._parts.state.table.entries, 10)  # it is announced
+            await aeventually(lambda: "k" in one._parts.state.table.entries)  # it is announced
             nursery.cancel_scope.cancel()
 
     trio.run(impatient)
@@ -143,7 +142,7 @@ def test_quick_loads_are_not_announced_after_a_slow_one(nodes):
 
 
 def test_a_slow_function_without_single_flight_does_not_run_for_a_value_that_another_node_has():
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         one, _ = cluster
         runs = []
         load = one.cached(key="k", single_flight=False)(lambda: runs.append(1) or "value")
@@ -159,7 +158,7 @@ def test_a_slow_function_without_single_flight_does_not_run_for_a_value_that_ano
 
 
 def test_an_old_result_of_another_node_is_served_if_the_function_fails():
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         one, _ = cluster
         answers = [1.1]
         rate = one.cached(ttl=0.001, stale_ttl=300, key="rate")(answers.pop)
@@ -171,7 +170,7 @@ def test_an_old_result_of_another_node_is_served_if_the_function_fails():
 
 
 def test_a_task_is_served_an_old_result_of_another_node_if_the_function_fails():
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         one, _ = cluster
         answers = [1.1]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from types import ModuleType, SimpleNamespace
 
@@ -14,7 +13,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from crdtcache import Node
-from crdtcache.testing import LocalCluster
+from tests.memory import MemoryCluster
 from tests.unit.evicting import UNCOMPARED
 
 
@@ -66,7 +65,7 @@ def test_an_async_load_that_fails_is_a_span_with_its_exception(spans, exporter):
 
 
 def test_a_fetch_from_another_node_is_a_span(spans):
-    with LocalCluster(2, tuning=UNCOMPARED) as (one, two):
+    with MemoryCluster(2, tuning=UNCOMPARED) as (one, two):
         one["a"] = "text"
         assert two.wait_seen(one.version("a"), 10)
         assert two.fetch("a") == "text"
@@ -81,8 +80,3 @@ def test_it_may_be_imported_just_now_by_another_thread(monkeypatch):
     half.__spec__ = SimpleNamespace(_initializing=True)
     monkeypatch.setitem(sys.modules, "opentelemetry.trace", half)
     assert Node(listen=None).get_or_set("a", 1) == 1
-
-
-def test_a_program_without_it_does_not_load_it():
-    code = "import sys; from crdtcache import Node; Node().get_or_set('a', int); print('opentelemetry' in sys.modules)"
-    assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "False\n"

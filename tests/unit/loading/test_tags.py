@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 
 from crdtcache import MISSING, ConfigError, KeyTypeError, Node, ValueTooLarge
 from crdtcache.core.entry import Packed
-from crdtcache.testing import FakeClock, LocalCluster
+from crdtcache.testing import FakeClock
+from tests.memory import MemoryCluster
 
 
 @pytest.fixture
@@ -154,7 +155,7 @@ def test_events_codecs_and_pickles_see_the_value():
 
 
 def test_regions_that_create_a_tag_at_once_keep_their_values_until_it_is_invalidated():
-    with LocalCluster(2, regions=["eu", "us"]) as cluster:
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
         eu, us = cluster
         cluster.latency("50ms")
         eu.set("a", 1, tags=["t"])

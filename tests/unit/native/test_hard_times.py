@@ -8,7 +8,6 @@ import os
 import random
 import signal
 import sys
-import threading
 import tracemalloc
 import weakref
 from enum import StrEnum
@@ -238,32 +237,6 @@ def test_ctrl_c_at_any_moment_leaves_the_table_whole():
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         signal.signal(signal.SIGVTALRM, former)
-
-
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_a_fork_beside_a_writing_thread_gets_a_whole_table():
-    table, stop = filled(0), threading.Event()
-
-    def write():
-        rng = random.Random(1)
-        while not stop.is_set():
-            table.replace(rng.randrange(200), rng.choice([ENTRY, TOUCHED, None]), None)
-
-    thread = threading.Thread(target=write)
-    thread.start()
-    try:
-        for _ in range(3):
-            if not (child := os.fork()):
-                code = 1
-                try:
-                    table.check()
-                    code = 0
-                finally:
-                    os._exit(code)
-            assert os.waitpid(child, 0)[1] == 0
-    finally:
-        stop.set()
-        thread.join()
 
 
 def test_no_reference_is_left_or_lost():

@@ -8,12 +8,10 @@ import itertools
 import os
 import pydoc
 import signal
-import subprocess
 import sys
 import threading
 import time
 import typing
-import warnings
 import weakref
 from unittest import mock  # noqa: TID253 - how it treats a node is the subject
 
@@ -25,8 +23,6 @@ from crdtcache.cache import shortcuts
 from crdtcache.node import parts_of
 from crdtcache.process.forks import same_process
 from crdtcache.process.wait import wait_until
-from crdtcache.testing import LocalCluster
-from tests.pages import TOP
 from tests.unit.native import needs_extension
 
 pytestmark = needs_extension
@@ -239,20 +235,6 @@ class TestClocks:
 
 
 class TestWritesGetEverywhere:
-    def test_to_a_peer_and_to_the_disk(self, tmp_path):
-        with Node(listen="127.0.0.1:0", path=tmp_path, maxsize=2_000, control=False) as one:
-            with Node(one.status()["address"], listen=None, control=False) as two:
-                assert two.wait_ready(30)
-                two[0] = "theirs"
-                assert wait_until(lambda: 0 in one, 30)
-                for key in range(3_000):
-                    one[key] = f"value {key}"
-                assert wait_until(lambda: two.version(2_999) is not None and two.digest() == one.digest(), 30)
-            digest = one.digest()
-        with Node(listen=None, path=tmp_path, control=False) as again:
-            assert again.wait_ready(30)
-            assert (again.digest(), again.fetch(2_999)) == (digest, "value 2999")
-
     def test_the_versions_of_many_threads_are_all_logged_in_order(self):
         node, versions, before = Node(), {}, sys.getswitchinterval()
 
@@ -330,10 +312,6 @@ class TestWritesGetEverywhere:
             assert logged(node) == ["dead", "dead", *keys]
         assert line > 20
 
-    def test_a_failed_allocation_anywhere_loses_no_write(self):
-        pytest.importorskip("_testcapi")
-        subprocess.run([sys.executable, "-m", "tests.unit.native.test_shortcuts"], cwd=TOP, check=True)
-
     def test_writes_of_a_signal_handler(self):
         node, handled, numbers = Node(maxsize=None), [], itertools.count()
         before = signal.signal(signal.SIGVTALRM, lambda *_: handled.append(node.set(("signal", next(numbers)), 1)))
@@ -347,19 +325,6 @@ class TestWritesGetEverywhere:
             signal.signal(signal.SIGVTALRM, before)
         assert {*node} >= {("signal", number) for number in range(20)}
         assert logged(node)
-
-    def test_a_fork_has_the_unsettled_writes_and_another_origin(self):
-        node = Node()
-        parent = node.set("before", 1)
-        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of other tests' threads
-            child = os.fork()
-        if not child:
-            try:
-                os._exit(node.set("after", 1).origin == parent.origin or node.version("before") != parent)
-            finally:
-                os._exit(2)
-        assert os.waitpid(child, 0)[1] == 0
-        assert logged(node) == ["before"]
 
     def test_a_fork_without_hooks_is_left_to_python(self):
         node = Node()
@@ -413,21 +378,6 @@ class TestLookups:
         with node.disabled():
             assert (node.get("k"), node.set("k", 2), node.set("k", 2), "k" in node) == (None, None, None, False)
         assert node["k"] == 1
-
-    def test_a_follower_hits_in_c_while_its_lease_lasts(self):
-        with LocalCluster(1) as (replica,):
-            replica["k"] = "old"
-            address, cluster = replica.status()["address"], replica.cluster
-            with Node(address, cluster=cluster, follow=True, control=False) as follower:
-                state = parts_of(follower).state
-                assert wait_until(lambda: follower.get("k") == "old" and state.front.hits, 30)
-                with state.lock:  # as after a freeze. The lock keeps the lease from being renewed.
-                    state.line.follower.lease_ms, hits = 1, state.front.hits
-                    follower.get("k")
-                    assert state.front.hits == hits
-                for number in range(10):
-                    replica["k"] = number
-                assert wait_until(lambda: follower.get("k") == 9, 30)
 
 
 def fail_each_allocation(peers):

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 import tempfile
 from datetime import UTC, datetime, timedelta
-from functools import partial
 
 import pytest
-import trio
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -24,7 +20,6 @@ from crdtcache.network.handshake import Refused
 from crdtcache.network.thread import running
 from tests.system.network.support import Party
 from tests.unit.network.test_handshake import HELLO, OTHER, meet
-from tests.waiting import aeventually
 
 
 class Authority:
@@ -170,38 +165,6 @@ def test_start_names_the_file_that_cannot_be_used_and_why(authority, file, chang
 # ---- secrets ----
 
 
-async def test_nothing_of_keys_values_or_names_travels_in_clear_text():
-    heard = bytearray()
-
-    async def tap(near):
-        port = int(first.driver.address.rpartition(":")[2])
-        async with await trio.open_tcp_stream("127.0.0.1", port) as far, trio.open_nursery() as both:
-            both.start_soon(copy, near, far)
-            both.start_soon(copy, far, near)
-
-    async def copy(source, sink):
-        try:
-            while data := await source.receive_some():
-                heard.extend(data)
-                await sink.send_all(data)
-            await sink.send_eof()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass
-
-    first = Party("payments-7", secret=b"s3cret", cluster="classified")
-    async with running(first.driver), trio.open_nursery() as nursery:
-        listeners = await nursery.start(partial(trio.serve_tcp, tap, 0, host="127.0.0.1"))
-        port = listeners[0].socket.getsockname()[1]
-        second = Party("payments-8", secret=b"s3cret", cluster="classified", peers=[f"127.0.0.1:{port}"], listen=None)
-        async with running(second.driver):
-            second.set("session:4711", "token-of-ada")
-            await aeventually(lambda: first.get("session:4711") == "token-of-ada")
-        nursery.cancel_scope.cancel()
-    assert len(heard) > 1_000
-    for text in (b"session:4711", b"token-of-ada", b"payments", b"classified", b"default", b"127.0.0.1"):
-        assert text not in heard
-
-
 def test_secrets_give_the_same_credentials_once_per_process():
     assert from_secrets((b"s3cret",), "shop") is from_secrets((b"s3cret",), "shop")
     tags = {from_secrets((s,), c).tags for s in (b"a", b"b") for c in ("shop", "bank")}
@@ -221,12 +184,6 @@ async def test_without_files_in_memory_the_key_passes_through_one_that_is_delete
     made = from_secrets.__wrapped__((b"s3cret",), "shop")
     assert list(tmp_path.iterdir()) == []
     assert await meet(HELLO, OTHER, made, from_secrets((b"s3cret",), "shop")) == (OTHER, HELLO)
-
-
-def test_a_node_without_a_secret_imports_no_cryptography():
-    program = "import sys; from crdtcache import Node; Node().start(); print('cryptography' in sys.modules)"
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert done.stdout == "False\n"
 
 
 @pytest.mark.parametrize("arguments", [{"listen": "0.0.0.0:0"}, {"listen": None, "peers": ["192.0.2.1"]}])
@@ -256,20 +213,3 @@ def test_weak_secrets_are_told_by_a_simple_estimate(secret, enough):
     assert (exposed((secret,), insecure=False) == "") is enough
     assert (exposed((new_secret().encode(), secret), insecure=False) == "") is enough
     assert exposed((secret,), insecure=True) == ""
-
-
-def test_status_names_changed_files_that_cannot_be_read_until_they_can(authority):
-    files, other = authority.issue("cache.example"), authority.issue("cache.example", file="two")
-    certificate = authority.folder / "node.crt"
-    whole = certificate.read_text()
-
-    def join(node):
-        with Node([node.status()["address"]], listen="127.0.0.1:0", tls=other) as peer:
-            assert peer.wait_ready()
-        return [text for text in node.status()["conditions"] if "stays in use" in text]
-
-    with Node(listen="127.0.0.1:0", tls=files) as node:
-        certificate.write_text("half a file")
-        assert join(node)
-        certificate.write_text(whole)
-        assert not join(node)

@@ -8,14 +8,14 @@ import pytest
 import trio
 
 from crdtcache import WouldBlock
-from crdtcache.process.wait import wait_until
-from crdtcache.testing import LocalCluster
+from tests.memory import MemoryCluster
 from tests.unit.evicting import UNCOMPARED
+from tests.waiting import eventually
 
 
 def test_an_evicted_value_is_fetched_and_not_loaded_again() -> None:
     runs = []
-    with LocalCluster(2, tuning=UNCOMPARED) as cluster:
+    with MemoryCluster(2, tuning=UNCOMPARED) as cluster:
         one, other = cluster
 
         @other.cached(key="user:{number}")
@@ -25,7 +25,7 @@ def test_an_evicted_value_is_fetched_and_not_loaded_again() -> None:
 
         for key in ("a", "b", "user:1", "c"):
             one[key] = f"value of {key}"
-        assert wait_until(lambda: "c" in other, 10)
+        eventually(lambda: "c" in other)
         other.clear(local=True)
         assert "a" not in other
         assert "evicted" in other.inspect("a")
@@ -44,17 +44,17 @@ def test_an_evicted_value_is_fetched_and_not_loaded_again() -> None:
 
 def test_a_large_value_on_its_way_is_awaited_and_not_loaded_again() -> None:
     page = os.urandom(3_000_000)
-    with LocalCluster(2, regions=["eu", "us"]) as cluster:
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
         eu, us = cluster
         cluster.latency(0.02)
         eu["page"] = page
-        assert wait_until(lambda: us.version("page") is not None, 10)
+        eventually(lambda: us.version("page") is not None)
         assert us.get_or_set("page", lambda: "loaded") == page
 
 
 def test_in_an_event_loop_it_is_awaited() -> None:
     async def main() -> None:
-        with LocalCluster(1) as cluster, pytest.raises(WouldBlock, match="afetch"):
+        with MemoryCluster(1) as cluster, pytest.raises(WouldBlock, match="afetch"):
             cluster[0].fetch("a")
 
     trio.run(main)

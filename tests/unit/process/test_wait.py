@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import _thread
 import asyncio
-import os
-import subprocess
-import sys
 import time
 
 import pytest
@@ -60,21 +57,6 @@ def wait_in_tasks(number: int, most_s: float) -> int:
 def test_one_thread_wakes_all_tasks():
     before = _thread._count()
     assert wait_in_tasks(100, 0.2) <= before + 1
-
-
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
-def test_tasks_are_woken_in_a_forked_child():
-    code = """if True:
-    import asyncio, os
-    from crdtcache.process.wait import await_until
-    wait = lambda: asyncio.run(await_until(lambda: False, 0.05))
-    wait()
-    child = os.fork()
-    wait()
-    if child:
-        assert os.waitpid(child, 0)[1] == 0
-    """
-    assert subprocess.run([sys.executable, "-W", "ignore", "-c", code], timeout=30, check=False).returncode == 0
 
 
 def test_a_task_can_wait_although_the_system_gives_no_thread(monkeypatch):

@@ -5,8 +5,6 @@ from __future__ import annotations
 import shutil
 import signal
 import sqlite3
-import subprocess
-import sys
 import threading
 from contextlib import closing
 
@@ -32,61 +30,45 @@ def test_entries_of_a_killed_process_are_read_from_a_folder_that_is_read_only(tm
         assert second.values() == {"x": 1}
 
 
-_SECOND = "import sys; from crdtcache import Node; print(Node(listen=None, path=sys.argv[1]).start().status()['disk'])"
-
-
-def test_no_second_process_writes_if_somebody_removes_the_lock(tmp_path):
-    """Both wrote to one file, and the next process could read nothing of it."""
-    with Process(tmp_path) as first:
-        first.put(x=1)
-        first.saver.wait()
-        (tmp_path / "lock").unlink()
-        program = [sys.executable, "-c", _SECOND, str(tmp_path)]
-        assert subprocess.run(program, check=True, capture_output=True, text=True, timeout=60).stdout == "standby\n"
-        first.put(y=2)
-    with Process(tmp_path) as third:
-        assert third.values() == {"x": 1, "y": 2}
-
-
 def test_deleted_keys_stay_deleted_if_no_key_is_left(tmp_path):
     """An empty map was not saved, so the file kept what it had before."""
     clock = FakeClock()
-    with Node(listen=None, path=tmp_path, clock=clock) as first:
+    with Node(listen=None, control=False, path=tmp_path, clock=clock) as first:
         first["a"] = 1
-    with Node(listen=None, path=tmp_path, clock=clock) as second:
+    with Node(listen=None, control=False, path=tmp_path, clock=clock) as second:
         second["b"] = 2
     del second["a"], second["b"]
     clock.tick(600)  # the deletes are forgotten
     assert len(second) == second.stats()["dead"] == 0
     with second:
         pass
-    with Node(listen=None, path=tmp_path, clock=clock) as third:
+    with Node(listen=None, control=False, path=tmp_path, clock=clock) as third:
         assert list(third) == []
 
 
 def test_a_folder_of_another_cluster_is_left_as_it_is(tmp_path):
     """The second service showed the entries of the first, and sent them to its own cluster."""
-    with Node(listen=None, path=tmp_path, cluster="shop") as first:
+    with Node(listen=None, control=False, path=tmp_path, cluster="shop") as first:
         first["a"] = 1
-    with Node(listen=None, path=tmp_path, cluster="admin") as second:
+    with Node(listen=None, control=False, path=tmp_path, cluster="admin") as second:
         assert list(second) == []
         assert "set another `path=`" in " ".join(second.status()["conditions"])
-    with Node(listen=None, path=tmp_path, cluster="shop") as third:
+    with Node(listen=None, control=False, path=tmp_path, cluster="shop") as third:
         assert dict(third) == {"a": 1}
 
 
 def test_a_folder_of_the_first_release_is_used_and_marked(tmp_path):
     """It was taken for that of another cluster: its entries were missing, and nothing was saved any more."""
-    with Node(listen=None, path=tmp_path) as first:
+    with Node(listen=None, control=False, path=tmp_path) as first:
         first["a"] = 1
     for name in ("cache.db", "evicted.db"):
         with closing(sqlite3.connect(tmp_path / name)) as file:
             file.execute("PRAGMA application_id = 0")
-    with Node(listen=None, path=tmp_path, durability="safe") as second:
+    with Node(listen=None, control=False, path=tmp_path, durability="safe") as second:
         second["b"] = 2
-    with Node(listen=None, path=tmp_path, cluster="admin") as other:
+    with Node(listen=None, control=False, path=tmp_path, cluster="admin") as other:
         assert other.status()["disk"] == "failing"
-    with Node(listen=None, path=tmp_path) as third:
+    with Node(listen=None, control=False, path=tmp_path) as third:
         assert dict(third) == {"a": 1, "b": 2}
 
 
@@ -110,7 +92,7 @@ def test_a_node_starts_again_after_ctrl_c_in_a_close_that_waits_for_the_disk(tmp
     """It stayed closed without a word. And its thread counted as ended, so the next one met its lock for good."""
     answers, save, main = threading.Event(), database.Database.save, threading.get_ident()
     monkeypatch.setattr(database.Database, "save", lambda *args, **more: answers.wait() and save(*args, **more))
-    with Node(listen=None, path=tmp_path) as node:
+    with Node(listen=None, control=False, path=tmp_path) as node:
         node["a"] = 1
         interrupt = threading.Timer(0.1, signal.pthread_kill, (main, signal.SIGINT))
         threading.Thread(target=lambda: node._life.disk._closing.wait(30) and interrupt.start()).start()

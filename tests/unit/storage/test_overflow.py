@@ -6,13 +6,12 @@ import asyncio
 import os
 import shutil
 import threading
-import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from crdtcache import Node, Tuning
+from crdtcache import Node
 from crdtcache.core.entry import live_entry
 from crdtcache.storage import overflow
 from crdtcache.storage.value_file import ValueFile
@@ -20,7 +19,7 @@ from tests.node_clock import FakeClock
 from tests.waiting import eventually
 
 _COUNT = 300
-_SMALL: dict[str, Any] = {"listen": None, "maxsize": 50}
+_SMALL: dict[str, Any] = {"listen": None, "control": False, "maxsize": 50}
 
 
 @pytest.fixture(autouse=True)
@@ -53,17 +52,6 @@ def test_evicted_values_are_there_after_a_restart(tmp_path):
         assert [node.fetch(f"key {number}") for number in range(_COUNT)] == [f"value {n}" for n in range(_COUNT)]
 
 
-def test_a_node_of_another_cluster_deletes_no_evicted_values(tmp_path, monkeypatch):
-    """It found none of their keys in its own map, so it took all of them for outdated."""
-    monkeypatch.setattr(overflow, "_SWEEPS", 1)
-    filled(tmp_path).close()
-    with Node(path=tmp_path, cluster="admin", **_SMALL) as other:
-        assert other.status()["disk"] == "failing"
-        time.sleep(0.2)
-    with Node(path=tmp_path, **_SMALL) as node:
-        assert [node.fetch(f"key {number}") for number in range(_COUNT)] == [f"value {n}" for n in range(_COUNT)]
-
-
 def test_a_value_is_on_disk_also_in_the_moment_after_its_eviction(tmp_path, monkeypatch):
     """The file of the entries forgot it before the file of the evicted values had it. Then the process was killed."""
     monkeypatch.setattr(overflow, "_SAVE_S", 60)
@@ -77,7 +65,7 @@ def test_a_value_is_on_disk_also_in_the_moment_after_its_eviction(tmp_path, monk
 
 def test_a_restart_with_more_memory_brings_the_evicted_values_back(tmp_path):
     filled(tmp_path).close()
-    with Node(listen=None, path=tmp_path) as node:
+    with Node(listen=None, control=False, path=tmp_path) as node:
         eventually(
             lambda: [node.get(f"key {number}") for number in range(_COUNT)] == [f"value {n}" for n in range(_COUNT)]
         )
@@ -88,15 +76,6 @@ def test_evicted_values_are_read_after_the_clock_was_set_back(tmp_path):
     with filled(tmp_path, clock=clock) as node:
         clock.tick(-3_600)
         assert node.fetch("key 0") == "value 0"
-
-
-def test_values_that_memory_has_no_room_for_are_kept_while_the_entries_are_loaded(tmp_path, monkeypatch):
-    with Node(listen=None, path=tmp_path) as node:
-        node.update({f"key {number}": f"value {number}" for number in range(_COUNT)})
-    opened = ValueFile._find_large
-    monkeypatch.setattr(ValueFile, "_find_large", lambda file: (time.sleep(0.3), opened(file)))  # there are many
-    with Node(path=tmp_path, **_SMALL) as node:
-        assert [node.fetch(f"key {number}") for number in range(_COUNT)] == [f"value {n}" for n in range(_COUNT)]
 
 
 def test_a_value_that_was_deleted_or_written_again_never_comes_back(tmp_path):
@@ -114,12 +93,12 @@ def test_a_value_that_was_deleted_or_written_again_never_comes_back(tmp_path):
 
 def test_large_values_are_files_that_go_with_their_entries(tmp_path):
     values = {f"page {number}": os.urandom(100_000) for number in range(10)}
-    with Node(listen=None, maxsize=2, path=tmp_path) as node:
+    with Node(listen=None, control=False, maxsize=2, path=tmp_path) as node:
         node.update(values)
         assert {key: node.fetch(key) for key in values} == values
         eventually(lambda: len(list((tmp_path / "evicted").iterdir())) >= 8)
         (tmp_path / "evicted" / ("0" * 16)).write_text("of a process that was killed")
-    with Node(listen=None, maxsize=2, path=tmp_path) as node:
+    with Node(listen=None, control=False, maxsize=2, path=tmp_path) as node:
         assert {key: node.fetch(key) for key in values} == values
         assert not (tmp_path / "evicted" / ("0" * 16)).exists()
         node.clear()
@@ -164,13 +143,13 @@ def test_a_key_is_not_forgotten_with_a_value_that_it_had_before(tmp_path):
 
 
 def test_the_index_of_evicted_keys_leaves_half_of_the_memory_for_values(tmp_path):
-    with Node(listen=None, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
+    with Node(listen=None, control=False, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
         node.update(dict.fromkeys(range(20_000), "x" * 200))
         eventually(lambda: node.stats()["bytes"] <= 1_000_000)
         assert len(node) > 500
         assert node.stats()["visible"] < 5_000
         evicted = sorted(key for key in node._parts.reader.known_keys() if key not in node)
-    with Node(listen=None, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
+    with Node(listen=None, control=False, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
         assert sum(node.fetch(key) is not None for key in evicted[-200:]) > 150, "the old values are still on disk"
         node.update(dict.fromkeys(range(20_000, 25_000), "x" * 200))
         eventually(lambda: node.stats()["bytes"] <= 1_000_000)
@@ -184,33 +163,6 @@ def test_a_node_may_keep_no_evicted_values_on_disk(tmp_path):
     with filled(tmp_path, max_disk_bytes=0) as node:
         assert node.fetch("key 0") is None
         assert not (tmp_path / "evicted.db").exists()
-
-
-def test_other_nodes_are_asked_for_what_the_disk_does_not_have(tmp_path):
-    tuning = Tuning(redial_ms=100)
-    with Node(listen="127.0.0.1:0") as large:
-        large.update({f"key {number}": number for number in range(_COUNT)})
-        peer = large.status()["address"]
-        with Node(peer, listen="127.0.0.1:0", maxsize=50, path=tmp_path, tuning=tuning) as small:
-            assert small.wait_ready(30)
-            eventually((tmp_path / "evicted.db").exists)
-        for file in tmp_path.glob("evicted.db*"):
-            file.write_bytes(b"damaged" * 1_000)
-        with Node(peer, listen="127.0.0.1:0", maxsize=50, path=tmp_path, tuning=tuning) as small:
-            assert small.wait_ready(30)
-            assert [small.fetch(f"key {number}") for number in range(_COUNT)] == list(range(_COUNT))
-
-
-def test_another_node_gets_a_value_that_is_only_on_disk_here(tmp_path):
-    large = os.urandom(300_000)
-    with Node(listen="127.0.0.1:0", maxsize=50, path=tmp_path) as old:
-        old["large"] = large
-        old.update({f"key {number}": number for number in range(_COUNT)})
-        assert old.peek("key 0") is None
-        with Node(old.status()["address"], listen="127.0.0.1:0", maxsize=1_000) as new:
-            assert new.wait_ready(30)
-            assert [new.fetch(f"key {number}") for number in range(_COUNT)] == list(range(_COUNT))
-            assert new.fetch("large") == large
 
 
 @pytest.mark.parametrize("size", ["1GB", None, 0])

@@ -7,16 +7,12 @@ import random
 import shutil
 import sqlite3
 import stat
-import subprocess
-import sys
 import threading
-from multiprocessing import get_context
 
 import pytest
 
 from crdtcache.core.entry import VALUE
 from crdtcache.errors import NotSaved
-from crdtcache.node import Node
 from crdtcache.storage import database, saver
 from tests.unit.storage.support import Process
 from tests.waiting import eventually
@@ -197,55 +193,6 @@ def test_a_log_with_many_outdated_rows_is_written_anew(tmp_path, monkeypatch):
     assert b"11" * 500 not in (tmp_path / "cache.db").read_bytes(), "deleted values are wiped"
 
 
-_FORKING = """
-import os, sys, gc
-from pathlib import Path
-from tests.unit.storage.support import Process
-first = Process(Path(sys.argv[1]))
-with first:
-    first.put(x=1)
-    child = os.fork()
-    if not child:
-        first.saver.after_fork()
-        gc.collect()
-        sys.exit()
-    os.waitpid(child, 0)
-    first.put(y=2)
-"""
-
-
-def test_a_forked_child_leaves_the_file_alone(tmp_path):
-    subprocess.run([sys.executable, "-c", _FORKING, str(tmp_path)], check=True)
-    with Process(tmp_path) as second:
-        assert second.values() == {"x": 1, "y": 2}
-        assert second.continues
-
-
-_INHERITING = """
-import os, signal, sys
-from pathlib import Path
-from tests.unit.storage.support import Process
-first = Process(Path(sys.argv[1]))
-first.saver.start()
-first.put(x=1)
-first.saver.wait()
-if os.fork():
-    os.kill(os.getpid(), signal.SIGKILL)
-first.saver.after_fork()
-while True:
-    with Process(Path(sys.argv[1])) as second:
-        if second.saver.state != "standby":  # its parent has ended
-            print(second.values(), second.conditions)
-            break
-"""
-
-
-def test_a_forked_child_takes_over_the_file_of_its_parent(tmp_path):
-    """SQLite notes its locks in the memory of the process, so the child had them for ever."""
-    program = [sys.executable, "-c", _INHERITING, str(tmp_path)]
-    assert subprocess.run(program, check=False, capture_output=True, text=True, timeout=60).stdout == "{'x': 1} []\n"
-
-
 def test_entries_of_a_folder_that_is_read_only_are_there_all_the_same(tmp_path):
     with Process(tmp_path) as first:
         first.put(x=1)
@@ -295,48 +242,6 @@ def test_values_written_after_a_clear_of_their_namespace_are_there_when_the_star
         entry = second.replica.table.shown("page:1")
         assert entry is not None
         assert entry[VALUE] == "new"
-
-
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")  # threads of pytest and of other tests
-def test_a_child_of_multiprocessing_saves_its_last_changes(tmp_path):
-    nodes = []
-
-    def work():
-        nodes.append(Node(path=tmp_path, listen=None).start())
-        nodes[0]["a"] = 1
-
-    child = get_context("fork").Process(target=work)
-    child.start()
-    child.join(20)
-    assert child.exitcode == 0
-    with Node(path=tmp_path, listen=None) as cache:
-        assert cache["a"] == 1
-
-
-def test_a_second_signal_at_the_end_of_the_process_loses_no_change(tmp_path):
-    """Gunicorn sends one to its workers after Ctrl-C."""
-    code = """if True:
-        import os, signal, sys, threading, time
-        from crdtcache import Node
-        signal.signal(signal.SIGINT, lambda *_: sys.exit(0))
-        node = Node(path=sys.argv[1], listen=None).start()
-
-        def disturb():
-            with node._life.disk._still:  # the disk is slow
-                held.set()
-                time.sleep(0.6)
-                os.kill(os.getpid(), signal.SIGINT)
-                time.sleep(0.2)
-
-        held = threading.Event()
-        threading.Thread(target=disturb, daemon=True).start()
-        held.wait()
-        node["a"] = 1
-    """
-    done = subprocess.run([sys.executable, "-c", code, tmp_path], capture_output=True, text=True, check=True)
-    assert done.stderr == ""
-    with Node(path=tmp_path, listen=None) as node:
-        assert node["a"] == 1
 
 
 def test_changes_while_the_entries_are_copied_for_a_new_file_are_in_it(tmp_path, monkeypatch):

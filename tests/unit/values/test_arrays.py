@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import msgpack
 import numpy as np
 import pytest
@@ -79,17 +76,3 @@ def test_an_array_as_an_argument_is_told_by_its_items():
 def test_damaged_arrays_are_refused(written):
     with pytest.raises(EncodeError):
         decode(Packed(b"\x02" + msgpack.packb(["lib:numpy.ndarray", written, msgpack.ExtType(4, b"")])))
-
-
-def test_a_process_without_numpy_has_a_miss_and_imports_nothing():
-    program = f"""
-import sys
-from crdtcache import Node
-from crdtcache.core.entry import Packed
-from crdtcache import MISSING
-assert Node()._parts.reader.open(Packed({bytes(encode(np.arange(3)))!r})) is MISSING
-assert "numpy" not in sys.modules
-"""
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert "this process has not imported numpy" in done.stderr

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 import zlib
 
 import pytest
@@ -92,21 +91,6 @@ def test_a_tag_is_needed(tag):
         Node(codec=type("Bad", (Json,), {"tag": tag})())
     with pytest.raises(ConfigError):
         Node(codec=MsgpackCodec())
-
-
-def test_nodes_with_and_without_it_share_a_map():
-    one = Node(listen="127.0.0.1:0", codec=Json()).start()
-    with one, Node([one.status()["address"]], listen="127.0.0.1:0") as two:
-        assert two.wait_ready()
-        one["by json"] = [1]
-        two["plain"] = (2,)
-        end = time.monotonic() + 10
-        while not (two.version("by json") and "plain" in one):
-            assert time.monotonic() < end
-            time.sleep(0.01)
-        assert one["plain"] == (2,)
-        assert two.get("by json", "a miss") == "a miss"
-        assert one.digest() == two.digest()
 
 
 @pytest.mark.parametrize("value", ["token-1234", b"token-1234", "token-1234\ud83d", ["token-1234"]])

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-import os
 import random
 import struct
-import subprocess
 import sys
 import threading
 import tracemalloc
@@ -169,23 +167,6 @@ class TestRoundTrip:
         for item in reversed(distinct):
             backwards.add(item)
         assert encode(set(distinct), None) == encode(backwards, None)
-
-    def test_the_hash_seed_does_not_show(self):
-        program = (
-            "from crdtcache.values.format import encode\n"
-            "words = ['alpha', 'beta', 'gamma', 'delta', 'epsilon']\n"
-            "print(encode([set(words), frozenset([*words, 1, None, ('a', 2), frozenset(words)])], None).hex())"
-        )
-        outputs = {
-            subprocess.run(
-                [sys.executable, "-c", program],
-                env={**os.environ, "PYTHONHASHSEED": seed},
-                check=True,
-                capture_output=True,
-            ).stdout
-            for seed in ("1", "2", "3")
-        }
-        assert len(outputs) == 1
 
 
 class TestFormat:

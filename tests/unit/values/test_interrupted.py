@@ -45,18 +45,3 @@ def test_an_interrupted_write_does_not_blame_the_value(monkeypatch):
     _interrupt(monkeypatch, packer, "pack")
     with pytest.raises(Limit):
         node["a"] = [1]
-
-
-def test_an_interrupted_wake_of_the_network_is_no_failure_of_the_network(monkeypatch):
-    with Node(listen="127.0.0.1:0") as node:
-        driver = node._life.driver
-        token = driver._token
-
-        class Token:
-            def run_sync_soon(self, call):
-                raise Limit
-
-        driver._token = Token()
-        with pytest.raises(Limit):
-            driver.soon(print)
-        driver._token = token

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 import tracemalloc
 from collections import OrderedDict, deque
 from dataclasses import dataclass
@@ -136,32 +133,3 @@ def test_a_key_that_nests_too_deep(wrap, use):
 def test_a_deep_list_is_no_key():
     with pytest.raises(KeyTypeError, match="holds a list"):
         Node().set(nested(lambda inner: [inner], [], 5_000), 1)
-
-
-THREADS = """
-import sys, threading, msgpack
-from crdtcache.core.wire.frames import frame
-from crdtcache.core.entry import key_bytes
-
-sys.setswitchinterval(1e-6)
-wrong = []
-
-def work(number):
-    for turn in range(2_000):
-        key = ("user", number, turn)
-        if key_bytes(key) != msgpack.packb(key) or frame(turn, []) != msgpack.packb([turn]):
-            wrong.append(key)
-
-threads = [threading.Thread(target=work, args=(number,)) for number in range(4)]
-for thread in threads:
-    thread.start()
-for thread in threads:
-    thread.join()
-print(msgpack.Packer.__module__, len(wrong))
-"""
-
-
-def test_threads_do_not_mix_their_bytes_with_msgpack_in_pure_python():
-    environment = {**os.environ, "MSGPACK_PUREPYTHON": "1"}
-    done = subprocess.run([sys.executable, "-c", THREADS], env=environment, capture_output=True, text=True, check=True)
-    assert done.stdout.split() == ["msgpack.fallback", "0"]

@@ -5,18 +5,13 @@ from __future__ import annotations
 import dataclasses
 import enum
 import functools
-import subprocess
-import sys
-import textwrap
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import attrs
 import pytest
 
 from crdtcache import ConfigError, EncodeError, Node, register
-from crdtcache.core.entry import Packed
 from crdtcache.values import registry
-from crdtcache.values.format import decode
 from crdtcache.values.registry import register_result
 
 
@@ -262,23 +257,6 @@ def test_a_field_that_has_no_encoding_is_named(cache):
     job = Job("a", [object()])
     with pytest.raises(EncodeError, match=r"value\['history'\]\[0\] is a builtins.object"):
         cache["job"] = job
-
-
-def test_another_process_reads_what_this_one_wrote(cache):
-    """Nothing but the registered name and the fields is on the wire."""
-    code = """
-        import dataclasses, sys
-        from crdtcache import register
-        from crdtcache.values.format import encode
-        @register
-        @dataclasses.dataclass
-        class Parcel:
-            weight: float
-        sys.stdout.write(encode([Parcel(1.5)]).hex())
-    """
-    written = subprocess.run([sys.executable, "-c", textwrap.dedent(code)], capture_output=True, text=True, check=True)
-    parcel = register(dataclasses.make_dataclass("Parcel", ["weight"]))
-    assert decode(Packed(bytes.fromhex(written.stdout))) == [parcel(1.5)]
 
 
 def test_a_slot_that_is_no_field_is_kept():

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the stand-ins a
 
 def on_windows(script: str, *arguments: object) -> tuple[list[str], str]:
     """The lines that `script` prints, and its log."""
-    code = "import logging, sys, tests.unit.process.windows\nlogging.basicConfig()\nfrom crdtcache import Node\n"
+    code = "import logging, sys, tests.system.process.windows\nlogging.basicConfig()\nfrom crdtcache import Node\n"
     code += textwrap.dedent(script)
     command = [sys.executable, "-c", code, *map(str, arguments)]
     done = subprocess.run(command, cwd=TOP, capture_output=True, text=True, timeout=120, check=False)
@@ -106,3 +106,22 @@ def test_no_other_module_asks_for_the_system():
         path.relative_to(TOP).as_posix() for path in TOP.glob("crdtcache/**/*.py") if asks.search(path.read_text())
     ]
     assert found == ["crdtcache/process/system.py"]
+
+
+@pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="no clock tells of suspensions here")
+def test_entries_that_expired_while_the_machine_was_suspended_are_gone_at_once(monkeypatch):
+    """They were served until a peer had confirmed the time: for an hour or more, if the last peer had just died."""
+    hour_ns, boot, wall = 3_600_000_000_000, time.clock_gettime_ns, time.time_ns
+    with Node(listen="127.0.0.1:0") as peer, Node([peer.status()["address"]], listen="127.0.0.1:0") as node:
+        assert node.wait_ready()
+        while not node._parts.roles.replica.correction.holds:
+            time.sleep(0.01)
+        node.set("brief", 1, ttl=60)
+        node["lasting"] = 1
+        peer._life.driver.soon(lambda: time.sleep(1))  # it does not answer for a moment
+        suspended = {time.CLOCK_BOOTTIME: hour_ns}
+        monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: boot(clock) + suspended.get(clock, 0))
+        monkeypatch.setattr(time, "time_ns", lambda: wall() + hour_ns)
+        assert node.get("brief") is None
+        assert node["lasting"] == 1
+        assert node.status()["conditions"] == []

@@ -9,7 +9,8 @@ import time
 
 import pytest
 
-from crdtcache.node import Node
+from crdtcache import Node
+from tests.unit.values.test_interrupted import Limit
 
 SCRIPT = """
     import gc, sys, threading
@@ -121,3 +122,18 @@ def test_a_finalizer_in_the_thread_of_a_node_may_close_it():
     while node.status()["state"] != "closed":
         assert time.monotonic() < end
         time.sleep(0.01)
+
+
+def test_an_interrupted_wake_of_the_network_is_no_failure_of_the_network(monkeypatch):
+    with Node(listen="127.0.0.1:0") as node:
+        driver = node._life.driver
+        token = driver._token
+
+        class Token:
+            def run_sync_soon(self, call):
+                raise Limit
+
+        driver._token = Token()
+        with pytest.raises(Limit):
+            driver.soon(print)
+        driver._token = token

@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.cache` that need sockets or processes."""

@@ -1,0 +1,64 @@
+"""Evicted values on disk, beside peers and slow threads."""
+
+from __future__ import annotations
+
+import os
+import time
+
+from crdtcache import Node, Tuning
+from crdtcache.storage import overflow
+from crdtcache.storage.value_file import ValueFile
+from tests.unit.storage.test_overflow import (
+    _COUNT,
+    _SMALL,
+    _quick,  # noqa: F401 - a fixture
+    filled,
+)
+from tests.waiting import eventually
+
+
+def test_a_node_of_another_cluster_deletes_no_evicted_values(tmp_path, monkeypatch):
+    """It found none of their keys in its own map, so it took all of them for outdated."""
+    monkeypatch.setattr(overflow, "_SWEEPS", 1)
+    filled(tmp_path).close()
+    with Node(path=tmp_path, cluster="admin", **_SMALL) as other:
+        assert other.status()["disk"] == "failing"
+        time.sleep(0.2)
+    with Node(path=tmp_path, **_SMALL) as node:
+        assert [node.fetch(f"key {number}") for number in range(_COUNT)] == [f"value {n}" for n in range(_COUNT)]
+
+
+def test_values_that_memory_has_no_room_for_are_kept_while_the_entries_are_loaded(tmp_path, monkeypatch):
+    with Node(listen=None, path=tmp_path) as node:
+        node.update({f"key {number}": f"value {number}" for number in range(_COUNT)})
+    opened = ValueFile._find_large
+    monkeypatch.setattr(ValueFile, "_find_large", lambda file: (time.sleep(0.3), opened(file)))  # there are many
+    with Node(path=tmp_path, **_SMALL) as node:
+        assert [node.fetch(f"key {number}") for number in range(_COUNT)] == [f"value {n}" for n in range(_COUNT)]
+
+
+def test_other_nodes_are_asked_for_what_the_disk_does_not_have(tmp_path):
+    tuning = Tuning(redial_ms=100)
+    with Node(listen="127.0.0.1:0") as large:
+        large.update({f"key {number}": number for number in range(_COUNT)})
+        peer = large.status()["address"]
+        with Node(peer, listen="127.0.0.1:0", maxsize=50, path=tmp_path, tuning=tuning) as small:
+            assert small.wait_ready(30)
+            eventually((tmp_path / "evicted.db").exists)
+        for file in tmp_path.glob("evicted.db*"):
+            file.write_bytes(b"damaged" * 1_000)
+        with Node(peer, listen="127.0.0.1:0", maxsize=50, path=tmp_path, tuning=tuning) as small:
+            assert small.wait_ready(30)
+            assert [small.fetch(f"key {number}") for number in range(_COUNT)] == list(range(_COUNT))
+
+
+def test_another_node_gets_a_value_that_is_only_on_disk_here(tmp_path):
+    large = os.urandom(300_000)
+    with Node(listen="127.0.0.1:0", maxsize=50, path=tmp_path) as old:
+        old["large"] = large
+        old.update({f"key {number}": number for number in range(_COUNT)})
+        assert old.peek("key 0") is None
+        with Node(old.status()["address"], listen="127.0.0.1:0", maxsize=1_000) as new:
+            assert new.wait_ready(30)
+            assert [new.fetch(f"key {number}") for number in range(_COUNT)] == list(range(_COUNT))
+            assert new.fetch("large") == large

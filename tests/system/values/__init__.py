@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.values` that need sockets or processes."""
