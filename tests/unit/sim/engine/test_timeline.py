@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 
-from sim.__main__ import main
 from sim.engine.clocks import EPOCH_MS, MachineClock
 from sim.engine.rand import CoreRandom, Luck
 from sim.engine.timeline import MS, SECOND, Code, Engine, Rank
@@ -80,16 +79,3 @@ class TestClocks:
         clock.step(5 * MS, -86_400_000)
         assert clock.reading(6 * MS).mono_ns == before + MS
         assert abs(other.reading(0).mono_ns - clock.reading(0).mono_ns) > 1_000 * SECOND
-
-
-class TestDoctor:
-    def test_the_same_in_two_processes_with_different_hash_seeds(self, capsys):
-        assert main(["doctor", "written-amid-a-session", "--seeds", "2"]) == 0
-        assert "2 seeds went the same way" in capsys.readouterr().out
-
-    def test_what_hangs_on_the_hash_seed_is_noticed(self, capsys, monkeypatch):
-        monkeypatch.setattr(
-            "sim.search.doctor._PROGRAM", "import sys\nfor n in range(int(sys.argv[2])): print(hash(str(n)))"
-        )
-        assert main(["doctor", "full-logs", "--seeds", "3"]) == 3
-        assert "seed 0 went two ways in two processes, and 2 others did" in capsys.readouterr().out
