@@ -299,6 +299,10 @@ class Node(MutableMapping[K, V]):
         ({'name': 'Ada'}, None, 'unknown')
         """
         state = self._state
+        countdown = state.countdown
+        countdown.until_sample = left = countdown.until_sample - 1
+        if left <= 0:
+            self._reader.sample(key)
         try:
             entry: Entry | None = state.young[key]  # half the time of its `get`
         except KeyError:
@@ -1411,6 +1415,10 @@ class Node(MutableMapping[K, V]):
             unreadable = str(error)
         if (tag := self._reader.invalid_tag(self._reader.visible(key))) is not None:
             return f"{key!r} is not here: its tag {tag!r} was invalidated or lost after the value was made"
+        if entry is None and isinstance(key, str) and (stored := self._reader.with_django_prefix(key)):
+            return (
+                f"{key!r} is not here, but Django's cache has it under another key: {self.inspect(cast('K', stored))}"
+            )
         refused = [each for each in list(self._loads.refused) if each[0] == key]
         return sentence(
             key,

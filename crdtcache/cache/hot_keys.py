@@ -1,73 +1,75 @@
-"""Finds the keys that are looked up most, from a sample of the lookups.
+"""Finds the keys that are looked up most, from a random sample of the lookups.
 
-A few times a second, a `Sample` takes the place of the dict that lookups use, and notes the next 16 keys. Then the
-dict comes back. So all other lookups cost what they did before.
+Each place that looks keys up counts down to its next sample. The gaps are geometric, so every lookup has the same
+chance, and a gap may be drawn anew at any time. Their mean follows the load, for about a hundred samples a second.
 
-Decision: no counter in `get`. Counting one hit in 256 there made every hit slower.
+Decision: a countdown in `get`. Refused: to note the lookups that follow a timer. A worker waits between requests, so
+the timer nearly always finds it idle, and sees only the beginning of the next request.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import time
 from heapq import nlargest
-from typing import Any
+from operator import itemgetter
+from typing import Any, Final, Protocol
 
-from crdtcache.core.entry import Entry
+from crdtcache.process.forks import rng
 
-__all__ = ["AT_ONCE", "PAUSE_NS", "HotKeys", "Sample"]
+__all__ = ["NEVER_SAMPLED", "Countdown", "HotKeys"]
 
-AT_ONCE = 16  # lookups in one sample
-PAUSE_NS = 100_000_000  # between the beginnings of two samples
-_HALVED_NS = 30_000_000_000  # after this time, a count is half as much
+NEVER_SAMPLED: Final = 1 << 62
+_PERIOD_S: Final = 0.1
+_PER_PERIOD: Final = 16  # with more samples, the gaps double; with less than a quarter of it, they are halved
+_FIRST: Final = 256  # so many lookups are all noted, if they come slowly
+_LEAST_GAP: Final = 16  # after those, because a sample takes as long as several hits
+_HALVED_S: Final = 30.0  # after this time, a count is half as much
+_KEPT: Final = 1_024  # keys whose counts outlast that
+
+
+class Countdown(Protocol):
+    """The native front, or else the state of the node. The lookup that brings `until_sample` to 0 is noted."""
+
+    until_sample: int
 
 
 class HotKeys:
-    """How often each key was in a sample lately. `note` may be called by any thread without a lock."""
+    """How often each key was looked up lately, estimated. Any thread may call it without a lock."""
 
     def __init__(self) -> None:
-        self._counts: dict[Any, int] = {}
-        self._begun_ns = self._halved_ns = 0
+        self._counts: dict[Any, float] = {}
+        self._total = 0.0  # of all counts, also of those that were dropped
+        self._mean_gap = 1
+        self._samples = self._lately = 0
+        self._period_s = self._halved_s = time.monotonic()
 
-    def note(self, key: object) -> None:
-        """A lookup of `key` was in the sample."""
-        self._counts[key] = self._counts.get(key, 0) + 1  # two threads may count one lookup less
+    def note(self, key: object) -> int:
+        """A lookup of `key` is in the sample. Returns the number of lookups until the next one."""
+        self._counts[key] = self._counts.get(key, 0) + self._mean_gap  # two threads may count one sample less
+        self._total += self._mean_gap
+        self._samples += 1
+        self._lately += 1
+        if self._lately > _PER_PERIOD:
+            self._mean_gap, self._lately, self._period_s = 2 * self._mean_gap, 0, time.monotonic()
+        return self.gap()
 
-    def is_due(self, now_ns: int) -> bool:
-        """Whether the next sample may begin now, in monotonic nanoseconds. Also lets the old counts fade."""
-        if now_ns - self._begun_ns < PAUSE_NS:
-            return False
-        self._begun_ns = now_ns
-        if now_ns - self._halved_ns >= _HALVED_NS:
-            self._halved_ns = now_ns
-            self._counts = {key: count // 2 for key, count in list(self._counts.items()) if count > 1}
-        return True
+    def gap(self) -> int:
+        """A random number of lookups until the next sample."""
+        return 1 if self._mean_gap == 1 else 1 + int(rng.expovariate(1 / (self._mean_gap - 0.5)))
+
+    def adapt(self, now_s: float) -> None:
+        """Shorten the gaps if few samples come, and let old counts fade. Call it several times a second."""
+        if now_s - self._period_s >= _PERIOD_S:
+            least = _LEAST_GAP if self._samples > _FIRST else 1
+            self._mean_gap = max(least, self._mean_gap // 2 if 4 * self._lately < _PER_PERIOD else self._mean_gap)
+            self._lately, self._period_s = 0, now_s
+        if now_s - self._halved_s >= _HALVED_S:
+            self._halved_s, self._total = now_s, self._total / 2
+            self._counts = {key: count / 2 for key, count in self._greatest(_KEPT) if count > 1}
 
     def top(self, limit: int) -> list[tuple[Any, float]]:
         """The `limit` most frequent keys, each with its share of all lookups."""
-        counts = list(self._counts.items())
-        total = sum(count for _, count in counts)
-        return [(key, count / total) for key, count in nlargest(limit, counts, key=lambda found: found[1])]
+        return [(key, min(1.0, count / (self._total or count))) for key, count in self._greatest(limit)]
 
-
-class Sample(dict[Any, Entry]):
-    """Stands in for `young`, the dict of a lookup. After a few lookups it calls `end`, which must take it away."""
-
-    __slots__ = ("_end", "_left", "_note", "_young")
-
-    def __init__(self, young: Mapping[Any, Entry], note: Callable[[object], None], end: Callable[[], None]) -> None:
-        super().__init__()
-        self._young = young
-        self._note = note
-        self._end = end
-        self._left = AT_ONCE
-
-    def __getitem__(self, key: object) -> Entry:
-        self._note(key)
-        self._left -= 1
-        if self._left <= 0:
-            self._end()
-        return self._young[key]
-
-    def get(self, key: object, default: Any = None) -> Any:
-        """As the dict does it; this is no use of the key."""
-        return self._young.get(key, default)
+    def _greatest(self, limit: int) -> list[tuple[Any, float]]:
+        return nlargest(limit, list(self._counts.items()), key=itemgetter(1))

@@ -11,6 +11,7 @@ stays as fast as a dict.
 from __future__ import annotations
 
 import logging
+import re
 import time
 from collections.abc import (
     Callable,
@@ -21,7 +22,7 @@ from itertools import islice
 from typing import Any, TypeVar, cast
 
 from crdtcache.cache.forms import Forms
-from crdtcache.cache.hot_keys import HotKeys, Sample
+from crdtcache.cache.hot_keys import HotKeys
 from crdtcache.cache.state import State
 from crdtcache.cache.tagged_hits import TaggedHits
 from crdtcache.cache.tags import PREFIX, accepts
@@ -216,6 +217,15 @@ class Reader:
         keys = [key for key in self._keys_below(below) if not is_note(key)]
         return [key for key in keys if key in counted or ((entry := entries.get(key)) and entry[STATE] != DEAD)]
 
+    def with_django_prefix(self, key: str) -> str | None:
+        """A known key that Django makes of `key`: its KEY_PREFIX, a colon, its version, a colon and the key."""
+        if self.visible(usual := f":1:{key}") is not None:
+            return usual
+        matches, end = re.compile(rf".*:\d+:{re.escape(key)}", re.DOTALL).fullmatch, f":{key}"
+        return next(
+            (each for each in self.known_keys() if type(each) is str and each.endswith(end) and matches(each)), None
+        )
+
     def keys_below(self, below: str) -> list[Any]:
         """The keys of the values in memory that begin with `below`. A tuple begins with its first item and a colon."""
         self._state.keep_house()
@@ -237,20 +247,11 @@ class Reader:
     # ---- hot keys -------------------------------------------------------------------------------------------------
 
     def sample_lookups(self) -> None:
-        """Note the keys of the next lookups, unless that was done a moment ago."""
-        if self.hot_keys.is_due(self._state.clock.reading().mono_ns):
-            with self._state.lock:
-                self._state.young = Sample(self._state.recent, self._note_lookup, self._end_sample)
-                if self._state.front is not None:
-                    self._state.front.is_sampling = True  # so it declines each `get`
+        """Begin to sample the lookups, or adapt that to their rate. Call it several times a second."""
+        self.hot_keys.adapt(time.monotonic())
+        self._state.countdown.until_sample = self.hot_keys.gap()
 
-    def _note_lookup(self, key: object) -> None:
-        if is_key(key):
-            self.hot_keys.note(self._forms.as_key(key))  # the short key of a long one, or it would stay in memory
-
-    def _end_sample(self) -> None:
-        if self._state.lock.acquire(blocking=False):  # otherwise the next lookup tries it again
-            try:
-                self._state.use_table(self._state.table)
-            finally:
-                self._state.lock.release()
+    def sample(self, key: object) -> None:
+        """The countdown has reached this lookup."""
+        if is_key(key):  # a long key is noted by its short one, or it would stay in memory
+            self._state.countdown.until_sample = self.hot_keys.note(self._forms.as_key(key))

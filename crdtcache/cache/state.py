@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from typing import Any, Final, Protocol, TypeVar, cast
 
 from crdtcache.cache.backend import Backend, ToUpstream
+from crdtcache.cache.hot_keys import NEVER_SAMPLED, Countdown
 from crdtcache.cache.leased import Leased
 from crdtcache.cache.lock import new_lock
 from crdtcache.cache.subscriptions import Subscriptions
@@ -68,6 +69,7 @@ class State:
         "_settle",
         "backend",
         "clock",
+        "countdown",
         "disabled",
         "driver",
         "front",
@@ -80,11 +82,11 @@ class State:
         "misses",
         "overflow",
         "postponed",
-        "recent",
         "replica",
         "saved",
         "subscriptions",
         "table",
+        "until_sample",
         "voters",
         "wall_ms",
         "writes",
@@ -114,6 +116,8 @@ class State:
         self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._voters, self.use, unpack)
         self.disabled = 0  # blocks of `with disabled()` that have not ended
         self.hits = self.misses = self.writes = 0
+        self.until_sample = NEVER_SAMPLED  # until the node runs
+        self.countdown: Countdown = self
         #: The origins of the nodes among which one runs a handler with `scope="one"`, this one first.
         self.voters: Callable[[], list[int]] = lambda: [backend.origin]
         self.is_heard: Callable[[], bool] = bool  # whether a follower wants the changes as events
@@ -136,7 +140,7 @@ class State:
 
     def use_front(self, front: compiled.Front, settle: Callable[[], None]) -> None:
         """Let `front` read and write the table. `settle` accounts for its writes."""
-        self.front, self._settle = front, settle
+        self.front, self._settle, self.countdown = front, settle, cast("Countdown", front)
         self._show_table()
 
     def _show_table(self) -> None:
@@ -150,10 +154,8 @@ class State:
         line = self.line if not self.disabled else None
         self.table = table
         young = cast("dict[Any, Entry]", table.young)
-        self.young = self.recent = young if line is None else Leased(line.follower, self.wall_ms, self._lapse)
+        self.young = young if line is None else Leased(line.follower, self.wall_ms, self._lapse)
         self._show_table()
-        if self.front is not None:
-            self.front.is_sampling = False
 
     def use_backend(self, backend: Backend, line: ToUpstream | None) -> None:
         """Go on with another backend, and its `line` if it is a follower. The caller holds the lock."""

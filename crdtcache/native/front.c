@@ -96,7 +96,9 @@ static PyObject *front_new(PyTypeObject *type, PyObject *arguments, PyObject *ke
               && (front->objects[TIME_NAME] = PyUnicode_InternFromString("time_ns"))
               && (front->objects[ASLEEP_NAME] = PyUnicode_InternFromString("asleep"));
     Py_XDECREF(time);
-    if (!is_made)
+    if (is_made)
+        front->until_sample = LLONG_MAX;
+    else
         Py_CLEAR(front);
     return (PyObject *)front;
 }
@@ -142,7 +144,7 @@ PyTypeObject FrontType = {
     .tp_dealloc = (destructor)front_free,
     .tp_members = (PyMemberDef[]){{"hits", T_ULONGLONG, offsetof(Front, hits), READONLY},
                                   {"misses", T_ULONGLONG, offsetof(Front, misses), READONLY},
-                                  {"is_sampling", T_BOOL, offsetof(Front, is_sampling)}, {NULL}},
+                                  {"until_sample", T_LONGLONG, offsetof(Front, until_sample)}, {NULL}},
     .tp_methods = (PyMethodDef[]){{"use_table", METHOD(use_table), METH_VARARGS},
                                   {"allow", METHOD(front_allow), METH_VARARGS},
                                   {"batch", METHOD(front_batch), METH_NOARGS},

@@ -53,7 +53,7 @@ typedef struct {
     uint64_t seen_turn;
     /* lookups.c */
     int is_follower;
-    char is_sampling;
+    long long until_sample; /* `crdtcache.cache.hot_keys.Countdown` */
     unsigned long long hits, misses;
     /* writes.c */
     Terms terms;

@@ -64,11 +64,13 @@ static PyObject *open_value(Front *front, PyObject *packed, PyObject *key)
 
 PyObject *front_get(Front *front, PyObject *key)
 {
-    PyObject *value = front->is_sampling ? NULL : find_value(front, key, true);
+    PyObject *value = front->until_sample > 1 ? find_value(front, key, true) : NULL; /* Python takes the sample */
     if (value != NULL && Py_IS_TYPE(value, FORMAT_OF(front)->packed))
         Py_SETREF(value, open_value(front, value, key));
-    if (value != NULL)
+    if (value != NULL) {
         ++*(value == front->objects[MISSING] ? &front->misses : &front->hits);
+        front->until_sample--;
+    }
     return value;
 }
 

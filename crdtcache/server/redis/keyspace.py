@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from crdtcache.cache.backend import Backend
-from crdtcache.cache.hot_keys import AT_ONCE, PAUSE_NS, HotKeys
+from crdtcache.cache.hot_keys import HotKeys
 from crdtcache.cache.port_counts import PortCounts
 from crdtcache.config.units import MAX_MS, MISSING
 from crdtcache.core.clock import Reading, stamp_ms
@@ -70,8 +70,8 @@ class Keyspace:
         self._hot_keys = hot_keys
         self._elect = elect
         self.confirms = elect is not None
-        self._to_note = 0  # lookups that the current sample still takes
-        self._sample_ns = 0  # when the next sample begins
+        self._until_sample = 1  # lookups
+        self._drawn_ns = 0  # when that was last drawn anew, because the mean gap changes
         self.largest = largest
         self.database = 0
         self.now_ms = 0
@@ -110,8 +110,8 @@ class Keyspace:
         """Commands until the next call happen at this moment."""
         self._reading = reading
         self.now_ms = reading.wall_ms
-        if reading.mono_ns >= self._sample_ns:
-            self._sample_ns, self._to_note = reading.mono_ns + PAUSE_NS, AT_ONCE
+        if reading.mono_ns - self._drawn_ns > 1_000_000_000:
+            self._drawn_ns, self._until_sample = reading.mono_ns, self._hot_keys.gap()
         backend = self._backing.backend
         self._young = {} if self.follows else backend.table.young
         self.heard = backend.listening
@@ -221,9 +221,9 @@ class Keyspace:
             self.counts.hits += 1
         else:
             self.counts.misses += 1
-        if self._to_note:
-            self._to_note -= 1
-            self._hot_keys.note(key)
+        self._until_sample -= 1
+        if self._until_sample <= 0:
+            self._until_sample = self._hot_keys.note(key)
 
     def __contains__(self, name: bytes) -> bool:
         return self.expires(name) is not None

@@ -1,4 +1,4 @@
-"""The keys that are looked up most, from a sample that costs the other lookups nothing."""
+"""The keys that are looked up most, from a random sample."""
 
 from __future__ import annotations
 
@@ -8,64 +8,64 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.cache.hot_keys import HotKeys
+from crdtcache.process.forks import rng
 
 
 @pytest.fixture
 def cache():
-    with Node(listen=None, control=False) as node:
-        node.update(popular="x", rare="y")
-        yield node
+    rng.seed(1)
+    node = Node()
+    node.update(popular="x", rare="y")
+    tick(node)
+    yield node
+    rng.seed()
 
 
-def look_up(cache, *keys, until):
-    end = time.monotonic() + 10
-    while not until():
-        assert time.monotonic() < end
-        for key in keys:
-            cache.get(key)
-
-
-def test_the_most_popular_key_comes_first(cache):
-    mix = ("popular", "popular", "rare", "popular", "missing")
-    look_up(
-        cache, *mix, until=lambda: len(cache.hot_keys()) == 3 and cache._parts.reader.hot_keys.top(1)[0][0] == "popular"
-    )
-    assert sum(share for _, share in cache.hot_keys()) == pytest.approx(1)
-    assert [key for key, _ in cache.hot_keys(1)] == ["popular"]
-
-
-def test_a_sample_changes_no_answer_and_ends(cache):
-    cache._parts.reader.hot_keys._begun_ns = 0
+def tick(cache):
+    """What the driver does several times a second."""
+    cache._parts.reader.hot_keys._period_s -= 1
     cache._parts.reader.sample_lookups()
-    assert cache.get("popular") == "x"
-    assert cache.peek("rare") == "y"
-    assert "rare" in cache
-    assert cache.get("missing") is None
+
+
+@pytest.mark.replica_only("the driver of a follower ticks by itself, so the sample is not repeatable")
+@pytest.mark.parametrize("others", [20, 2_000])
+def test_the_end_of_a_request_is_sampled_like_its_beginning(cache, others):
+    """The timer finds a worker idle, and a sample that began then saw only the first lookups of the next request."""
+    request = [f"setting:{number}" for number in range(others)] + ["popular"] * 3 * others
+    for _ in range(300 if others < 100 else 30):
+        for key in request:
+            cache.get(key)
+        tick(cache)
+    [(key, share)] = cache.hot_keys(1)
+    assert (key, share) == ("popular", pytest.approx(0.75, abs=0.1))
+
+
+def test_a_sample_changes_no_answer(cache):
+    assert (cache.get("popular"), cache["rare"], cache.get("missing")) == ("x", "y", None)
+    assert dict(cache.hot_keys()) == dict.fromkeys(["popular", "rare", "missing"], pytest.approx(1 / 3))
     with pytest.raises(TypeError):
         cache.get([])
-    look_up(cache, "rare", until=lambda: cache._parts.state.young is cache._parts.state.recent)
+    with cache.disabled():
+        assert {cache.get("popular") for _ in range(100)} == {None}
+
+
+def test_a_busy_process_takes_few_samples(cache):
+    for _ in range(20_000):
+        cache.get("popular")
+    assert cache._parts.reader.hot_keys._samples < 1_000
 
 
 def test_a_long_key_does_not_stay_in_memory(cache):
-    look_up(cache, "search:" + "lorem " * 10_000, until=cache.hot_keys)
+    cache.get("search:" + "lorem " * 10_000)
     assert [len(key) < 300 for key, _ in cache.hot_keys()] == [True]
 
 
-def test_a_disabled_cache_stays_disabled_while_lookups_are_sampled(cache):
-    with cache.disabled():
-        cache._parts.reader.hot_keys._begun_ns = 0
-        cache._parts.reader.sample_lookups()
-        assert {cache.get("popular") for _ in range(100)} == {None}
-    assert cache.get("popular") == "x"
-
-
 def test_old_counts_fade():
-    hot, second = HotKeys(), 10**9
+    hot, now = HotKeys(), time.monotonic()
     for key in "aaaab":
         hot.note(key)
-    assert hot.is_due(100 * second)
-    assert not hot.is_due(100 * second + 1)
-    assert hot.top(10) == [("a", 1.0)]
-    assert hot.is_due(131 * second)
-    assert hot.is_due(162 * second)
+    hot.adapt(now + 31)
+    assert hot.top(10) == [("a", 0.8)]
+    hot.adapt(now + 62)
+    hot.adapt(now + 93)
     assert hot.top(10) == []
