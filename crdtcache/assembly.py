@@ -29,10 +29,11 @@ from crdtcache.core.replica import Replica
 from crdtcache.errors import ConfigError
 from crdtcache.follow.follower import Follower
 from crdtcache.loading.single_flight import Flights
-from crdtcache.native import extension
+from crdtcache.native import extension, warn_of_fallback
 from crdtcache.network.control import Control, is_answering
 from crdtcache.network.lifecycle import Life
 from crdtcache.process.clocks import CorrectedClock, SystemClock
+from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
 from crdtcache.process.wait import Waiters, wait_until
 from crdtcache.process.wake import Waiter
@@ -52,6 +53,7 @@ if TYPE_CHECKING:  # these import trio, or the packages of the web port
 __all__ = ["Assembly"]
 
 log = logging.getLogger("crdtcache")
+speak_on_stderr()
 
 _ELECTION_S = 1.0  # for a confirmed SET NX, as for `add` by default
 _RESUME_S = 1.0  # the first call in a forked process waits so long until it listens; nearly always some ms
@@ -81,10 +83,13 @@ class Assembly:
         self.writer = Writer(self.state, self.forms, self.reader)
         if extension is not None:
             Shortcuts(self.state, self.forms, self.reader, has_system_clock=type(source) is SystemClock)
+        else:
+            warn_of_fallback()
         self.loads = Loads(node, self.state, self.forms, self.reader, self.writer)
         self.settings = settings
         self.flights = Flights()
         self.port_counts = PortCounts()
+        self._condition_log = ConditionLog(lambda: self.roles.cluster.conditions())  # noqa: PLW0108 - of the role at the time
         waiters = Waiters()
         self.later: Callable[[], object] | None = None  # see `start_later`
         self.refusal = ""  # why this node could not go on after a fork
@@ -110,7 +115,7 @@ class Assembly:
             tell_gap=self.state.subscriptions.tell_gap,
             listen=self.state.listen,
             handle=self._start_handlers,
-            tick=self.reader.sample_lookups,
+            tick=self._tick,
             control=self.control,
             clients=self.client_ports,
             credentials=self.credentials,
@@ -148,6 +153,10 @@ class Assembly:
         from crdtcache.roles.shifts import Shifts
 
         return Shifts(self.roles)
+
+    def _tick(self) -> None:
+        self.reader.sample_lookups()
+        self._condition_log.look()
 
     def _start_handlers(self) -> None:
         if self.state.subscriptions.thread.asleep:

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from crdtcache.cluster.election import Bid, Election, bid_count, bid_value, has_all_voters
+from crdtcache.cluster.isolation import isolation_of
 from crdtcache.cluster.listing import Swept, keys_below, keys_in, scan
 from crdtcache.cluster.pressure import pressure_of
 from crdtcache.cluster.readiness import Readiness
@@ -115,9 +116,10 @@ class Local:
             return list(self._replica.map.journal.conflicts)
 
     def conditions(self) -> list[str]:
-        """A line for each lack of memory."""
+        """A line for each lack of memory, and for being cut off."""
         with self._lock:
-            return pressure_of(self._replica, self._clock.reading().wall_ms)
+            reading = self._clock.reading()
+            return [*isolation_of(self._replica, reading.mono_ns), *pressure_of(self._replica, reading.wall_ms)]
 
     def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
         """As `Node.wait_ready`."""

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from html import escape
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from crdtcache.cluster.isolation import unreachable_regions
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VALUE, Entry, Key, Version, version_of
 from crdtcache.core.members.correction import Correction
@@ -230,8 +231,7 @@ def sentence(
 
 def _cut_off(own: str, peers: list[Peer]) -> str:
     """Words for the other regions in which all peers are down; "" if there is none."""
-    alive = {peer.region for peer in peers if peer.connected or peer.standing in ("alive", "suspect")}
-    names = sorted({peer.region for peer in peers if peer.standing == "down"} - alive - {own})
+    names = unreachable_regions(own, peers)
     return f"no node in {' or '.join(names)} can be reached" if names else ""
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
+from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +18,7 @@ from crdtcache.native.sources import fingerprint
 if TYPE_CHECKING:
     from crdtcache.native import _compiled as compiled
 
-__all__ = ["NOT_BUILT", "SWITCH", "TABLE", "compiled", "describe", "extension", "why_not"]
+__all__ = ["NOT_BUILT", "SWITCH", "TABLE", "compiled", "describe", "extension", "warn_of_fallback", "why_not"]
 
 SWITCH = "CRDTCACHE_PURE_PYTHON"
 NOT_BUILT = "the extension was not built for this Python"
@@ -40,7 +41,6 @@ def _load() -> tuple[Any, str]:
         if fingerprint(__path__[0]) in (None, module.FINGERPRINT):
             return module, ""
         fault = "the extension was built from other sources: run `python hatch_build.py` in the checkout"
-    logging.getLogger("crdtcache").warning("using the slower Python table, because %s", fault)
     return None, fault
 
 
@@ -52,6 +52,14 @@ if not TYPE_CHECKING:
 
 #: Which table this process runs: "native" or "python".
 TABLE = "python" if extension is None else "native"
+
+
+@cache
+def warn_of_fallback() -> None:
+    """Log once why nodes run on the Python table, unless the user has asked for it."""
+    if SWITCH not in why_not:
+        text = "using the slower and larger Python table, because %s; %s=1 accepts that"
+        logging.getLogger("crdtcache").warning(text, why_not, SWITCH)
 
 
 def describe() -> str:

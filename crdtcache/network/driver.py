@@ -33,7 +33,7 @@ from crdtcache.network.client_port import ClientPorts
 from crdtcache.network.conditions import PASSING_S
 from crdtcache.network.control import Control
 from crdtcache.network.direct import DirectSender
-from crdtcache.network.goodbye import STOP_S, hand_over
+from crdtcache.network.goodbye import STOP_S, hand_over, warn_if_last
 from crdtcache.network.link import HEADER, SEND_BYTES, LinkLost, Traffic, Wire
 from crdtcache.network.listener import Doors
 from crdtcache.network.local_nodes import nodes
@@ -49,7 +49,6 @@ _SHORT_BYTES = 256  # that a reader sends by itself
 _FUTILE_NS = 1_000_000  # of work for one read that changed nothing; after more, its link rests
 
 _log = logging.getLogger("crdtcache")
-_log.addHandler(logging.NullHandler())
 
 
 class Driver:
@@ -73,6 +72,7 @@ class Driver:
         tick: Callable[[], object] = lambda: None,
         take_follower: Callable[[Greeted], None] = lambda _: None,
         waiters: Waiters | None = None,
+        has_disk: bool = False,
         **doors: Any,
     ) -> None:
         self._replica = replica
@@ -86,6 +86,7 @@ class Driver:
         self._control, self._tick, self._take_follower = control, tick, take_follower
         self.clients = clients if clients is not None else ClientPorts()
         self.conditions = self._doors.conditions  # of this node, also those of the supervisor
+        self._has_disk = has_disk
         self._numbers = itertools.count(1)
         self.stopping = False  # `stop` was called
         self.traffic: dict[str, Traffic] = {}  # by region of the peers
@@ -207,6 +208,8 @@ class Driver:
         end = trio.current_time() + seconds
         await self.clients.stop()  # or they would be told of writes that no peer gets
         await hand_over(self._replica, self._lock, self._clock, self._rouse, seconds)
+        if not self._has_disk:
+            warn_if_last(self._replica, self._lock)
         self._leaving = True
         self._doors.close()
         with self._lock:

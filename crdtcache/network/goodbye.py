@@ -11,7 +11,7 @@ import trio
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
 
-__all__ = ["GOODBYE_S", "STOP_S", "hand_over"]
+__all__ = ["GOODBYE_S", "STOP_S", "hand_over", "warn_if_last"]
 
 GOODBYE_S = 0.8  # a stop takes at most this time if no peer is connected; so an exit stays below 1 s
 STOP_S = 8.8  # and at most this time if one is
@@ -60,3 +60,14 @@ async def hand_over(
             _log.warning("closing before another node had everything: %d values may be lost", count)
         else:
             _log.warning("closing before another node confirmed the latest deletes and touches; it has all values")
+
+
+def warn_if_last(replica: Replica, lock: AbstractContextManager[object]) -> None:
+    """Log that the entries of a cluster end with `replica`, which has no disk, if no connected member stays."""
+    with lock:
+        in_cluster = replica.links.directory.book.resolved or bool(replica.report.peers())
+        count = replica.table.budget.live if in_cluster and not replica.handover.full_members() else 0
+    if count:
+        _log.warning(
+            "closing as the last connected node of its cluster: %d entries are lost; path= would keep them", count
+        )

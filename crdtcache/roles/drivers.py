@@ -54,6 +54,7 @@ def driver(
         tick=both_ticks,
         waiters=parts.waiters,
         take_follower=take_follower,
+        has_disk=settings.path is not None,
     )
 
 

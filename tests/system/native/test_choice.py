@@ -18,8 +18,9 @@ NATIVE = Path(native.__file__).parent
 
 
 def choice(folder: Path, switch: str = "") -> tuple[str, str]:
-    """(why a new process in `folder` does not use the extension, what it logs)."""
-    command = [sys.executable, "-c", "from crdtcache import native; print(native.why_not)"]
+    """(why a new process in `folder` does not use the extension, what it logs for two nodes)."""
+    program = "from crdtcache import native as n; print(n.why_not); n.extension or [n.warn_of_fallback() for _ in 'ab']"
+    command = [sys.executable, "-c", program]
     environment = os.environ | {native.SWITCH: switch}
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=True)
     return done.stdout.strip(), done.stderr
@@ -70,6 +71,7 @@ def test_a_damaged_extension_is_not_used(copy, tmp_path):
 
 
 @needs_extension
-def test_a_missing_extension_is_not_logged(copy, tmp_path):
+def test_a_missing_extension_is_logged_once(copy, tmp_path):
     (copy / Path(native.extension.__file__).name).unlink()
-    assert choice(tmp_path) == (native.NOT_BUILT, "")
+    reason, logged = choice(tmp_path)
+    assert (reason, logged.count(reason)) == (native.NOT_BUILT, 1)

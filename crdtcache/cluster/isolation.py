@@ -1,0 +1,78 @@
+"""The conditions of a replica that has peers, and is cut off all the same: from other hosts, a region, or a seed.
+
+The workers of one host are each other's peers, and so are the hosts of one region. Connections therefore prove nothing.
+A host is known by the address that its nodes advertise.
+
+Decision: computed from the members and the address book on each call, without a state of its own. Both know since when
+something fails, so a restart of a peer is over before it shows here.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtcache.core.clock import MS
+from crdtcache.core.members.redial import Contact, host_of, is_localhost
+from crdtcache.core.replica import Replica
+from crdtcache.core.report import Peer
+
+__all__ = ["isolation_of", "unreachable_regions"]
+
+_ALL_SILENT: Final = 3  # times `silent_ms` until it counts that no other host answers
+_ONE_SILENT: Final = 10  # the same for one seed among others
+_MOST_NAMED: Final = 3
+
+
+def isolation_of(replica: Replica, now_ns: int) -> list[str]:
+    """A line for each way in which `replica` is cut off. The caller holds the lock.
+
+    A replica without any link has none: the driver reports that, with the error of its last dial.
+    """
+    peers = replica.report.peers(now_ns)
+    if not any(peer.connected for peer in peers):
+        return []
+    contacts = replica.links.directory.book.addresses
+    own = {host_of(replica.profile.advertise), *(host_of(address) for address, at in contacts.items() if at.own)}
+    alive = [peer for peer in peers if _is_heard(peer)]
+    heard_hosts, heard_origins = {host_of(peer.address) for peer in alive}, {peer.origin for peer in alive}
+
+    def is_elsewhere(address: str) -> bool:
+        return bool(address) and host_of(address) not in own and not is_localhost(address)
+
+    def silent_seeds(periods: int) -> list[str]:
+        since_ns = now_ns - periods * replica.tuning.silent_ms * MS
+        failing = [
+            address for address, at in contacts.items() if _fails(at, since_ns) and at.origin not in heard_origins
+        ]
+        return [address for address in failing if is_elsewhere(address) and host_of(address) not in heard_hosts]
+
+    lost = [peer.address for peer in peers if peer.standing == "down" and is_elsewhere(peer.address)]
+    if not any(is_elsewhere(peer.address) for peer in alive) and (tried := [*silent_seeds(_ALL_SILENT), *lost]):
+        return [f"no other host can be reached ({_some(tried)}): this host misses all writes of the others"]
+    if regions := unreachable_regions(replica.profile.region, peers):
+        return [f"no node can be reached in the region {_some(regions)}: no write or delete crosses meanwhile"]
+    if seeds := silent_seeds(_ONE_SILENT):
+        return [f"a host in peers= does not answer ({_some(seeds)}): any nodes there have a cache of their own"]
+    return []
+
+
+def unreachable_regions(own: str, peers: list[Peer]) -> list[str]:
+    """The other regions that have members, all of which are down."""
+    alive = {peer.region for peer in peers if _is_heard(peer)}
+    return sorted({peer.region for peer in peers if peer.standing == "down"} - alive - {own})
+
+
+def _is_heard(peer: Peer) -> bool:
+    """Whether this replica or another member hears it. In a large cluster, most members have no link to each other."""
+    return peer.connected or peer.standing in ("alive", "suspect")
+
+
+def _fails(contact: Contact, since_ns: int) -> bool:
+    """Whether it is a seed whose dials have failed since then. A refusal is a condition of its own."""
+    failing = contact.failures > 0 and contact.first_failure_ns < min(since_ns, contact.tried_ns)
+    return failing and contact.seed and not contact.refusing
+
+
+def _some(names: list[str]) -> str:
+    names = list(dict.fromkeys(names))
+    return ", ".join(names[:_MOST_NAMED]) + ", ..." * (len(names) > _MOST_NAMED)

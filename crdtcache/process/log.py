@@ -1,0 +1,81 @@
+"""The log of the package. Warnings and errors reach stderr unless the application has a handler for them.
+
+Decision: no `NullHandler`, which libraries usually add. The background work of a node never raises, so the log is its
+only voice, and Django's default LOGGING has no handler for it. Refused: Python's own `logging.lastResort`. It neither
+names the package nor stops a cause that repeats with each request from filling the log.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import sys
+import time
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+__all__ = ["ConditionLog", "speak_on_stderr"]
+
+_AGAIN_S: Final = 3_600.0  # a cause is printed again after this time
+_MOST_CAUSES: Final = 1_024
+_LOOK_S: Final = 1.0
+
+_log = logging.getLogger("crdtcache")
+
+
+def _cause(text: str) -> str:
+    """`text` without its counts, times and ports. Addresses stay."""
+    return re.sub(r"(?<![\w.])\d+(\.\d+)?(?![\w.])", "", text)
+
+
+class _Fallback(logging.Handler):
+    """Prints the first record of each cause, if it reaches no other handler."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self.setFormatter(logging.Formatter("crdtcache[%(process)d] %(levelname)s: %(message)s"))
+        self._printed_s: dict[str, float] = {}
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if len(_log.handlers) > 1 or (_log.propagate and logging.root.handlers) or sys.stderr is None:
+            return
+        try:
+            cause, now = _cause(record.getMessage()), time.monotonic()
+            if now - self._printed_s.get(cause, -inf) >= _AGAIN_S:
+                if len(self._printed_s) >= _MOST_CAUSES:
+                    del self._printed_s[next(iter(self._printed_s))]
+                self._printed_s[cause] = now
+                sys.stderr.write(f"{self.format(record)}\n")
+                sys.stderr.flush()
+        except Exception:  # noqa: BLE001 - stderr may be closed, and logging never raises
+            self.handleError(record)
+
+
+def speak_on_stderr() -> None:
+    """Give the logger "crdtcache" its fallback, unless it has a handler."""
+    if not _log.handlers:
+        _log.addHandler(logging.NullHandler())
+
+
+class ConditionLog:
+    """Logs the beginning and the end of conditions that are computed on request. `current` returns their lines."""
+
+    def __init__(self, current: Callable[[], list[str]]) -> None:
+        self._current = current
+        self._lines: dict[str, str] = {}  # by their cause
+        self._looked_s = -inf
+
+    def look(self) -> None:
+        """Call it often, without the lock of the node."""
+        now = time.monotonic()
+        if now - self._looked_s < _LOOK_S:
+            return
+        self._looked_s = now
+        before, self._lines = self._lines, {_cause(re.sub(r"\(.*\)", "", line)): line for line in self._current()}
+        for cause, line in self._lines.items():
+            if cause not in before:
+                _log.warning("%s", line)
+        for cause, line in before.items():
+            if cause not in self._lines:
+                _log.info("no longer so: %s", line)
