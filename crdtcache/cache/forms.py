@@ -51,6 +51,7 @@ class Forms:
         "encode",
         "exact",
         "largest",
+        "longest_lag_ms",
         "ttl_jitter",
         "ttl_ms",
     )
@@ -63,6 +64,7 @@ class Forms:
         self.ttl_ms: Final = milliseconds(settings.ttl or 0, "ttl")
         self.ttl_jitter: Final = settings.ttl_jitter
         self._pickles: Final = Pickles(settings.pickle_key) if settings.pickle_key is not None else NO_KEY
+        self.longest_lag_ms = 0  # of all `source_lag=` that were given to this node and its functions
         self._seed = seed
         self._other_seeds = [digest_seed(settings.cluster, secret) for secret in settings.secret[1:]]
         self._checked: Key = ""  # the last result of `as_key`: a load asks seven times about the same object

@@ -5,16 +5,18 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections import deque
+from math import inf
 from typing import Any, Final, TypeAlias
 
 from crdtcache.cache import tags as tagging
 from crdtcache.cache.forms import Forms
 from crdtcache.cache.front import Front
 from crdtcache.cache.reading import Reader
+from crdtcache.cache.source_lag import SourceLag
 from crdtcache.cache.state import State
 from crdtcache.cache.writing import Writer
 from crdtcache.config.units import DEFAULT, MAX_MS, MISSING, Default, Seconds
-from crdtcache.core.clock import Reading, stamp_ms
+from crdtcache.core.clock import NEVER, Reading, stamp_ms
 from crdtcache.core.entry import (
     AS_OF,
     EXPIRES,
@@ -23,6 +25,7 @@ from crdtcache.core.entry import (
     STAMP,
     STATE,
     TOUCH,
+    TOUCHER,
     VALUE,
     Value,
     Version,
@@ -178,7 +181,9 @@ class Loads:
         state, known = self._state, self.writer.recall_tags(tags)
         if state.interrupts():
             return (tagging.VOID,)
-        return state.change_now(lambda now: tagging.marks_of(state.backend, known, now), None) or (tagging.VOID,)
+        lag_ms = self.forms.longest_lag_ms
+        marks = state.change_now(lambda now: tagging.marks_of(state.backend, known, now, lag_ms), None)
+        return marks or (tagging.VOID,)
 
     def moment(self) -> Moment:
         """The present, for `may_have_changed`."""
@@ -246,21 +251,31 @@ class Loads:
         with self._state.lock:
             return self._state.backend.loads_elsewhere(own, self._state.clock.reading())
 
-    def begin_fetch(self, key: Any) -> bool:
-        """Ask the disk or other nodes for a value that was evicted here, or that is on its way. Whether it may come."""
-        own = self.forms.as_key(key)
+    def loads_far(self, key: Any) -> bool:
+        """Whether a node of another region is loading `key` now."""
+        own, state = self.forms.as_key(key), self._state
+        with state.lock:
+            is_loading = state.backend.loads_elsewhere(own, state.clock.reading())
+            return is_loading and state.backend.is_far(state.table.entries[own][TOUCHER])
+
+    def begin_fetch(self, key: Any, within_s: float = inf) -> bool:
+        """Ask the disk or other nodes for a value that was evicted here, or that is on its way. Whether it may come.
+
+        `within_s`: how long the caller waits for another region; 0 to stay in the own one.
+        """
+        own, within_ms = self.forms.as_key(key), int(min(1_000 * within_s, NEVER))
         if (overflow := self._state.overflow) is not None and overflow.bring(own):
             return True
         if own not in self._state.table.entries and self._state.line is None:
             return False  # the usual miss, without waking the driver
-        return self._state.change_now(lambda now: self._state.backend.bring(own, now), False)
+        return self._state.change_now(lambda now: self._state.backend.bring(own, now, within_ms), False)
 
-    def is_fetching(self, key: Any) -> bool:
-        """Whether the value of `key` may still come from the disk or another node."""
-        own = self.forms.as_key(key)
+    def is_fetching(self, key: Any, within_s: float = inf) -> bool:
+        """Whether the value of `key` may still come from the disk or another node. `within_s`: as in `begin_fetch`."""
+        own, within_ms = self.forms.as_key(key), int(min(1_000 * within_s, NEVER))
         if (overflow := self._state.overflow) is not None and overflow.is_reading(own):
             return True
-        return self._state.change_now(lambda now: self._state.backend.asks(own, now), False)
+        return self._state.change_now(lambda now: self._state.backend.asks(own, now, within_ms), False)
 
     def put_loaded(
         self,
@@ -272,6 +287,7 @@ class Loads:
         *,
         writes: bool = False,
         marks: Marks = (),
+        lag: SourceLag | None = None,
     ) -> Version | None:
         """Write the result of a load, as `Forms.encoded` returned it; `as_of` is what `began` returned before the load.
 
@@ -279,6 +295,7 @@ class Loads:
         result is None and nothing is written. `extra_ms` is added to the `ttl` (less its jitter) if that ends.
         `writes`: as in `began`. After a long run of such a function the result is None, too.
         `marks`: those of its tags before the load. An invalidation of a tag since then wins as a change of `key` does.
+        `lag`: if the source may not have shown a recent change yet, the value expires as soon as it does.
         """
         own, stored = self.forms.as_key(key), wrap(stored, marks)
         if not all(self.reader.accepts(*mark) for mark in marks):
@@ -290,8 +307,13 @@ class Loads:
             expires = self.forms.expiry(ttl, None, reading.wall_ms)
             if expires:
                 expires += extra_ms - (self.forms.jitter_ms(expires - reading.wall_ms) if ttl is not DEFAULT else 0)
-            tagging.keep_alive(self._state.backend, marks, expires, reading)
-            version = self._state.backend.put_loaded(own, stored, expires, as_of, reading, writes=writes)
+            backend, ordered = self._state.backend, as_of
+            if lag is not None:
+                ordered, expires = lag.as_of(backend, own, as_of), lag.expiry(backend, own, marks, expires)
+                if 0 < expires <= reading.wall_ms:
+                    return None
+            tagging.keep_alive(backend, marks, expires, reading)
+            version = backend.put_loaded(own, stored, expires, ordered, reading, writes=writes)
             self._state.writes += version is not None
             return version
 

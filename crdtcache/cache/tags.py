@@ -20,6 +20,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from crdtcache.cache.backend import Backend
+from crdtcache.cache.source_lag import SourceLag
 from crdtcache.config.units import MAX_MS
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import AS_OF, EXPIRES, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Version, version_of
@@ -69,10 +70,11 @@ def _kept_since(tag: Entry) -> int:
     return tag[VALUE] if tag[STATE] == LIVE and type(tag[VALUE]) is int else 0
 
 
-def marks_of(backend: Backend, tags: Mapping[str, Entry | None], reading: Reading) -> Marks | None:
+def marks_of(backend: Backend, tags: Mapping[str, Entry | None], reading: Reading, lag_ms: int) -> Marks | None:
     """The marks of `tags`. A tag without an entry is created. None if the backend refuses that.
 
-    `tags`: each key with the entry that the upstream has told, or None.
+    `tags`: each key with the entry that the upstream has told, or None. `lag_ms`: a creation is ordered so much
+    earlier, or `SourceLag` would take it for an invalidation.
     """
     marks = []
     for key, recalled in tags.items():
@@ -80,7 +82,8 @@ def marks_of(backend: Backend, tags: Mapping[str, Entry | None], reading: Readin
         if entry is not None:
             version: Version | None = version_of(entry)
         else:
-            version = backend.put_loaded(key, None, reading.wall_ms + _SPARE_MS, backend.began(key, reading), reading)
+            as_of = SourceLag(lag_ms, reading.wall_ms).as_of(backend, key, backend.began(key, reading))
+            version = backend.put_loaded(key, None, reading.wall_ms + _SPARE_MS, as_of, reading)
         if version is None:
             return None
         marks.append((key, *version))

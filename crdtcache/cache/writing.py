@@ -146,7 +146,7 @@ class Writer:
             if not _allowed(held is not None, *conditions):
                 return None
             expires = held[EXPIRES] if conditions[2] and held is not None else expires
-            marks = tagging.marks_of(self._state.backend, known, reading)
+            marks = tagging.marks_of(self._state.backend, known, reading, self._forms.longest_lag_ms)
             if marks is None:
                 self._state.backend.delete(own, reading)
                 return None
@@ -359,7 +359,8 @@ class Writer:
         known = self.recall_tags(self._forms.tag_keys(tags))
         if self._state.interrupts():
             return None
-        return self._state.change_now(lambda reading: tagging.marks_of(self._state.backend, known, reading), None)
+        lag_ms = self._forms.longest_lag_ms
+        return self._state.change_now(lambda now: tagging.marks_of(self._state.backend, known, now, lag_ms), None)
 
     def renew_tags(self, tags: Iterable[str]) -> None:
         """Give `tags` new versions, on every node."""
