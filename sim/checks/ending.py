@@ -15,6 +15,7 @@ from sim.checks.forgotten import NoOlderWrite
 from sim.checks.oracle import Write
 from sim.checks.refilled import Refilled
 from sim.checks.safety import shown
+from sim.checks.slow_links import SLOW_LINKS
 from sim.checks.touches import Touched
 from sim.checks.useful import Flat, KeptInUse, Outgrown
 from sim.engine.adapter import SimNode
@@ -390,6 +391,7 @@ ENDING: tuple[type[Check], ...] = (
     Outgrown,
     NoOlderWrite,
     *FOLLOWERS,
+    *SLOW_LINKS,
 )
 
 

@@ -42,6 +42,7 @@ KINDS = {
     "delay": "the pairs' frames take `amount` ms longer",
     "loss": "of the pairs' frames `amount` in a million wait for their retransmission",
     "bandwidth": "the pairs share `amount` bytes a second each way",
+    "bottleneck": "all connections between the regions of each pair share `amount` bytes a second each way",
     "reset": "the pairs' connections die at the start",
     "swallow": "the pairs' connections go silent at the start, and neither end is told",
     "refuse": "calls to the nodes are refused",
@@ -82,7 +83,7 @@ def begin(fault: Fault, site: Site) -> None:
         elif kind == "swallow":
             network.swallow(a, b)
         else:
-            _impair(network, kind, a, b, fault.amount)
+            _impair(site, kind, a, b, fault.amount)
     for index in fault.nodes:
         node = site.nodes[index]
         if kind == "refuse":
@@ -110,7 +111,7 @@ def end(fault: Fault, site: Site) -> None:
         if kind == "cut":
             network.heal(a, b)
         elif kind not in ("reset", "swallow"):
-            _impair(network, kind, a, b, 0)
+            _impair(site, kind, a, b, 0)
     for index in fault.nodes:
         node = site.nodes[index]
         if kind == "refuse":
@@ -133,8 +134,11 @@ def end(fault: Fault, site: Site) -> None:
             node.limit(None)
 
 
-def _impair(network: Network, kind: str, a: int, b: int, amount: int) -> None:
-    if kind == "delay":
+def _impair(site: Site, kind: str, a: int, b: int, amount: int) -> None:
+    network = site.network
+    if kind == "bottleneck":
+        network.throttle(site.nodes[a].region, site.nodes[b].region, amount)
+    elif kind == "delay":
         network.slow_down(a, b, delay_ms=amount)
     elif kind == "loss":
         network.slow_down(a, b, loss_ppm=amount)

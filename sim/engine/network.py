@@ -115,6 +115,9 @@ class Network:
         self._delays: dict[tuple[int, int], int] = {}  # extra ns
         self._losses: dict[tuple[int, int], int] = {}  # per million
         self._rates: dict[tuple[int, int], int] = {}  # bytes per second
+        # From one region to another: bytes per second of all connections together, and when the last byte has left.
+        self._bottlenecks: dict[tuple[int, int], tuple[int, int]] = {}
+        self.crossed: dict[tuple[int, int], int] = {}  # the bytes that were sent from one region to another
         self._refusing: dict[int, int] = {}
         self.rate = 125_000_000
         self.tap: Callable[[TcpConnection, Endpoint, bytes], None] | None = None  # gets each frame that is sent
@@ -158,6 +161,14 @@ class Network:
                 table[pair] = value
             else:
                 table.pop(pair, None)
+
+    def throttle(self, one: int, other: int, rate: int) -> None:
+        """Let all connections between two regions share one queue of `rate` bytes a second each way; 0: none."""
+        for way in ((one, other), (other, one)):
+            if rate:
+                self._bottlenecks[way] = rate, self._bottlenecks.get(way, (0, 0))[1]
+            else:
+                self._bottlenecks.pop(way, None)
 
     def reset(self, a: int, b: int) -> None:
         """Reset every connection of a pair. The data in flight is lost, and both ends know it."""
@@ -289,7 +300,7 @@ class Network:
         start = max(self._engine.now, pipe.free_at)
         rate = self._rates.get(_pair(pipe.source.index, pipe.target.index), self.rate) if self._rates else self.rate
         pipe.free_at = start + size * SECOND // rate
-        arrives = pipe.free_at + self.latency(pipe.source, pipe.target)
+        arrives = self._cross(pipe, size) + self.latency(pipe.source, pipe.target)
         if self._losses:
             loss = self._losses.get(_pair(pipe.source.index, pipe.target.index), 0)
             wait, luck = _RTO, self._luck.number(3, pipe.source.index, pipe.target.index, start)
@@ -299,6 +310,19 @@ class Network:
         pipe.last_at = max(arrives, pipe.last_at + 1)
         pipe.flying += size
         self._engine.at(pipe.last_at, Rank.DELIVER, self._arrive, connection, side, kind, content, size)
+
+    def _cross(self, pipe: TcpPipe, size: int) -> int:
+        """When the bytes that `pipe` has just accepted have passed the bottleneck between their regions."""
+        way = pipe.source.region, pipe.target.region
+        if way[0] == way[1]:
+            return pipe.free_at
+        self.crossed[way] = self.crossed.get(way, 0) + size
+        if way not in self._bottlenecks:
+            return pipe.free_at
+        rate, free_at = self._bottlenecks[way]
+        free_at = max(free_at, self._engine.now) + size * SECOND // rate
+        self._bottlenecks[way] = rate, free_at
+        return max(free_at, pipe.free_at)
 
     def latency(self, source: Endpoint, target: Endpoint) -> int:
         """The delay in one direction, in ns, of data that is sent now."""

@@ -1,0 +1,45 @@
+"""Planted bugs for slow connections between regions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from crdtcache.core.exchange import ahead
+from crdtcache.core.exchange.forwarding import Forwarding
+from crdtcache.core.exchange.topology import Role, Tell
+from crdtcache.core.exchange.window import Window
+from crdtcache.core.wire.messages import Mark
+from sim.bugs import Patch, bug
+
+
+@bug("slow-link")
+def second_member_gets_a_copy() -> list[Patch]:
+    """W2: the second member of another region is sent each write, where a row would do."""
+    targets = Forwarding._targets  # noqa: SLF001 - a planted bug reaches inside
+
+    def broken(self: Forwarding, origin: int, role: Role) -> dict[int, Tell]:
+        return {to: Tell.COPY if tell is Tell.ROW else tell for to, tell in targets(self, origin, role).items()}
+
+    return [Patch(Forwarding, "_targets", broken)]
+
+
+@bug("slow-link")
+def versions_wait_for_values() -> list[Patch]:
+    """X4: nothing overtakes a backlog."""
+
+    def broken(*_: object) -> Iterator[tuple[bytes, int]]:
+        return iter(())
+
+    return [Patch(ahead, "overtake", broken)]
+
+
+@bug("slow-link")
+def window_never_grows() -> list[Patch]:
+    """X1: a window that has shrunk stays that small, and leaves the bottleneck idle."""
+    returned = Window.returned
+
+    def broken(self: Window, mark: Mark, now_ns: int, late_ms: int) -> None:
+        returned(self, mark, now_ns, late_ms)
+        self.size = min(self.size, 4_096)
+
+    return [Patch(Window, "returned", broken)]
