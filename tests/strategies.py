@@ -36,6 +36,7 @@ from crdtcache.core.wire.messages import (
     Probe,
     Progress,
     Pull,
+    Push,
     Question,
     Reached,
     Ready,
@@ -175,7 +176,8 @@ messages = st.one_of(
     st.builds(HasFollowers, st.booleans()),
     st.builds(InUse, st.lists(keys, max_size=3)),
     st.builds(Forgotten, words64, words64, st.lists(words64).map(tuple), st.lists(words64).map(tuple)),
-    st.builds(Mark, words64, words64, words64, st.booleans()),
+    st.builds(Mark, words64, words64, words64, st.booleans(), words64),
+    st.builds(Push, keys, stamps, origins, words64, words64, words64, st.binary(max_size=20)),
     st.builds(Ahead, origins, stamps, offered, st.booleans()),
 )
 

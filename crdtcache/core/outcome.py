@@ -21,6 +21,9 @@ class Change(NamedTuple):
 
     "overwritten": `previous` lost against `entry`, a concurrent write that had not seen it. Each conflict is reported
     once, by the replica that knows it for certain.
+
+    "outdated" is for near caches only, and no event of `Node.on`: the value of the key is not shown any more, because
+    `entry` has replaced it. The "set" follows when the value of `entry` has come (L2, X4).
     """
 
     kind: str

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from crdtcache.core.clock import stamp_ms
+from crdtcache.core.clock import MS, stamp_ms
 from crdtcache.core.entry import COUNT, DEAD, GHOST, Entry, Key, Version
+from crdtcache.core.exchange import ahead
+from crdtcache.core.exchange.link import Link
 from crdtcache.core.exchange.parts import Exchange
 from crdtcache.core.exchange.state import COUNTS, ReplicaState, recovering
 from crdtcache.core.members.claims import Standing
@@ -24,8 +26,11 @@ STATS = (
 class Peer(NamedTuple):
     """A member as this replica sees it.
 
-    `lag_ms` tells how far the writes that are accounted for here lie behind the member's clock. It is None if the
+    `lag_ms` tells how far the writes that are here with their values lie behind the member's clock. It is None if the
     member is not connected or has not told its clock yet, because its latest writes are unknown.
+
+    `send_lag_ms` is the age of the oldest write or value that this replica has yet to send to the member. It is None if
+    the member is not connected or not ready.
 
     `standing` is the opinion of the members about it: "alive", "suspect", "down" or "left". It becomes "left" once the
     node has been down for an hour, or a later process has its name.
@@ -46,6 +51,7 @@ class Peer(NamedTuple):
     lag_ms: int | None
     standing: str
     indirect: bool = False
+    send_lag_ms: int | None = None
 
 
 class Report:
@@ -58,20 +64,43 @@ class Report:
     def peers(self, now_ns: int = 0) -> list[Peer]:
         """The members that this replica has met, connected or not. Their lag is measured by their own clocks.
 
-        Those that are down for longer than `gc_hold_ms` before `now_ns` have left for good.
+        Those that are down for longer than `gc_hold_ms` before `now_ns` have left for good. Without `now_ns`, the
+        lags count only the versions that a member has written itself, which is cheaper.
         """
         in_use = {member.row.origin for member in self._members.in_use(now_ns)}
-        frontier = self._held.context.frontier
+        frontier, missed = self._held.context.frontier, self._held.large.missed() if now_ns else {}
         peers = []
         for member in self._members.known.values():
             row, known = member.row, frontier.get(member.row.origin)
-            up = member.link is not None
+            link = self._links.get(member.link or 0)
+            lag = send_lag = None
             # With a frontier of 0, only the existence of the member is known. Its lag is not the time since 1970.
-            lag = max(0, member.clock_ms - stamp_ms(known)) if up and known and member.clock_ms else None
+            if link is not None and known and member.clock_ms:
+                own_lag = member.clock_ms - stamp_ms(min(known, missed.get(row.origin, known)))
+                lag = max(0, own_lag, self._relayed_lag_ms(link, member.clock_ms, missed, now_ns))
+            if link is not None and link.is_ready and now_ns:
+                waited_ms = ahead.lag_ms(self._held, link, sum(self._state.correction.state) + now_ns // MS)
+                send_lag = max(0, min(waited_ms, (now_ns - link.start_ns) // MS))
             believed = Standing(member.claim.standing).name.lower() if member.row.origin in in_use else "left"
             said = (row.name, row.region, row.zone, row.origin, row.generation, row.advertise)
-            peers.append(Peer(*said, up, lag, believed, row.partial))
+            peers.append(Peer(*said, member.link is not None, lag, believed, row.partial, send_lag))
         return peers
+
+    def _relayed_lag_ms(self, link: Link, clock_ms: int, missed: dict[int, int], now_ns: int) -> int:
+        """The lag of the writes that a member of another region has of processes without a link, such as followers."""
+        if link.hello.region == self._state.region:
+            return 0
+        reach, known = self._held.context.reach, self._members.known
+        values = [
+            clock_ms - stamp_ms(at) for origin, at in missed.items() if origin not in known and origin in link.rows
+        ]
+        # An idle follower announces no time, so the age of the gap bounds its lag.
+        versions = [
+            min(open_ms, stamp_ms(link.rows.get(origin, 0)) - stamp_ms(reach(origin)))
+            for origin, open_ms in self._state.gaps.ages_ms(now_ns).items()
+            if origin not in known
+        ]
+        return max([0, *values, *versions])
 
     def is_ready_member(self, name: str) -> bool:
         """Whether a member of this name is connected, and has all entries of the cluster."""

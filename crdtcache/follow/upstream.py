@@ -358,7 +358,7 @@ class Upstream:
     def _tell_peers(self, reading: Reading) -> bool:
         """Tell all followers of the peers, if more than their lag has changed. Returns whether it did."""
         peers = self.peers(reading.mono_ns) if self.served else []
-        roster = [peer._replace(lag_ms=None) for peer in peers]
+        roster = [peer._replace(lag_ms=None, send_lag_ms=None) for peer in peers]
         if roster == self._roster:
             return False
         self._roster = roster

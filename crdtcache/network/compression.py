@@ -22,7 +22,7 @@ import msgpack
 import zstandard
 
 from crdtcache.core.entry import pack
-from crdtcache.core.wire.messages import KINDS, Part, Slice
+from crdtcache.core.wire.messages import KINDS, Part, Push, Slice
 
 __all__ = ["SHORTEST", "Compression"]
 
@@ -38,7 +38,7 @@ _BATCHES = "multi_compress_to_buffer" in zstandard.backend_features  # builds ag
 _KEYS_AT = {code: kind._fields.index("entries") + 1 for code, kind in enumerate(KINDS, 1) if "entries" in kind._fields}
 _KEYS_AT[KINDS.index(Slice) + 1] = Slice._fields.index("items") + 1
 _VALUES_AT = 7  # among the columns
-_PART, _PART_DATA_AT = KINDS.index(Part) + 1, Part._fields.index("data") + 1
+_PARTS, _PART_DATA_AT = (KINDS.index(Part) + 1, KINDS.index(Push) + 1), Part._fields.index("data") + 1
 
 
 class Compression:
@@ -99,7 +99,7 @@ class Compression:
 def _compressible(frame: bytes) -> Iterator[bytes]:
     """The values of a frame that may be compressed, in their order."""
     for message in msgpack.unpackb(frame, use_list=False, raw=True)[1:]:
-        if message[0] == _PART:
+        if message[0] in _PARTS:
             keys, values = message[1:2], (message[_PART_DATA_AT],)
         elif at := _KEYS_AT.get(message[0]):
             keys, values = message[at], message[at + 1][_VALUES_AT]

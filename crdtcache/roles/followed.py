@@ -56,7 +56,9 @@ class Followed:
         told = self.line.inquire("peers") if fresh and attachment.welcomed else None
         peers = [Peer(*each[: len(Peer._fields)]) for each in told] if told else attachment.peers
         others = [peer for peer in peers if peer.origin != attachment.identity.number]
-        return others if attachment.welcomed else [peer._replace(connected=False, lag_ms=None) for peer in others]
+        if attachment.welcomed:
+            return others
+        return [peer._replace(connected=False, lag_ms=None, send_lag_ms=None) for peer in others]
 
     def voters(self) -> list[int]:
         """A follower leaves such handlers to the replicas, as long as it has one."""

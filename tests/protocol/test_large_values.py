@@ -12,7 +12,7 @@ from crdtcache.core.content import announced, part_of, value_of
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Packed, Value
 from crdtcache.core.exchange.fetches import Fetches
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import Fetch, Part, Slice
+from crdtcache.core.wire.messages import Fetch, Part, Push, Slice
 from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, HOUR_MS, World
 
@@ -33,7 +33,7 @@ def parts_between(world: World) -> Counter[tuple[str, str]]:
 
     def note(source: str, target: str, data: bytes) -> None:
         messages = decode(data, Limits(64, 1 << 20))[1]
-        count[source, target] += sum(isinstance(message, Part) and bool(message.data) for message in messages)
+        count[source, target] += sum(isinstance(message, Part | Push) and bool(message.data) for message in messages)
 
     world.watch = note
     return count

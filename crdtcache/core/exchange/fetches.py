@@ -228,7 +228,7 @@ class Fetches:
             if transfer is not None and not self._is_wanted(key, transfer.version):
                 self._end(key, now_ns)
                 continue
-            if transfer is None or transfer.source != link.number:
+            if transfer is None or transfer.source != link.number or link.values.promised.get(key) == transfer.version:
                 del link.values.fetches[key]
                 continue
             if key not in self._begun:
@@ -322,6 +322,29 @@ class Fetches:
                 link.values.fetches[key] = None
         self._ask(link, now_ns)
 
+    def pushed(self, link: Link, part: Part, reading: Reading) -> bool:
+        """Take a part that the peer has sent unasked (X5). False if its value is not expected from there."""
+        key, transfer = part.key, self._transfers.get(part.key)
+        if transfer is None or (transfer.version, transfer.source, transfer.upto) != (
+            part[1:3],
+            link.number,
+            part.offset,
+        ):
+            return False
+        if not (self._is_wanted(key, transfer.version) and (key in self._begun or self._has_room(transfer))):
+            return False
+        self._begun[key] = transfer
+        transfer.upto += len(part.data)
+        transfer.asked[part.offset] = len(part.data), link.number, reading.mono_ns
+        link.values.pace.asked(len(part.data), reading.mono_ns)
+        self.part(link, part, reading)
+        return True
+
+    def resume(self, link: Link, key: Key, now_ns: int) -> None:
+        """A push has ended. Request what is still missing of the value."""
+        link.values.fetches[key] = None
+        self._ask(link, now_ns)
+
     def _refused(self, key: Key, transfer: Transfer, link: Link, now_ns: int) -> None:
         transfer.refused[link.number] = None
         transfer.take_back(link)
@@ -362,7 +385,8 @@ class Fetches:
         """A peer requests a part. Answer when the link has nothing else to send."""
         link.values.note_request(fetch)
         if not fetch.length:
-            self._held.large.arrived(fetch.key, fetch[1:3])
+            if not fetch.offset:  # otherwise it declines a push
+                self._held.large.arrived(fetch.key, fetch[1:3])
             return
         link.values.requested += 1
         if link.values.requested > _MOST_REQUESTS:

@@ -7,6 +7,8 @@ wait, and fewer bytes are requested. A slow link also has smaller parts, because
 The network and busy hosts delay single parts for other reasons. Parts that wait behind others delay all. So the
 quickest part of each round counts.
 
+Between regions the sender has a window (X1), which does this job. Then the requests only have to keep it full.
+
 Source: TCP Vegas (Brakmo and Peterson, 1995), which compares the same two times.
 """
 
@@ -40,6 +42,11 @@ class FetchPace:
         self._since_ns = 0  # when this round began
         self._answers = self._came = 0  # parts that were requested and came in this round, and their bytes
         self._quickest_ns = 0
+        self._follows = False  # the sender has a window
+
+    def follow(self, window: int) -> None:
+        """The sender keeps at most `window` bytes in flight. Request twice as many, and measure nothing."""
+        self.window, self._follows = min(_MOST, max(_FEWEST, 2 * window)), True
 
     def may_ask(self, round_trip_ms: int) -> bool:
         """Whether one more part may be requested now."""
@@ -54,7 +61,7 @@ class FetchPace:
 
     def part_bytes(self, most: int) -> int:
         """The length of the next part to be requested, at most `most`."""
-        return min(most, max(_LEAST_PART, self.window // 8))
+        return min(most, max(_LEAST_PART, self.window // (4 if self._follows else 8)))
 
     def asked(self, length: int, now_ns: int) -> None:
         """A part is requested."""
@@ -67,7 +74,7 @@ class FetchPace:
         """The part that was requested at `asked_ns` has come."""
         self.waiting -= length
         self.heard_ns = now_ns
-        if asked_ns < self._since_ns:
+        if asked_ns < self._since_ns or self._follows:
             return
         took = now_ns - asked_ns
         self._quickest_ns = min(self._quickest_ns, took) if self._answers else took

@@ -9,6 +9,7 @@ from crdtcache.core.exchange.handover import Handover
 from crdtcache.core.exchange.inbox import Inbox
 from crdtcache.core.exchange.memory import MemoryLimits
 from crdtcache.core.exchange.outbox import Outbox
+from crdtcache.core.exchange.pushes import Pushes
 from crdtcache.core.exchange.receipts import ReceiptBook
 from crdtcache.core.exchange.relay import FollowerRelay
 from crdtcache.core.exchange.rounds import Rounds
@@ -25,7 +26,7 @@ class Exchange:
 
     def __init__(self, state: ReplicaState, zone: str, reading: Reading) -> None:
         self.backlog = backlog = Backlog(state)
-        self.outbox = Outbox(state)
+        self.outbox = Outbox(state, Pushes(state))
         self.joining = Joining(
             state.directory, state.links, backlog.has_all, self.outbox.say_after_rows, backlog.missing
         )

@@ -45,7 +45,7 @@ class Journal:
             for key, _ in entries:
                 self.on_change(key)
 
-    def lack(self, key: Key) -> None:
-        """The latest write of `key` came without its value."""
-        if len(self.lacking) < _MOST_LACKING:
+    def lack(self, key: Key, most: int = 0) -> None:
+        """The latest write of `key` came without its value. `most` raises the limit of such keys."""
+        if len(self.lacking) < max(most, _MOST_LACKING):
             self.lacking[key] = None

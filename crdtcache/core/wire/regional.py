@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from typing import Any, Final, cast
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key
-from crdtcache.core.wire.messages import ItemColumns, Message, Part, Slice
+from crdtcache.core.wire.messages import ItemColumns, Message, Part, Push, Slice
 
 __all__ = ["ABSENT", "exported", "home_of", "is_foreign", "regional_key", "restricted"]
 
@@ -60,7 +60,7 @@ def restricted(message: Message, home: str) -> Message:
             return message
         entries = [exported(key, entry, home) for key, entry in zip(items.keys, items.entries, strict=True)]
         return message._replace(items=ItemColumns(items.keys, entries, items.odd))
-    if message.__class__ is Part:
+    if message.__class__ is Part or message.__class__ is Push:
         return message._replace(size=0, kind=ABSENT, data=b"") if is_foreign(message.key, home) else message
     pairs: Sequence[tuple[Key, Entry]] = getattr(message, "entries", ())  # also of messages that are added later
     if not pairs or not _has_foreign([key for key, _ in pairs], home):

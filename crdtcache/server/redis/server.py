@@ -137,6 +137,7 @@ class RedisServer(Generic[_C]):
         wanted = bool(self.readers.everyone or self.subscribers)
         if wanted and self._subscription is None:
             self._subscription = self._subscribe(*_NAMES, "lost")
+            self._subscription.kinds += ("outdated",)  # a client must not keep a value until its successor has come
             self._subscription.receive = self._note
             self._subscription(self._note)
         elif not wanted and self._subscription is not None:
@@ -169,7 +170,7 @@ class RedisServer(Generic[_C]):
             database, name = locate(key)
             if name is not None:
                 self.readers.changed(name, writer, shortened=_is_shortened(key))
-                if self.subscribers:
+                if self.subscribers and kind in _NAMES:
                     self._publish(database, name, _NAMES[kind])
         if self._all_changed:
             self._all_changed = False

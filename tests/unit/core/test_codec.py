@@ -50,6 +50,7 @@ from crdtcache.core.wire.messages import (
     Probe,
     Progress,
     Pull,
+    Push,
     Question,
     Reached,
     Ready,
@@ -142,8 +143,9 @@ SAMPLES: dict[str, Message] = {
     "reached": Reached(True),
     "followed": HasFollowers(True),
     "in use": InUse(["k", 1]),
+    "push": Push("k", S, A, 4, 7, 1, b"abc"),
     "forgotten": Forgotten(4, 4_000_000, (7, 3_999_999), (26_562_500_000, 26_562_500_016)),
-    "mark": Mark(70_000, 65_536, 1_234, returned=False),
+    "mark": Mark(70_000, 65_536, 1_234, returned=False, window=65_536),
     "ahead": Ahead(A, S, [("k", live_entry(S, A, 0, "v"))], gateway=True),
 }
 
