@@ -65,7 +65,7 @@ class Tuning:
     min_dead_age_ms: int = 120_000  # a tombstone is held at least so long; > 2 x max_frame_age_ms
     gc_hold_ms: int = 3_600_000  # tombstones wait so long for a member that is down
     fold_ms: int = 86_400_000  # parts of a counter that were not written for so long are added up in one
-    dead_share: float = 0.10  # the share of the index for tombstones; above it the oldest are dropped
+    dead_share: float = 0.10  # of the index, for tombstones that wait for a member beyond gc_hold_ms
     inline_bytes: int = 32_768  # a larger value is fetched in parts of this size, after its write
     # membership
     probe_ms: int = 1_000  # others are asked if a member of the own region is silent for so long + timeout

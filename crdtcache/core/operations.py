@@ -258,6 +258,6 @@ class Operations:
     @recovering
     def expire_step(self, reading: Reading) -> tuple[list[Key], bool]:
         """Expire up to `step_entries` by the local clock now. Returns their keys, and whether there may be more."""
-        found = expiry.expire(self._held, reading, self._state.slowest_ms(reading), self.tuning.step_entries)
+        found = expiry.expire(self._held, reading, self._state.absences.cutoff(reading), self.tuning.step_entries)
         self._memory.keep(reading)  # keys are shown again if the clock was set back, or if this reading is older
         return found

@@ -8,11 +8,13 @@ from crdtcache.core import clock
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Value, cleared
 from crdtcache.core.exchange import outbox, tombstone_gc
+from crdtcache.core.exchange.absences import Absences
 from crdtcache.core.exchange.gaps import Gaps
 from crdtcache.core.exchange.refill import Refill
 from crdtcache.core.exchange.state import ReplicaState
 from crdtcache.core.map import lwwmap, slices
 from crdtcache.core.map.clears import Clears
+from crdtcache.core.map.lapses import Cutoff
 from crdtcache.core.map.loads import LoadOrder
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.wire.messages import Item
@@ -40,17 +42,15 @@ def gap_kept_for_ever() -> list[Patch]:
 @bug("fast-clock-alone")
 def left_alone_by_own_clock() -> list[Patch]:
     """D2: a replica that has had peers, and has none in use, lets entries die by its own clock alone."""
+    cutoff = Absences.cutoff
 
-    def broken(self: ReplicaState, reading: Reading) -> int | None:
-        members = self.members
-        clocks = [
-            m.clock_ms + (reading.mono_ns - m.heard_ns) // _MS for m in members.in_use(reading.mono_ns) if m.clock_ms
-        ]
-        if clocks:
-            return min(clocks)
-        return None if self.seeded and not any(m.clock_ms for m in members.known.values()) else reading.wall_ms
+    def broken(self: Absences, reading: Reading) -> Cutoff | None:
+        now_ms = reading.wall_ms
+        return (
+            cutoff(self, reading) if self.unmet or self.members(reading.mono_ns) else Cutoff(now_ms, now_ms, now_ms, 0)
+        )
 
-    return [Patch(ReplicaState, "slowest_ms", broken)]
+    return [Patch(Absences, "cutoff", broken)]
 
 
 @bug("full-logs")

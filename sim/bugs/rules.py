@@ -11,12 +11,14 @@ from typing import Any
 from crdtcache.core.clock import Clock, Guard, Reading
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, cleared
 from crdtcache.core.exchange import inbox, outbox, pruning, tombstone_gc
+from crdtcache.core.exchange.absences import Absences
 from crdtcache.core.exchange.link import FrameTimes, Link
 from crdtcache.core.exchange.outbox import Outbox
 from crdtcache.core.exchange.sessions import Sessions
 from crdtcache.core.exchange.state import ReplicaState
 from crdtcache.core.map import slices
 from crdtcache.core.map.context import Context
+from crdtcache.core.map.lapses import Cutoff
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.operations import Operations
@@ -145,12 +147,12 @@ def c4_without_last() -> list[Patch]:
 
 @bug("fast-and-slow-sweepers", "fast-clock-alone")
 def d2_own_clock_only() -> list[Patch]:
-    """D2: an entry dies as soon as the own clock has passed its expiry, whatever the slowest clock says."""
+    """D2: an entry dies as soon as the own clock has passed its expiry, whatever the frontiers say."""
 
-    def broken(self: ReplicaState, reading: Reading) -> int:  # noqa: ARG001
-        return reading.wall_ms
+    def broken(self: Absences, reading: Reading) -> Cutoff:  # noqa: ARG001
+        return Cutoff(reading.wall_ms, reading.wall_ms, reading.wall_ms, 0)
 
-    return [Patch(ReplicaState, "slowest_ms", broken)]
+    return [Patch(Absences, "cutoff", broken)]
 
 
 @bug("touch-meets-set")

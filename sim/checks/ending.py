@@ -270,10 +270,12 @@ class Bounded(Check):
                 self._dead(node, replica)
 
     def _dead(self, node: SimNode, replica: Replica) -> None:
-        """Old tombstones must be gone, except a share of the index that may wait for a watermark."""
+        """Old tombstones must be gone, except those that wait for a member, or a share of the index (G3)."""
         tuning, held = self._tuning, replica.map
         long_ago = node.reading().mono_ns - (tuning.min_dead_age_ms + 2_000) * MS
         share = tuning.dead_share * max(len(held.table.entries), 1_000)
+        if self._may_wait():
+            share = len(held.table.entries)
         for what, queue, most in (
             ("expired", held.tombstones.lapsed, 0.0),
             ("deleted", held.tombstones.deleted, share),
@@ -285,6 +287,12 @@ class Bounded(Check):
             if late and who in self._late:  # at the last sample, too: there may be room only since the last sweep
                 raise self.fail(f"{len(old)} {what} ones are held for too long, {most:g} may be", node=node.index)
             (self._late.add if late else self._late.discard)(who)
+
+    def _may_wait(self) -> bool:
+        """Whether the plan had a fault within `gc_hold`, and the time to notice it and its end."""
+        tuning, now_ms = self._tuning, self.world.now // MS
+        longest_ms = tuning.gc_hold_ms + tuning.min_dead_age_ms + 2 * tuning.session_idle_ms
+        return any(fault.start_ms <= now_ms <= fault.end_ms + longest_ms for fault in self.world.plan.faults)
 
     def _has_room(self, replica: Replica, key: Key) -> bool:
         entry, context = replica.table.entries[key], replica.map.context

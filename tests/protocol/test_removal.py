@@ -64,7 +64,7 @@ def test_d2_reads_miss_by_the_own_clock_and_the_entry_dies_by_the_slowest() -> N
     assert world.held("a", "k")[STATE] == LIVE
     assert world.get("b", "k") == 1
     assert kinds(world, "a")[-1] == "expired"
-    world.run(200)  # over for the slow one too
+    world.run(600)  # over for the slow one too, and its frontier says so
     for name in "ab":
         assert world.held(name, "k")[:2] == version[:2]
         assert world.held(name, "k")[STATE] == DEAD
@@ -79,7 +79,7 @@ def test_d2_nothing_is_sent_for_an_expiry() -> None:
         world.put("a", i, i, ttl_ms=200)
     world.run(150)
     sent = [world[name].report.stats()["entries_sent"] for name in "ab"]
-    world.run(400)
+    world.run(600)
     assert [world[name].report.stats()["dead"] for name in "ab"] == [5, 5]
     assert [world[name].report.stats()["entries_sent"] for name in "ab"] == sent
 
@@ -163,7 +163,7 @@ def left_by_its_peer() -> World:
     return world
 
 
-def test_what_has_expired_and_may_not_die_yet_gives_its_room_to_values() -> None:
+def test_what_has_expired_after_the_last_peer_has_left_gives_its_room_to_values() -> None:
     """A laptop had slept after its last peer had left. Nothing died for hours, and each new value was evicted."""
     world = left_by_its_peer()
     world.offset_ms["a"] += 8 * HOUR_MS
@@ -172,7 +172,6 @@ def test_what_has_expired_and_may_not_die_yet_gives_its_room_to_values() -> None
     for i in range(300):
         world.put("a", f"k{i}", "v" * 1_000, ttl_ms=200)
         world.step(20)
-    assert world["a"].map.lapses.overdue, "they may not die"
     assert world.get("a", "flag") is not None
     assert world["a"].report.stats()["evicted"] == 0
     world.check()
@@ -186,15 +185,15 @@ def test_d2_who_never_had_a_peer_goes_by_its_own_clock() -> None:
 
 
 def test_d2_a_member_that_is_away_is_waited_for_until_it_is_out_of_use() -> None:
-    world = World("ab", offsets={"b": -199}, tuning=replace(QUIET, gc_hold_ms=1_000))
+    world = World("abc", tuning=replace(QUIET, gc_hold_ms=1_000))
     world.link_all()
-    world.run(60)
-    world.cut("a", "b")
     world.put("a", "k", 1, ttl_ms=100)
-    world.run(250)
+    world.run(60)
+    world.cut_off("b")
+    world.run(950)
     assert world.held("a", "k")[STATE] == LIVE
-    world.run(60)  # its clock, advanced by ours
-    assert world.held("a", "k")[STATE] == DEAD
+    world.run(100)
+    assert world.held("a", "k") is None  # it had expired long ago, so it leaves no tombstone
 
 
 def test_d2_a_key_that_is_written_again_before_all_clocks_agree_lives() -> None:

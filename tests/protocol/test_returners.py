@@ -205,6 +205,7 @@ def test_the_version_that_a_delete_names_stays_covered_after_another_entry_took_
     world.link("w", "p")
     assert world.go(200, until=lambda: world.held("p", "k"))
     world.crash("w")
+    world.run(4_000, 50)
     world.put("p", "k", "again", ttl_ms=100)
     for i in range(40):
         world.put("p", f"p{i}", i)

@@ -30,8 +30,7 @@ def test_both_halves_of_a_split_overflow_and_keep_the_keys_that_both_use(gc_hold
         assert world.values("c", OTHERS[5:]) == 5
 
 
-def test_an_older_write_from_beyond_a_split_stays_if_all_that_forgot_the_newer_one_were_replaced():
-    """The known limit of F5, which the guarantees name: its table is neither sent nor saved."""
+def test_an_older_write_from_beyond_a_split_loses_also_if_all_that_forgot_the_newer_one_were_replaced():
     world = Cluster()
     world.cut_off("c")
     world.write("c", FLAGS, "c", value="old")
@@ -43,7 +42,7 @@ def test_an_older_write_from_beyond_a_split_stays_if_all_that_forgot_the_newer_o
     world.end("a")
     world.end("b")
     world.heal()
-    assert [world.get(name, key) for name in "cn" for key in FLAGS if world.get(name, key)] == ["old"] * 20
+    assert [world.get(name, key) for name in "cn" for key in FLAGS if world.get(name, key)] == []
 
 
 def test_rounds_and_names_pass_through_a_node_of_the_release():

@@ -83,6 +83,8 @@ def test_a_process_that_was_succeeded_does_not_hold_collection_back() -> None:
     world.add("b")
     world.link("a", "b")
     world.run(100)
+    assert world.held("a", "k") is not None, "the news of its last writes may still be on the way"
+    world.run(FAST.session_idle_ms)
     assert world.held("a", "k") is None
 
 
@@ -91,26 +93,30 @@ def test_what_died_of_expiry_is_forgotten_without_waiting_for_anybody() -> None:
     world.link_all()
     world.run(60)
     world.cut("a", "b")
+    world.run(700)  # it cannot have seen a later write
     world.put("a", "k", 1, ttl_ms=50)
-    world.run(FAST.min_dead_age_ms + 150)
+    world.run(FAST.min_dead_age_ms + 600)
     assert world.held("a", "k") is None
     world.check()
 
 
-def test_beyond_their_share_the_oldest_dead_go_first_and_are_counted() -> None:
-    world = World("ab", tuning=replace(FAST, dead_share=0.005, log_records=100))  # five of a thousand
+def test_of_the_tombstones_for_a_member_out_of_use_those_beyond_their_share_go_into_the_horizon() -> None:
+    tuning = replace(FAST, dead_share=0.005, log_records=100, gc_hold_ms=100, context_ms=HOUR_MS)  # five of a thousand
+    world = World("abc", tuning=tuning)
     world.link_all()
     world.run(60)
-    world.cut("a", "b")
+    world.cut_off("b")
     for i in range(9):
-        world.delete("a", i)
+        world.delete("c", i)
         world.run(10)
+    world.cut_off("c")  # before it has sent all its rows (G3)
     world.run(FAST.min_dead_age_ms - 200)
     assert world["a"].report.stats()["dead"] == 9  # forced collection keeps to the least age as well
     world.run(500)
     assert world["a"].report.stats()["dead"] == 5
     assert world["a"].report.stats()["unsafe_gc"] == 4
     assert [world.held("a", i) is None for i in range(9)] == [True] * 4 + [False] * 5
+    assert world["a"].map.horizon.latest
     world.check()
 
 

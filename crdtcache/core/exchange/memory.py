@@ -32,7 +32,7 @@ class MemoryLimits:
         crowded = table.budget.crowded()
         most = max(step, held.tuning.frame_bytes // 32)  # more than come in one frame
         if held.lapses.overdue and crowded:
-            expiry.free_overdue(held, reading, self._state.slowest_ms(reading), step)
+            expiry.free_overdue(held, reading, step, unmet=self._state.absences.unmet)
         sheds = self._rounds.may_begin
         if crowded and sheds:
             shedding.drop_dead(held, reading, most)

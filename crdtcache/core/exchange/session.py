@@ -31,6 +31,7 @@ from itertools import filterfalse, islice
 from crdtcache.core.entry import DEAD, ORIGIN, STAMP, STATE, Entry, Key
 from crdtcache.core.exchange.answers import Answers, offer_of
 from crdtcache.core.exchange.comparison import Comparison
+from crdtcache.core.map.horizon import Inheritance
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.digest import LEAF, ROOT
@@ -50,7 +51,7 @@ class Phase(IntEnum):
 EXPECTED: dict[Phase, tuple[type[wire.InSession], ...]] = {
     Phase.ASKED: (wire.Ready, wire.Equal, wire.Busy),
     Phase.COMPARING: (wire.Ready, wire.Nodes, wire.List, wire.Want, wire.Turn, wire.Busy),
-    Phase.OFFERING: (wire.Ready, wire.Offer, wire.Answered, wire.End, wire.Busy),
+    Phase.OFFERING: (wire.Ready, wire.Offer, wire.Forgotten, wire.Answered, wire.End, wire.Busy),
 }
 """The messages that each phase expects. Others belong to an earlier session and are ignored."""
 
@@ -102,6 +103,8 @@ class Session:
         self.comparison = Comparison(number, held, opener=opener)
         self.windows = Windows()
         self.answers = Answers()
+        self.horizon: Iterator[tuple[int, tuple[int, ...], tuple[int, ...]]] = iter(())  # to be sent after the offers
+        self.inheritance = Inheritance()  # the peer's horizon, as far as it has come
 
     # ---- comparing ------------------------------------------------------------------------------------------------
 
@@ -185,6 +188,8 @@ class Session:
         if windows.source is None:
             windows.source = self._to_offer()
         keys: list[Key] | None = windows.rest or next(windows.source, None)
+        if keys is None and not self.comparison.limited and (times := next(self.horizon, None)):
+            return wire.Forgotten(self.number, *times)
         windows.last += 1
         windows.unanswered[windows.last] = None
         if keys is None:

@@ -12,6 +12,8 @@ from crdtcache.core.entry import (
     TOUCH,
 )
 from crdtcache.core.exchange.state import ReplicaState
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.shedding import forget_early
 
 __all__ = ["collect", "watermark"]
 
@@ -19,7 +21,8 @@ __all__ = ["collect", "watermark"]
 def collect(state: ReplicaState, reading: Reading) -> int:
     """Forget dead entries that are old enough, at most `step_entries`. Returns how many.
 
-    A delete waits until its stamp is at or below both the `watermark` and `_heard_out`.
+    A delete waits until its stamp is at or below both the `watermark` and `_heard_out`. The second can take months, so
+    only `dead_share` of the index waits for it.
     """
     held, count = state.map, state.tuning.step_entries
     mark, least = watermark(state, reading.mono_ns), watermark(state, 0)
@@ -33,10 +36,11 @@ def collect(state: ReplicaState, reading: Reading) -> int:
             above = entry[STAMP] > mark and not entry[EXPIRES]
             waits = above or (entry[STAMP] > _heard_out(state, entry[ORIGIN], least) and not entry[EXPIRES])
             waits = waits or (entry[TOUCH] > mark and held.counters.ends_others(key, entry))
-            forced = waits and budget > 0 and not young
-            if queue is not dead.aged and (young or (above and not forced)):
+            forced = waits and not above and budget > 0 and not young
+            if queue is not dead.aged and (young or above):
                 break  # so are all that died after it
-            if (waits and not forced) or not held.forget(key, entry, reading):
+            forget = forget_early if forced else LWWMap.forget
+            if (waits and not forced) or not forget(held, key, entry, reading):
                 dead.aged[key] = queue.pop(key)  # not yet, or no room for its dots: looked at again
                 continue
             held.journal.unsafe_gc += forced
@@ -51,16 +55,15 @@ def watermark(state: ReplicaState, now_ns: int) -> int:
     With `now_ns` = 0, over all known members that may come back, however long they have been away.
     """
     context = state.map.context
-    used = [member.row.origin for member in state.members.in_use(now_ns)]
+    used = [member.row.origin for member in (state.absences.members(now_ns) if now_ns else state.members.in_use(0))]
     lows = [context.reach(origin) for origin in used]
-    # A member's row does not stand for the writes of its followers. It comes together with theirs.
-    missing = state.gaps.origins(context.reach, now_ns) if now_ns else ()
-    lows += [context.reach(origin) for origin in missing if origin not in state.members.known]
+    # A member's row does not stand for the writes of its followers or predecessors. It comes together with theirs.
+    lows += map(context.reach, state.absences.missing(now_ns) if now_ns else ())
     for link in state.links.values():
         if link.session is not None:  # its peer may adopt the rows that it was given, and no more than these
             given = {row.origin: row.now for row in link.session.own.rows}
             lows += [given.get(origin, link.session.own.prune_mark) for origin in used]
-    if not lows and state.seeded and not state.members.known:
+    if not lows and state.absences.unmet:
         return 0  # peers are configured and none was heard: anything may still arrive
     if not lows:
         return max(context.frontier[state.map.origin], state.map.clock.last)

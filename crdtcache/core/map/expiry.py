@@ -1,6 +1,6 @@
-"""D2: expiry by TTL. An entry is hidden when the own clock says so, and dies when the slowest clock agrees.
+"""D2: expiry by TTL. An entry is hidden when the own clock says so, and dies when no member can have touched it.
 
-So a fast clock hides entries on its own node only, and they are shown again once the clock is set right.
+So a fast clock or a partition hides entries on one node only. They are shown again with the right time, or the touch.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import (
     DEAD,
     EXPIRES,
+    GHOST,
     LIVE,
     ORIGIN,
     STATE,
@@ -23,15 +24,16 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.map import eviction
 from crdtcache.core.map.keys import named
+from crdtcache.core.map.lapses import Cutoff
 from crdtcache.core.map.lwwmap import LWWMap
 
 __all__ = ["expire", "free_overdue"]
 
-_MOST_WAITING: Final = 8  # entries that one write looks at in vain
+_MOST_WAITING: Final = 8  # entries that one write or sweep looks at in vain
 
 
-def expire(held: LWWMap, reading: Reading, slowest_ms: int | None, count: int) -> tuple[list[Key], bool]:
-    """Hide the entries that are due by the own clock, and let those die that are due by the slowest one as well.
+def expire(held: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> tuple[list[Key], bool]:
+    """Hide the entries that are due by the own clock, and let those die that `cutoff` allows.
 
     At most about `count` of each. Returns the keys that were hidden, and whether more may be due.
     """
@@ -40,6 +42,8 @@ def expire(held: LWWMap, reading: Reading, slowest_ms: int | None, count: int) -
     due = table.due(reading.wall_ms, count)
     for key in due:
         told, overdue[key] = overdue.get(key), entries[key][TOUCH]
+        lapses.recent[key] = None
+        lapses.recent.move_to_end(key)
         whole = named(key)
         if whole in held.counters.registers and held.counters.refresh(whole, None, reading):
             if table.shown(whole) is None:  # the whole counter expires with one of its parts
@@ -54,29 +58,49 @@ def expire(held: LWWMap, reading: Reading, slowest_ms: int | None, count: int) -
     lapses.valued += due
     if len(lapses.valued) > 2 * len(overdue) + 1_000:  # most of them are dead
         lapses.valued = list(overdue)
-    # In the order in which they were hidden: the others wait for their turn, or for the slowest clock.
-    doubted_ms = lapses.doubted_until_ms(reading)
-    for key in list(islice(overdue, 2 * count)):
-        if _settles(held, key, reading, slowest_ms):
-            del overdue[key]
-        elif entries[key][EXPIRES] <= doubted_ms:  # it waits for minutes, and must not hold up the others
-            overdue.move_to_end(key)
+    more = _settle_recent(held, reading, cutoff, 2 * count)
+    if len(overdue) > len(lapses.recent):
+        more = _settle_waiting(held, reading, cutoff, count) or more
     if table.budget.crowded():
-        free_overdue(held, reading, slowest_ms, count)
-    return hidden, len(due) >= count
+        free_overdue(held, reading, count, unmet=cutoff is None)
+    return hidden, more or len(due) >= count
 
 
-def free_overdue(held: LWWMap, reading: Reading, slowest_ms: int | None, count: int) -> None:
-    """Make room where entries have expired and may not die for long (D2): look at most at `count` of them.
+def _settle_recent(held: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
+    """Look at entries in the order in which they were hidden, up to the usual cutoff. Returns whether more are due."""
+    overdue, recent = held.lapses.overdue, held.lapses.recent
+    usual_ms = cutoff.usual_ms if cutoff is not None else reading.wall_ms
+    for _ in range(min(count, len(recent))):
+        key = next(iter(recent))
+        if key in overdue and _settles(held, key, reading, cutoff):
+            del overdue[key]
+        elif key in overdue and held.table.entries[key][EXPIRES] > usual_ms:
+            return False
+        del recent[key]
+    return bool(recent)
 
-    The slowest clock may be far behind. Its member may have ended before this machine was suspended. Or the entries
-    come from an old disk, and wait for touches. Then the entries stay, and their values go.
+
+def _settle_waiting(held: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
+    """Look in turn at the entries that wait for a member, perhaps for an hour. Returns whether many of them settled."""
+    overdue, settled = held.lapses.overdue, 0
+    for number, key in enumerate(list(islice(overdue, count))):
+        if number == _MOST_WAITING + 8 * settled:
+            return False
+        if _settles(held, key, reading, cutoff):
+            del overdue[key]
+            settled += 1
+        else:
+            overdue.move_to_end(key)
+    return 2 * settled > count
+
+
+def free_overdue(held: LWWMap, reading: Reading, count: int, *, unmet: bool) -> None:
+    """Make room where entries have expired and may not die yet (D2): look at most at `count` of them.
+
+    The entries stay, and their values go. `unmet`: no member was heard yet, so there is no end to their number.
     """
-    if slowest_ms is None:
+    if unmet:
         _drop_overdue(held, reading, count)
-        return
-    behind = reading.wall_ms - slowest_ms >= held.tuning.min_dead_age_ms
-    if not (behind or held.lapses.doubted_until_ms(reading)):
         return
     while held.table.budget.crowded() and count and held.lapses.valued:
         count -= 1
@@ -113,14 +137,14 @@ def _drop_overdue(held: LWWMap, reading: Reading, count: int) -> None:
             held.log.prune([entry[ORIGIN]], 0)
 
 
-def _settles(held: LWWMap, key: Key, reading: Reading, slowest_ms: int | None) -> bool:
+def _settles(held: LWWMap, key: Key, reading: Reading, cutoff: Cutoff | None) -> bool:
     entry = held.table.entries.get(key)
     if entry is None or entry[STATE] == DEAD:
         return True
     if not 0 < entry[EXPIRES] <= reading.wall_ms:
         _come_back(held, key, entry, reading)
         return True
-    if not held.lapses.has_lapsed(entry, reading, slowest_ms):
+    if cutoff is None or not held.lapses.has_lapsed(entry, reading, cutoff.of(entry)):
         return False
     held.replace(key, expired_entry(entry), entry, reading, remote=False, silent=True)
     return True
@@ -135,3 +159,5 @@ def _come_back(held: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
     if entry[STATE] == LIVE and table.shown(key) is None and not cleared(entry, held.clears.mark_of(key)):
         table.show(key, entry)
         held.journal.tell("set", key, entry)
+    elif entry[STATE] == GHOST:  # its value may have made room meanwhile
+        held.journal.lack(key)

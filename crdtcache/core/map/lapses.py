@@ -3,21 +3,45 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from typing import NamedTuple
 
 from crdtcache.core.clock import MS, Reading
-from crdtcache.core.entry import EXPIRES, TOUCH, Entry, Key
+from crdtcache.core.entry import EXPIRES, STAMP, TOUCH, Entry, Key
 from crdtcache.tuning import Tuning
 
-__all__ = ["Lapses"]
+__all__ = ["Cutoff", "Lapses"]
+
+
+class Cutoff(NamedTuple):
+    """Which expired entries may die at one moment. `exchange.absences` computes it. Times are in Unix ms."""
+
+    #: Entries that expired until this time are due, if the frontiers allow it.
+    usual_ms: int
+    #: Every touch that any process has made until this time is known here.
+    proven_ms: int
+    #: The same for the processes that are not absent.
+    present_ms: int
+    #: No absent member has seen a write above this stamp, so none can have touched it.
+    unseen: int
+
+    @property
+    def all_ms(self) -> int:
+        """Any entry that expired until this time may die."""
+        return min(self.usual_ms, self.proven_ms)
+
+    def of(self, entry: Entry) -> int:
+        """`entry` may die if it expired until this time."""
+        return min(self.usual_ms, self.present_ms if entry[STAMP] > self.unseen else self.proven_ms)
 
 
 class Lapses:
-    """The entries that wait for the slowest clock. `restored`: entries that others may hold have come from a disk."""
+    """The entries that have expired and not died. `restored`: entries that others may hold have come from a disk."""
 
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
         # Each with the stamp of the lease that has expired, because the key may be written again meanwhile.
         self.overdue: OrderedDict[Key, int] = OrderedDict()
+        self.recent: OrderedDict[Key, None] = OrderedDict()  # of these, those that have not reached the cutoff yet
         self.valued: list[Key] = []  # of these, those that may still have a value, in the same order
         self.restored = self._met = False
         self._begun_ns: int | None = None  # since when `doubted_until_ms` waits
@@ -29,7 +53,7 @@ class Lapses:
             self._begun_ns, self._met = now_ns, met
 
     def has_lapsed(self, entry: Entry, reading: Reading, slowest_ms: int | None) -> bool:
-        """Whether `entry` has expired by the local clock and by the slowest one heard (None: none was heard)."""
+        """Whether `entry` has expired by the local clock and until the cutoff `slowest_ms` (None: there is none)."""
         expires = entry[EXPIRES]
         lapsed = bool(expires) and slowest_ms is not None and expires <= min(reading.wall_ms, slowest_ms)
         return lapsed and expires > self.doubted_until_ms(reading)

@@ -26,7 +26,7 @@ from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.digest import contents_of, hash64
 from crdtcache.core.table.table import Table
 
-__all__ = ["drop_counters", "drop_dead", "forget_unnamed", "has_many_counters", "names_of", "room_of"]
+__all__ = ["drop_counters", "drop_dead", "forget_early", "forget_unnamed", "has_many_counters", "names_of", "room_of"]
 
 _BATCH: Final = 64  # tombstones that go together, and counters of which the oldest quarter goes
 _NAME_MASK: Final = (1 << 32) - 1
@@ -65,7 +65,7 @@ def forget_unnamed(
     _forget_ghosts(held, ghosts)
     for key in others:
         entry, shown = entries[key], held.table.shown(key)
-        if _forget_early(held, key, entry, reading):
+        if forget_early(held, key, entry, reading):
             held.loads.forgot(key, entry[AS_OF])
             held.journal.shed += 1
             held.journal.evicted += shown is not None
@@ -91,14 +91,14 @@ def _plain_ghosts(held: LWWMap, keys: list[Key]) -> tuple[list[Key], list[Key]]:
 
 
 def _forget_ghosts(held: LWWMap, keys: list[Key]) -> None:
-    """As `_forget_early` for many plain ghosts, in a third of the time."""
+    """As `forget_early` for many plain ghosts, in a third of the time."""
     held.journal.note_all(dict.fromkeys(keys).items())
     held.journal.shed += len(keys)
     held.horizon.allocate()  # while the ghosts still count
     held.horizon.note(*held.table.drop(keys))
 
 
-def _forget_early(held: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
+def forget_early(held: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
     """Forget an entry although an older write of its key may still arrive (F5). False if its dots have no room."""
     if not held.forget(key, entry, reading, silent=True):
         return False
@@ -114,7 +114,7 @@ def drop_dead(held: LWWMap, reading: Reading, count: int) -> None:
     """
     table = held.table
     share = (table.budget.max_bytes or 0) // 8
-    for queue in held.tombstones.queues:
+    for queue in (held.tombstones.lapsed, held.tombstones.aged, held.tombstones.deleted):
         left = len(queue)
         while left > 0 and count > 0 and table.budget.sizes[DEAD] > share and table.budget.crowded():
             for key in list(islice(queue, min(_BATCH, left))):
@@ -122,7 +122,7 @@ def drop_dead(held: LWWMap, reading: Reading, count: int) -> None:
                 if key not in queue or table.budget.sizes[DEAD] <= share:
                     continue
                 needed = space_of(key) is not None or (held.clears.pending and key in held.counters.registers)
-                if not needed and _forget_early(held, key, table.entries[key], reading):
+                if not needed and forget_early(held, key, table.entries[key], reading):
                     held.journal.unsafe_gc += 1
                     held.journal.pressed["tombstones"] = reading.wall_ms
                 else:

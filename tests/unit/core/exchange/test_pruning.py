@@ -237,7 +237,7 @@ def test_what_one_has_pruned_and_the_other_has_not_is_no_difference() -> None:
     context.prune([C], last)
     later = [pruning.lasts(world[name].map, WALL_MS + world.now_ms) for name in "ab"]
     assert later[0] != later[1], "for now: nobody can have pruned it yet"
-    world.run(BRIEF.forget_ms // 2 - 300)
+    world.run(BRIEF.forget_ms // 2 - 150)
     assert known(world, "b") == [C], "or this shows nothing"
     counts = watched(world)[1]
     world.run(4_000)

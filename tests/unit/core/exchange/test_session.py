@@ -473,7 +473,7 @@ def test_what_expires_while_two_compare_is_listed_and_moved_by_neither() -> None
     world.run(60)
     for number in range(100):
         world.put("a", number, number, ttl_ms=150 + 10 * number)
-    world.run(250)
+    world.run(650)
     sent = messages_of(world)
     world["a"]._parts.sessions._due_ns = [1, 0]
     world.step(0)

@@ -409,7 +409,7 @@ def test_expired_entries_of_an_old_disk_hold_up_no_later_ones():
     world.link_all()
     world.run(200)
     world.put("b", "later", 1, ttl_ms=100)
-    world.run(300)
+    world.run(700)
     assert set(world["b"].map.lapses.overdue) == set(disk.entries)
 
 

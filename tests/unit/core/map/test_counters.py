@@ -306,19 +306,19 @@ def test_an_expiry_that_another_node_gives_it_holds_for_all_parts() -> None:
 
 def test_a_touch_that_comes_after_the_expiry_moves_no_clock() -> None:
     """The part is dead, and the touch would let it live for an hour. The next increment comes after its end."""
-    world = World("ab")
+    world = World("abc", tuning=replace(FAST, gc_hold_ms=100))
     world.link_all()
     add(world, "a", ttl_ms=500)
     world.run(100)
-    world.cut("a", "b")
+    world.cut_off("b")
     expires = world.wall_ms("b") + 3_600_000
     assert world["b"].operations.touch("hits", expires, world.reading("b"))
-    world.run(700)
+    world.run(1_000)
     world.link_all()
     world.run(40)
     assert [add(world, "a"), add(world, "b")] == [1, 1]
     world.run(100)
-    assert sums(world) == [2, 2]
+    assert sums(world) == [2, 2, 2]
     assert all(world[name].map.clock.last >> 16 <= world.wall_ms(name) + FAST.max_drift_ms for name in "ab")
 
 
