@@ -17,7 +17,7 @@ from typing import Any, Protocol
 
 from crdtcache.core import replica as core
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, Entry, Key, Order, Version
+from crdtcache.core.entry import EXPIRES, GHOST, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Order, Version
 from crdtcache.core.map.keys import counter_of, space_key
 from crdtcache.core.members.correction import Correction, line_of
 from crdtcache.core.outcome import Anew, Change, Dial, LinkBroken, PeerGone
@@ -28,6 +28,7 @@ from crdtcache.core.wire.frames import decode
 from crdtcache.core.wire.messages import Hello
 from crdtcache.tuning import Tuning
 from sim.checks import losses
+from sim.checks.history import EVICTED, Call
 from sim.engine import released
 from sim.engine.clocks import EPOCH_MS, MachineClock
 from sim.engine.disks import READ_NS, SAVE_NS, SimDisk
@@ -151,6 +152,7 @@ class SimNode:
         self.limited_at = 0
         self._loads: dict[Key, tuple[int, int, int]] = {}  # key -> origin, as of, and true time when a load began
         self.left = False
+        self.calls: list[Call] = []  # of all processes on this machine, for the judge
         self.given_away: set[tuple[int, int]] = set()  # versions that its processes have dropped for want of room
         # For the checks: the greatest corrected wall time that was read, and its greatest distance from true time.
         self.most_ms = 0
@@ -548,6 +550,7 @@ class SimNode:
         reading = self.reading()
         self.engine.note(Code.OPERATION, self.index, reading.wall_ms, f"{kind} {key!r} {value} {ttl_ms}".encode())
         expires = reading.wall_ms + ttl_ms if ttl_ms else 0
+        self.record(self.process, kind, key, value, ttl_ms, replica.operations.entry(key, reading))
         if kind == "put":
             seen = _held(replica, key)
             self._observer.wrote(self, kind, key, replica.operations.put(key, value, expires, reading), expires, seen)
@@ -575,6 +578,27 @@ class SimNode:
         else:
             self._observer.read(self, key, replica.operations.entry(key, reading), reading)
         self._after(replica)
+
+    def record(self, process: int, kind: str, key: Key, value: str, ttl_ms: int, found: Entry | None) -> None:
+        """Note a call that begins now. `process`: negative for a follower. `found`: what a lookup of `key` gives.
+
+        A load is noted by `record_load`, if its result is stored.
+        """
+        result: object = value
+        if kind == "touch":
+            result = found is not None
+        elif kind in ("get", "use", "final"):
+            result = None if found is None else EVICTED if found[STATE] == GHOST else found[VALUE]
+        elif kind in ("load", "evict", "clear_local", "fetch"):
+            return
+        now_ms, kind = self.engine.now / MS, {"fill": "put", "confirm": "delete"}.get(kind, kind)
+        self.calls.append(Call((self.index, process), kind, str(key), now_ms, now_ms, result, ttl_ms))
+
+    def record_load(self, process: int, key: Key, value: str, ttl_ms: int, began: int) -> None:
+        """Note a load that has begun at `began` ns, and was stored now."""
+        self.calls.append(
+            Call((self.index, process), "load", str(key), began / MS, self.engine.now / MS, value, ttl_ms)
+        )
 
     def _delete(self, replica: Replica, key: Key, reading: Reading, *, waits: bool) -> None:
         seen, (version, _) = _held(replica, key), replica.operations.delete(key, reading)
@@ -604,6 +628,7 @@ class SimNode:
         if version is None:
             self._claim(replica, key, reading.wall_ms, reading)  # other nodes need not wait any more
         else:
+            self.record_load(self.process, key, value, expires and expires - reading.wall_ms, began)
             self._observer.wrote(self, "load", key, version, expires, seen, began)
 
     def _count(self, replica: Replica, key: Key, expires: int, reading: Reading) -> None:

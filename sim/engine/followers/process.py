@@ -238,6 +238,8 @@ class Process:
     def _do(self, op: Op) -> None:
         follower, reading, kind, key = self.follower, self.reading(), op.kind, op.key
         expires = reading.wall_ms + op.ttl_ms if op.ttl_ms else 0
+        found = follower.entry(key, reading) if kind in ("get", "use", "touch") else None
+        self.node.record(-self.number, kind, key, op.value, op.ttl_ms, found)
         if kind in ("put", "fill"):
             follower.put(key, op.value, expires, reading)
         elif kind == "delete":
@@ -271,7 +273,8 @@ class Process:
             follower.announce(key, reading.wall_ms + LONGEST_LOAD_MS, reading)
         elif key in self._loads:
             as_of, self._began = self._loads.pop(key)
-            follower.put_loaded(key, op.value, expires, as_of, reading)
+            if follower.put_loaded(key, op.value, expires, as_of, reading) is not None:
+                self.node.record_load(-self.number, key, op.value, op.ttl_ms, self._began)
             self._began = 0
             if follower.announces(key):
                 follower.announce(key, reading.wall_ms, reading)

@@ -1,0 +1,83 @@
+"""The input of the judge: the calls of clients with their results, and the circumstances that the plan has made.
+
+Neither has a version, a context or a counter of the core. Times are true times in ms, on one clock for all processes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping, Sequence
+from dataclasses import dataclass, field
+from math import inf
+from typing import Final, NamedTuple
+
+from crdtcache.tuning import Tuning
+
+__all__ = ["EVICTED", "Call", "Circumstances", "Span", "merged", "overlaps"]
+
+Span = tuple[float, float]
+
+EVICTED: Final = "<evicted>"
+"""The result of a read that finds the key, and would have to fetch its value."""
+
+
+class Call(NamedTuple):
+    """One call of a client."""
+
+    #: The process that made it.
+    process: Hashable
+    #: put, load, delete, touch, incr, clear, clear_space, begin (of a load), get, use (a get by an application that
+    #: keeps the value in memory), or final (a get after all has settled).
+    kind: str
+    key: str
+    #: When it began; for a load, when its function did.
+    begin_ms: float
+    end_ms: float
+    #: The value that was written or read; None for a miss. For a touch, whether it found the key.
+    value: object = None
+    #: 0 for none.
+    ttl_ms: float = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Circumstances:
+    """All that may excuse a result. Each field stands for an exception that `docs/guarantees.md` names."""
+
+    tuning: Tuning
+    #: No correct clock is further from true time.
+    skew_ms: float = 1
+    #: For each process, until when its writes had time to reach one that runs at the end. Others may be lost.
+    safe_until: Mapping[Hashable, float] = field(default_factory=dict)
+    #: When some clock was wrong.
+    wrong_clocks: Sequence[Span] = ()
+    #: When a member may have been away for longer than `gc_hold`, or was unknown to another one.
+    long_absences: Sequence[Span] = ()
+    #: When a connection or a process had any fault.
+    faults: Sequence[Span] = ()
+    #: From this time on, more keys were written than the smallest index holds.
+    full_ms: float = inf
+    #: The processes that are followers.
+    followers: frozenset[Hashable] = frozenset()
+
+    def is_safe(self, call: Call) -> bool:
+        """Whether the effect of `call` has outlived all killed processes."""
+        return call.end_ms <= self.safe_until.get(call.process, -inf)
+
+
+def overlaps(spans: Sequence[Span], begin_ms: float, end_ms: float) -> bool:
+    """Whether one of `spans` has an instant from `begin_ms` to `end_ms`."""
+    return any(first <= end_ms and begin_ms <= last for first, last in spans)
+
+
+def merged(spans: Sequence[Span]) -> list[Span]:
+    """The same instants, as spans that are sorted and apart.
+
+    >>> merged([(5, 7), (1, 3), (2, 4)])
+    [(1, 4), (5, 7)]
+    """
+    joined: list[Span] = []
+    for first, last in sorted(spans):
+        if joined and first <= joined[-1][1]:
+            joined[-1] = joined[-1][0], max(last, joined[-1][1])
+        else:
+            joined.append((first, last))
+    return joined
