@@ -62,14 +62,18 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.report import STATS, Peer
 from crdtcache.errors import ConfigError, EncodeError
-from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo, check_times, make_cached
-from crdtcache.loading.keys import Tags, listed
+from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo, Options, check_times, make_cached
+from crdtcache.loading.deferred import Deferred
+from crdtcache.loading.keys import Tags, flattened, listed
+from crdtcache.loading.loader import Loader
+from crdtcache.loading.many import CachedMany, make_cached_many
 from crdtcache.loading.names import Names
 from crdtcache.loading.namespace import Namespace
+from crdtcache.loading.other_nodes import Pace
 from crdtcache.loading.outages import Errors, checked_errors
 from crdtcache.loading.readers import Readers
-from crdtcache.loading.results import Fill, Pace, Rule, Ttl, awaited, plainly, source
-from crdtcache.loading.transactions import deferred
+from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
+from crdtcache.loading.steps import add_tags, await_, block
 from crdtcache.loading.write_through import Target, invalidate_tags, invalidating, writing
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.loops import aside, in_thread, refuse_loop
@@ -177,7 +181,7 @@ class Node(MutableMapping[K, V]):
         "_reader",
         "_readers",
         "_state",
-        "_usual_fill",
+        "_usual_loader",
         "_waiting",
         "_writer",
     )
@@ -229,7 +233,7 @@ class Node(MutableMapping[K, V]):
         self._names = Names()
         self._readers = Readers()
         self._pace = Pace()
-        self._usual_fill = self._make_fill(DEFAULT, DEFAULT, Exception, single_flight=True)
+        self._usual_loader = self._make_loader(DEFAULT, DEFAULT, Exception, single_flight=True)
 
     def web_app(self, token: str) -> Any:
         """The web pages of this node as an ASGI app, for `app.mount("/cache", cache.web_app(token))` in a service.
@@ -708,6 +712,7 @@ class Node(MutableMapping[K, V]):
         if began and self._parts.later is not None:
             self._parts.later = None
             self._state.attach(None)
+        self._flights.background.is_open = True
         self._life.start(seconds(timeout))
         self._parts.refusal = ""
         if began:  # a thread watches it: one for each start, not for each call
@@ -716,6 +721,8 @@ class Node(MutableMapping[K, V]):
 
     def close(self, timeout: Seconds = CLOSE_S) -> None:
         """Leave the cluster within `timeout`. Values stay in memory, and local calls go on working. Watches end.
+
+        Renewals in the background end too: tasks are cancelled, and threads get half of `timeout` to finish.
 
         First make sure that a connected peer holds all entries. This takes some ms, or longer while all of them are
         still being filled. If the time is over, the log tells how many values may be lost.
@@ -739,12 +746,21 @@ class Node(MutableMapping[K, V]):
                 threading.Thread(target=self.close, args=(timeout,), name="crdtcache close", daemon=False).start()
             return
         with self._ending_watches(seconds(timeout)):
-            self._life.close(seconds(timeout))
+            self._close(seconds(timeout))
+
+    def _close(self, timeout_s: float) -> None:
+        end = time.monotonic() + timeout_s
+        block(self._flights.background.close(timeout_s / 2))
+        self._life.close(max(timeout_s / 2, end - time.monotonic()))
 
     async def aclose(self, timeout: Seconds = CLOSE_S) -> None:  # noqa: ASYNC109 - the twin of close
         """As `close`, in trio or asyncio."""
         with self._ending_watches():
-            await self._life.aclose(seconds(timeout))
+            end = time.monotonic() + seconds(timeout)
+            try:
+                await await_(self._flights.background.close(seconds(timeout) / 2))
+            finally:  # also if the caller is cancelled
+                await self._life.aclose(max(seconds(timeout) / 2, end - time.monotonic()))
 
     @contextmanager
     def _ending_watches(self, handlers_s: float = 0.0) -> Iterator[None]:
@@ -777,11 +793,12 @@ class Node(MutableMapping[K, V]):
         with self._life.last_end() as ends:
             if ends:
                 with self._ending_watches():
-                    self._life.close(CLOSE_S)
+                    self._close(CLOSE_S)
         return ends
 
     async def __aenter__(self) -> Self:
         self._life.begin_block()
+        self._flights.background.is_open = True
         try:
             await self._life.enter(5.0)
         except BaseException:
@@ -793,7 +810,10 @@ class Node(MutableMapping[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None
     ) -> bool | None:
-        return await self._life.leave(kind, error, tb, self._close_last) if self._life.end_block() else None
+        if not self._life.end_block():
+            return None
+        block(self._flights.background.close(0))
+        return await self._life.leave(kind, error, tb, self._close_last)
 
     def wait_ready(
         self, timeout: Seconds | None = 10.0, *, min_peers: int | None = None, coverage: float = 1.0
@@ -968,9 +988,9 @@ class Node(MutableMapping[K, V]):
         42
         """
         refuse_loop("get_or_set()", "await node.aget_or_set(...)")
-        fill = self._fill(ttl, stale_ttl, stale_on, single_flight=single_flight)
+        loader = self._loader(ttl, stale_ttl, stale_on, single_flight=single_flight)
         produce = source(default_or_factory, self._parts.settings.loader, key)
-        return cast("V", fill.get(key, plainly(produce), listed(tags)))
+        return cast("V", loader.get(key, plainly(produce), listed(tags)))
 
     async def aget_or_set(
         self,
@@ -984,20 +1004,20 @@ class Node(MutableMapping[K, V]):
         single_flight: bool = True,
     ) -> V:
         """As `get_or_set`, in trio or asyncio; the function may be async."""
-        fill = self._fill(ttl, stale_ttl, stale_on, single_flight=single_flight)
+        loader = self._loader(ttl, stale_ttl, stale_on, single_flight=single_flight)
         produce = source(default_or_factory, self._parts.settings.loader, key)
-        return cast("V", await fill.aget(key, awaited(produce), listed(tags)))
+        return cast("V", await loader.aget(key, awaited(produce), listed(tags)))
 
-    def _fill(self, ttl: Ttl, stale_ttl: Seconds | Default, stale_on: Errors, *, single_flight: bool) -> Fill:
+    def _loader(self, ttl: Ttl, stale_ttl: Seconds | Default, stale_on: Errors, *, single_flight: bool) -> Loader:
         usual = ttl is DEFAULT and stale_ttl is DEFAULT and stale_on is Exception and single_flight
-        return self._usual_fill if usual else self._make_fill(ttl, stale_ttl, stale_on, single_flight=single_flight)
+        return self._usual_loader if usual else self._make_loader(ttl, stale_ttl, stale_on, single_flight=single_flight)
 
-    def _make_fill(self, ttl: Ttl, stale_ttl: Seconds | Default, stale_on: Errors, *, single_flight: bool) -> Fill:
+    def _make_loader(self, ttl: Ttl, stale_ttl: Seconds | Default, stale_on: Errors, *, single_flight: bool) -> Loader:
         settings = self._parts.settings
         stale_ms = span_ms(settings.stale_ttl if isinstance(stale_ttl, Default) else stale_ttl, "stale_ttl")
         errors = checked_errors(stale_on, stale_ms)
         rule = Rule("get_or_set", ttl, stale_ms, settings.negative_ttl, None, single_flight, errors)
-        return Fill(self._loads, self._flights, rule, self._pace)
+        return Loader(self._loads, self._flights, rule, self._pace)
 
     def namespace(
         self,
@@ -1042,6 +1062,8 @@ class Node(MutableMapping[K, V]):
         negative_ttl: Seconds | None = None,
         stale_ttl: Seconds = 0,
         stale_on: Errors = Exception,
+        refresh_ahead: float | None = None,
+        soft_timeout: Seconds | None = None,
         tags: Tags = (),
         single_flight: bool = True,
         version: int = 0,
@@ -1058,6 +1080,8 @@ class Node(MutableMapping[K, V]):
         negative_ttl: Seconds | None = None,
         stale_ttl: Seconds = 0,
         stale_on: Errors = Exception,
+        refresh_ahead: float | None = None,
+        soft_timeout: Seconds | None = None,
         tags: Tags = (),
         single_flight: bool = True,
         version: int = 0,
@@ -1078,6 +1102,10 @@ class Node(MutableMapping[K, V]):
         `single_flight`: callers that miss together wait for one run. `version`: raise it when results of earlier code
         must not be used.
 
+        `refresh_ahead`: the share of `ttl`, such as 0.8, after which a hit starts a renewal in the background.
+        `soft_timeout`: for how long a caller with a stale result waits for its renewal, which then goes on in the
+        background. With either, a renewal runs outside of the caller's thread or task, and of its transaction.
+
         The result is called as the function is, and has the methods `key`, `peek`, `invalidate`, `refresh`, `put`,
         `cache_info` and `cache_clear`. Raises `ConfigError` for a function that cannot be cached.
 
@@ -1089,28 +1117,46 @@ class Node(MutableMapping[K, V]):
         computing
         (9, 9)
         """
+        options = Options.of(locals())
 
         def decorate(function: Callable[..., Any]) -> Any:
-            cached = make_cached(
-                self._loads,
-                self._flights,
-                self._names,
-                function,
-                ttl=ttl,
-                key=key,
-                ignore=ignore,
-                cache_if=cache_if,
-                negative_ttl=negative_ttl,
-                stale_ttl=stale_ttl,
-                stale_on=stale_on,
-                tags=tags,
-                single_flight=single_flight,
-                version=version,
-            )
-            self._readers.add(cached)
-            return cached
+            return self._readers.add(make_cached(self._loads, self._flights, self._names, function, options))
 
         return decorate if function is None else decorate(function)
+
+    def cached_many(
+        self,
+        *,
+        key: str | Callable[..., Hashable],
+        ttl: Ttl = DEFAULT,
+        ignore: Collection[str] = (),
+        cache_if: Callable[[Any], object] | None = None,
+        negative_ttl: Seconds | None = None,
+        stale_ttl: Seconds = 0,
+        stale_on: Errors = Exception,
+        refresh_ahead: float | None = None,
+        soft_timeout: Seconds | None = None,
+        tags: Tags = (),
+        single_flight: bool = True,
+        version: int = 0,
+    ) -> Callable[[Callable[P, R]], CachedMany[P, R]]:
+        """Decorator: as `cached`, for a function from a list of ids to a mapping. It gets only the missing ids.
+
+        The list is the first parameter that is not `self`, in `ignore` or named in `key`. In `key` and `tags`, `{}`
+        stands for one id. Each result is an ordinary entry, which a `cached` function with the same key shares. An id
+        without a result is left out of the returned dict, and stored as None for `negative_ttl`.
+
+        >>> @cache.cached_many(key="square:{}", ttl="10m")
+        ... def squares(numbers):
+        ...     print("computing", numbers)
+        ...     return {x: x * x for x in numbers}
+        >>> squares([2]), squares([2, 3])
+        computing [2]
+        computing [3]
+        ({2: 4}, {2: 4, 3: 9})
+        """
+        options = Options.of(locals())
+        return lambda function: self._readers.add(make_cached_many(self._loads, self._flights, function, options))
 
     def writes(
         self, key: str | Callable[..., Hashable], *, ttl: Seconds | Default | None = DEFAULT, tags: Tags = ()
@@ -1134,12 +1180,13 @@ class Node(MutableMapping[K, V]):
         check_times(ttl=ttl)
         return lambda function: writing(self._loads, self._readers, function, key, ttl, tags)
 
-    def invalidates(self, *targets: Target, tags: Tags = ()) -> Callable[[F], F]:
+    def invalidates(self, *targets: Target, tags: Tags = (), keep_stale: bool = False) -> Callable[[F], F]:
         """Decorator: each call of the function deletes `targets` on every node, also if it raises.
 
         A target is a cached function, a template such as "user:{user_id}", or a function of the same arguments. The
         parameters of a cached function are found by name among those of the decorated one. Raises `ConfigError` if one
-        is missing there. `tags`: templates of tags to invalidate. Inside a transaction all is repeated when that ends.
+        is missing there. If that one has a default, the results for all its values are deleted. `tags`: templates of
+        tags to invalidate. `keep_stale`: as in `invalidate_tags`. Inside a transaction all is repeated when that ends.
 
         >>> cache["user:42"] = "Ada"
         >>> @cache.invalidates("user:{user_id}")
@@ -1149,28 +1196,43 @@ class Node(MutableMapping[K, V]):
         >>> "user:42" in cache
         False
         """
-        return lambda function: invalidating(self._loads, function, targets, tags)
+        return lambda function: invalidating(self._loads, function, targets, tags, keep_stale=keep_stale)
 
-    def invalidate_tags(self, *tags: str | Iterable[str]) -> None:
+    def invalidate_tags(self, *tags: str | Iterable[str], keep_stale: bool = False) -> None:
         """Make all values with one of `tags` misses, on every node, also those that are being loaded.
 
         It takes one write for each tag, however many values have it. Inside a transaction it is repeated when that
-        ends. Raises `KeyTypeError` for a tag that is no text.
+        ends. `keep_stale`: a cached function still serves its old result if it fails to load a new one. Raises
+        `KeyTypeError` for a tag that is no text.
 
         >>> version = cache.set("user:42", "Ada", tags=["team:7"])
         >>> cache.invalidate_tags("team:7")
         >>> "user:42" in cache
         False
         """
-        given: tuple[Any, ...] = tags
-        lists = [each if isinstance(each, Iterable) and not isinstance(each, str | bytes) else [each] for each in given]
-        invalidate_tags(self._loads, [tag for each in lists for tag in each])
+        invalidate_tags(self._loads, flattened(tags), keep_stale=keep_stale)
 
-    def deferred(self) -> AbstractContextManager[None]:
+    def add_tags(self, *tags: str | Iterable[str]) -> None:
+        """Inside a cached function or a loader: give `tags` to its result. Anywhere else it does nothing.
+
+        If one of them was invalidated since the function began, the result is not stored. Raises `KeyTypeError` for a
+        tag that is no text.
+
+        >>> @cache.cached(key="featured")
+        ... def featured():
+        ...     cache.add_tags("product:5")
+        ...     return {"id": 5}
+        >>> featured(), cache.invalidate_tags("product:5"), "featured" in cache
+        ({'id': 5}, None, False)
+        """
+        add_tags(self._loads, flattened(tags))
+
+    def deferred(self) -> Deferred:
         """A `with` block around a transaction that crdtcache does not see by itself. It commits unless it raises.
 
         Invalidations inside it are repeated at its end. Results of `writes` are stored only after a commit, and results
         of loads are not stored. This holds for all nodes of the process. `set` and `delete` act at once, as always.
+        It also works with `async with`, and as a decorator of `def` and `async def`.
 
         >>> save = cache.writes("user:{user_id}")(lambda user_id, name: name)
         >>> with cache.deferred():
@@ -1179,7 +1241,7 @@ class Node(MutableMapping[K, V]):
         >>> cache["user:42"]
         'Ada'
         """
-        return deferred()
+        return Deferred()
 
     def on(
         self, *kinds: Kind, prefix: Prefix = "", scope: Scope = "every", call: Handler | None = None

@@ -4,8 +4,9 @@
     follow_sessions()
 
 This holds for all sessions of the process, `AsyncSession` and SQLModel's included, and for all nodes. A caller works in
-the transaction of a session if it has used the session in this thread or task, or if it passes the session, or one of
-its objects, to the decorated function. For a `Connection` without a session, use `with cache.deferred():`.
+the transaction of a session if it has used the session or changed one of its objects in this thread or task, or if it
+passes the session, or one of its objects, to the decorated function. For a `Connection` without a session, use
+`with cache.deferred():`.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Any, Final
 
 try:
     from sqlalchemy import Engine, event
-    from sqlalchemy.orm import Session, object_session
+    from sqlalchemy.orm import Session, mapperlib, object_session
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.sqlalchemy needs SQLAlchemy ({error}): pip install sqlalchemy") from error
 
@@ -57,6 +58,22 @@ def follow_sessions() -> None:
     event.listen(Session, "after_commit", _committed)
     event.listen(Session, "after_transaction_end", _ended)
     event.listen(Engine, "handle_error", _failed)
+    event.listen(object, "attribute_instrument", lambda _kind, _name, attribute: _watch(attribute), propagate=True)
+    for registry in mapperlib._all_registries():  # noqa: SLF001 - SQLAlchemy has no public list of its mappers
+        for mapper in registry.mappers:
+            for attribute in mapper.class_manager.values() if mapper.configured else ():
+                _watch(attribute)
+
+
+def _watch(attribute: Any) -> None:
+    """A caller that changes an object works in its session, also if it runs no statement."""
+    for kind in ("set", "append", "remove", "modified"):
+        event.listen(attribute, kind, _changed, raw=True)
+
+
+def _changed(state: Any, *_: object) -> None:
+    if state.session_id is not None:
+        _enter(state.session)
 
 
 def _of(session: Any) -> _OfSession | None:

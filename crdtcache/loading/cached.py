@@ -1,6 +1,6 @@
 """Cached functions: the result of each call is stored under a key that its arguments make.
 
-A hit costs a key (`keys`) and a `get`; `results` says what happens on a miss.
+A hit costs a key (`keys`) and a `get`; `loader` says what happens on a miss.
 
 >>> from crdtcache import Node
 >>> cache = Node(listen=None)
@@ -21,7 +21,8 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable, Collection, Coroutine, Hashable
+from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping
+from datetime import timedelta
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, cast, overload
 
@@ -30,16 +31,18 @@ from crdtcache.config.units import MISSING, Default, Seconds, milliseconds, span
 from crdtcache.core.entry import Version
 from crdtcache.errors import ConfigError
 from crdtcache.loading.keys import KeyOf, Tags, TagsOf, key_maker, tag_maker
+from crdtcache.loading.loader import Call, Loader
 from crdtcache.loading.names import Names, function_name
 from crdtcache.loading.outages import Errors, checked_errors
-from crdtcache.loading.results import Fill, Rule, Ttl, invalidate
+from crdtcache.loading.results import Load, Rule, Ttl, invalidate, remove
 from crdtcache.loading.saving import Saving
 from crdtcache.loading.single_flight import Flights
-from crdtcache.loading.transactions import at_end, current, entered, is_changing
+from crdtcache.loading.steps import await_, block, inside
+from crdtcache.loading.transactions import at_end, current, entered, is_changing, unseen
 from crdtcache.native import compiled, extension
 from crdtcache.values.registry import register_result
 
-__all__ = ["AsyncCached", "CacheInfo", "Cached", "check_function", "check_times", "make_cached"]
+__all__ = ["AsyncCached", "CacheInfo", "Cached", "Options", "check_function", "check_times", "is_async", "make_cached"]
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -74,13 +77,22 @@ class Cached(functools.partial[Any], Generic[P, R]):
     rule: Rule
     _cache: Loads
     _call: Callable[..., Any]
-    _fill: Fill
+    _loader: Loader
     _native: compiled.CachedCall | None
 
     if TYPE_CHECKING:
 
         def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
             """The cached result, else that of the function, run once for all callers that miss it meanwhile."""
+
+    def _stand_for(
+        self, function: Any, call: Callable[..., Any], loader: Loader, key_of: KeyOf, tags_of: TagsOf | None
+    ) -> None:
+        register_result(function)
+        functools.update_wrapper(self, function)
+        self.__dict__["__call__"] = call  # Celery reads the parameters of a task here, which a partial lacks
+        self.key_of, self.tags_of, self.rule = key_of, tags_of, loader.rule
+        self._cache, self._loader, self._call, self._native = loader.cache, loader, call, None
 
     @property
     def func(self) -> Callable[..., Any]:
@@ -101,42 +113,56 @@ class Cached(functools.partial[Any], Generic[P, R]):
         """The cached result of the call with these arguments, or MISSING; nothing is run or counted."""
         return self._cache.mapping.peek(self.key(*args, **kwargs), MISSING)
 
-    def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> bool:
+    @overload
+    def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> bool: ...
+    @overload
+    def invalidate(self, /, *args: Any, keep_stale: bool, **kwargs: Any) -> bool: ...
+    def invalidate(self, /, *args: Any, **kwargs: Any) -> bool:
         """Delete the result of the call with these arguments on every node; whether it was visible here.
 
-        Inside a transaction it is deleted again when that ends.
+        With `keep_stale=True` the next call runs the function too, but it gets the old result if the function fails.
+        Inside a transaction the invalidation is repeated when that ends.
         """
-        return invalidate(self._cache, self.key(*args, **kwargs), (*args, *kwargs.values()))
+        keep_stale = "keep_stale" not in self.key_of.names and kwargs.pop("keep_stale", False)
+        return invalidate(self._cache, self.key(*args, **kwargs), (*args, *kwargs.values()), keep_stale=keep_stale)
 
     def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the function whatever is cached, and store what it returns."""
-        function = functools.partial(self.__wrapped__, *args, **kwargs)
-        return cast("R", self._fill.run(self._refreshed(args, kwargs), function, tags=self._tags(args, kwargs)))
+        call = self._refreshing(args, kwargs, plain=True)
+        block(call.steps(None))
+        return cast("R", call.result())
 
     def put(self, value: Any, /, *args: P.args, **kwargs: P.kwargs) -> Version:
         """Store `value` as the result of the call with these arguments.
 
         Inside a transaction the old result is deleted now, `value` is stored after the commit, and None is returned.
         """
-        key, ttl, tags = self.key(*args, **kwargs), self.rule.ttl_of(value), self._tags(args, kwargs)
+        cache, key, ttl = self._cache, self.key(*args, **kwargs), self.rule.ttl_of(value)
+        tags = [*self._tags(args, kwargs), *cache.loaded_with(key)[1]]  # the function may have learned some
         transactions = current((value, *args, *kwargs.values()))
         if not transactions:
-            return cast("Version", self._cache.mapping.set(key, value, ttl, tags=tags))
+            unseen.note(cache.mapping.delete, key)
+            return cast("Version", cache.mapping.set(key, value, self._with_stale_time(ttl), tags=tags))
         check_times(ttl=ttl)
-        marks = self._cache.writer.marks(tags)
-        stored = self._cache.forms.encoded(value, key=key, marks=marks)
-        Saving(self._cache, self.rule.name, key, marks).finish(stored, ttl, 0, transactions)
+        marks = cache.writer.marks(tags)
+        stored = cache.forms.encoded(value, key=key, marks=marks)
+        Saving(cache, self.rule.name, key, marks).finish(stored, ttl, self.rule.stale_ms, transactions)
         return cast("Version", None)
+
+    def _with_stale_time(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
+        fresh_ms = self._cache.forms.expiry(ttl, None, 0) if self.rule.stale_ms else 0
+        return timedelta(milliseconds=fresh_ms + self.rule.stale_ms) if fresh_ms else ttl
+
+    def _calls(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[tuple[tuple[Any, ...], Any]]:
+        """The calls with one key each that this call stands for."""
+        return [(args, kwargs)]
 
     def _tags(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         return self.tags_of(self.args + args, kwargs) if self.tags_of else []
 
-    def _refreshed(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """The key of a `refresh`. Inside a transaction the result may not be stored, so the old one is invalidated."""
-        key, arguments = self.key(*args, **kwargs), (*args, *kwargs.values())
-        if any(each.is_dirty() for each in current(arguments)):
-            invalidate(self._cache, key, arguments)
-        return key
+    def _refreshing(self, args: tuple[Any, ...], kwargs: dict[str, Any], *, plain: bool) -> Call:
+        load = Load(self.key(*args, **kwargs), self._tags(args, kwargs))
+        return Call(self._loader, [load], functools.partial(self.__wrapped__, *args, **kwargs), plain=plain)
 
     def cache_info(self) -> CacheInfo:
         """Hits and misses of this function in this process; `currsize` counts its results that are here.
@@ -147,8 +173,8 @@ class Cached(functools.partial[Any], Generic[P, R]):
             size = sum(map(self.key_of.owns, self._cache.reader.keys_below(self.key_of.below)))
         except TypeError:
             size = len(self._cache.mapping)
-        hits = self._fill.hits + (self._native.hits if self._native is not None else 0)
-        return CacheInfo(hits, self._fill.misses, self._cache.mapping.maxsize, size)
+        hits = self._loader.hits + (self._native.hits if self._native is not None else 0)
+        return CacheInfo(hits, self._loader.misses, self._cache.mapping.maxsize, size)
 
     def cache_clear(self) -> None:
         """Delete every result of this function on every node: all keys that its `key=` can produce.
@@ -156,15 +182,22 @@ class Cached(functools.partial[Any], Generic[P, R]):
         A template is taken by its word: "user:{id}" also owns "user:1:cart". Raises TypeError for `key=function`.
         A result that another node is computing just now may be stored afterwards. `Namespace.clear` removes it, too.
         """
-        self._delete_all()
-        at_end(current(), self._cache, self._fill, self._delete_all)
-        self._fill.hits = self._fill.misses = 0
+        self._invalidate_where(self.key_of.below, self.key_of.owns)
+        self._loader.hits = self._loader.misses = 0
         if self._native is not None:
             self._native.hits = 0
 
-    def _delete_all(self) -> None:
-        known = self._fill.known_keys(self.key_of.below)
-        self._cache.mapping.delete_many([key for key in known if self.key_of.owns(key)])
+    def _invalidate_where(self, below: str, chosen: Callable[[Any], bool], *, keep_stale: bool = False) -> None:
+        """Invalidate the `chosen` keys that begin with `below`, now and when the caller's transactions end."""
+
+        def sweep() -> None:
+            remove(self._cache, list(filter(chosen, self._loader.known_keys(below))), keep_stale=keep_stale)
+
+        sweep()
+        transactions = current()
+        at_end(transactions, self._cache, sweep, sweep)
+        if transactions:  # until then, they read past all results of this function
+            at_end(transactions, self._cache, self._loader, bool)
 
     def __set_name__(self, owner: type, name: str) -> None:
         """A method. Its `__call__` would ask `mock.create_autospec` for `self`, too."""
@@ -201,16 +234,23 @@ class AsyncCached(Cached[P, Coroutine[Any, Any, T]]):
 
     async def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Run the function whatever is cached, and store what it returns."""
-        function = functools.partial(self.__wrapped__, *args, **kwargs)
-        return cast("T", await self._fill.arun(self._refreshed(args, kwargs), function, tags=self._tags(args, kwargs)))
+        call = self._refreshing(args, kwargs, plain=False)
+        await await_(call.steps(None))
+        return cast("T", call.result())
 
 
-def _caller(
-    cache: Loads, fill: Fill, key_of: KeyOf, tags_of: TagsOf | None, function: Callable[..., Any]
-) -> Callable[..., Any]:
-    """The cached `function` as it is called: gives the result in the cache, else that of the function."""
-    key_for = _remembered(key_of)
-    may_be_stale, in_transaction = fill.rule.stale_ms > 0, entered.get
+def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Callable[..., Any]) -> Callable[..., Any]:
+    """The cached `function` as it is called: gives the result in the cache, else that of the function.
+
+    Both forms spell out `Loader.is_hit`, because a call would make a hit a fifth slower.
+    """
+    key_for, cache, renews, in_transaction, in_run = (
+        _remembered(key_of),
+        loader.cache,
+        loader.renews,
+        entered.get,
+        inside.get,
+    )
 
     def call(*args: Any, **kwargs: Any) -> Any:
         try:
@@ -220,24 +260,13 @@ def _caller(
         if key is None:
             key = key_of(args, kwargs)
         value = cache.mapping.get(key, MISSING)
-        if value is MISSING or (may_be_stale and fill.is_stale(key)) or (in_transaction() and is_changing()):
+        if value is MISSING or (renews and loader.is_due(key)) or in_run() or (in_transaction() and is_changing()):
             tags = tags_of(args, kwargs) if tags_of else ()
-            if value is MISSING or fill.is_stale(key) or fill.is_changed(key, tags):
-                return fill.load(key, functools.partial(function, *args, **kwargs), value, tags)
-        fill.hits += 1
+            return loader.load(key, functools.partial(function, *args, **kwargs), value, tags)
+        loader.hits += 1
         return value
 
-    return call
-
-
-def _async_caller(
-    cache: Loads, fill: Fill, key_of: KeyOf, tags_of: TagsOf | None, function: Callable[..., Any]
-) -> Callable[..., Any]:
-    """As `_caller`, in trio or asyncio."""
-    key_for = _remembered(key_of)
-    may_be_stale, in_transaction = fill.rule.stale_ms > 0, entered.get
-
-    async def call(*args: Any, **kwargs: Any) -> Any:
+    async def acall(*args: Any, **kwargs: Any) -> Any:
         try:
             key = key_for(*args, **kwargs) if kwargs else key_for(*args)
         except TypeError:
@@ -245,33 +274,27 @@ def _async_caller(
         if key is None:
             key = key_of(args, kwargs)
         value = cache.mapping.get(key, MISSING)
-        if value is MISSING or (may_be_stale and fill.is_stale(key)) or (in_transaction() and is_changing()):
+        if value is MISSING or (renews and loader.is_due(key)) or in_run() or (in_transaction() and is_changing()):
             tags = tags_of(args, kwargs) if tags_of else ()
-            if value is MISSING or fill.is_stale(key) or fill.is_changed(key, tags):
-                return await fill.aload(key, functools.partial(function, *args, **kwargs), value, tags)
-        fill.hits += 1
+            return await loader.aload(key, functools.partial(function, *args, **kwargs), value, tags)
+        loader.hits += 1
         return value
 
-    return call
+    return functools.wraps(function)(acall if is_async(function) else call)
 
 
 def _native_caller(
-    call: Callable[..., Any],
-    cache: Loads,
-    fill: Fill,
-    key_of: KeyOf,
-    tags_of: TagsOf | None,
-    function: Callable[..., Any],
+    call: Callable[..., Any], loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Callable[..., Any]
 ) -> compiled.CachedCall | None:
     """`call`, with its usual hit in C. None without the extension, and if a hit needs more than a lookup."""
-    if extension is None or not key_of.by_arguments or fill.rule.stale_ms:
+    if extension is None or not key_of.by_arguments or loader.renews or is_async(function):
         return None
 
     def missed(key: tuple[Any, ...]) -> Any:
         args = key[1:]
-        return fill.load(key, functools.partial(function, *args), MISSING, tags_of(args, {}) if tags_of else ())
+        return loader.load(key, functools.partial(function, *args), MISSING, tags_of(args, {}) if tags_of else ())
 
-    native = compiled.CachedCall(call, missed, cache.mapping, MISSING, entered)
+    native = compiled.CachedCall(call, missed, loader.cache.mapping, MISSING, entered, inside)  # type: ignore[call-arg]
     key_of.tell_usual = native.use_keys
     return native
 
@@ -298,45 +321,67 @@ def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
     return functools.lru_cache(_MOST, typed=True)(key_for) if key_of.repeats else lambda *a, **kw: key_of(a, kw)
 
 
+class Options(NamedTuple):
+    """The arguments of `Node.cached` and `Node.cached_many`, which document them."""
+
+    ttl: Ttl
+    key: str | Callable[..., Hashable] | None
+    ignore: Collection[str]
+    cache_if: Callable[[Any], object] | None
+    negative_ttl: Seconds | None
+    stale_ttl: Seconds
+    stale_on: Errors
+    refresh_ahead: float | None
+    soft_timeout: Seconds | None
+    tags: Tags
+    single_flight: bool
+    version: int
+
+    @classmethod
+    def of(cls, arguments: Mapping[str, Any]) -> Options:
+        """The options among the `locals()` of a method."""
+        return cls(*[arguments[name] for name in cls._fields])
+
+    def rule(self, name: str) -> Rule:
+        """The rule of the function `name`. Raises `ConfigError`, the caller's fault, for options that cannot hold."""
+        check_times(ttl=self.ttl, negative_ttl=self.negative_ttl)
+        stale_ms, share = span_ms(self.stale_ttl, "stale_ttl"), self.refresh_ahead
+        if share is not None and not (issubclass(type(share), float) and 0 < share < 1):
+            raise ConfigError(f"refresh_ahead={share!r}: a share of the ttl between 0 and 1, such as 0.8")
+        if share is not None and self.ttl is None:
+            raise ConfigError(f"refresh_ahead={share!r} has no effect with ttl=None")
+        if self.soft_timeout is None:
+            soft_s = None if share is None else 0.0
+        elif stale_ms:
+            soft_s = span_ms(self.soft_timeout, "soft_timeout") / 1_000
+        else:
+            raise ConfigError(
+                f"soft_timeout={self.soft_timeout!r} has no effect without stale_ttl=, the time to serve an old result"
+            )
+        errors = checked_errors(self.stale_on, stale_ms)
+        return Rule(
+            name, self.ttl, stale_ms, self.negative_ttl, self.cache_if, self.single_flight, errors, share, soft_s
+        )
+
+
 def make_cached(
-    cache: Loads,
-    flights: Flights,
-    names: Names,
-    function: Callable[P, Any],
-    *,
-    ttl: Ttl,
-    key: str | Callable[..., Hashable] | None,
-    ignore: Collection[str],
-    cache_if: Callable[[Any], object] | None,
-    negative_ttl: Seconds | None,
-    stale_ttl: Seconds,
-    stale_on: Errors,
-    tags: Tags,
-    single_flight: bool,
-    version: int,
+    cache: Loads, flights: Flights, names: Names, function: Callable[P, Any], options: Options
 ) -> Cached[P, Any]:
     """The cached `function`, for `Node.cached`. Raises `ConfigError`, the caller's fault, for what cannot be cached."""
     check_function(function, "cached")
-    check_times(ttl=ttl, negative_ttl=negative_ttl)
-    key_of = key_maker(function, key, ignore, version, names)
-    register_result(function)
-    stale_ms = span_ms(stale_ttl, "stale_ttl")
-    rule = Rule(key_of.name, ttl, stale_ms, negative_ttl, cache_if, single_flight, checked_errors(stale_on, stale_ms))
-    tags_of = tag_maker(function, tags)
-    fill = Fill(cache, flights, rule)
-    cached: Cached[P, Any]
-    if inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__):
-        call, native = functools.wraps(function)(_async_caller(cache, fill, key_of, tags_of, function)), None
-        cached = AsyncCached(call)
-    else:
-        call = functools.wraps(function)(_caller(cache, fill, key_of, tags_of, function))
-        native = _native_caller(call, cache, fill, key_of, tags_of, function)
-        cached = Cached(native or call)
-    functools.update_wrapper(cached, function)
-    cached.__dict__["__call__"] = call  # Celery reads the parameters of a task here, which a partial lacks
-    cached.key_of, cached.tags_of, cached.rule = key_of, tags_of, rule
-    cached._cache, cached._fill, cached._call, cached._native = cache, fill, call, native  # noqa: SLF001 - it is being made here
+    key_of = key_maker(function, options.key, options.ignore, options.version, names)
+    loader, tags_of = Loader(cache, flights, options.rule(key_of.name)), tag_maker(function, options.tags)
+    call = _caller(loader, key_of, tags_of, function)
+    native = _native_caller(call, loader, key_of, tags_of, function)
+    cached: Cached[P, Any] = AsyncCached(call) if is_async(function) else Cached(native or call)
+    cached._stand_for(function, call, loader, key_of, tags_of)  # noqa: SLF001 - it is being made here
+    cached._native = native  # noqa: SLF001
     return cached
+
+
+def is_async(function: Callable[..., Any]) -> bool:
+    """Whether `function` is a coroutine function, or an object whose `__call__` is one."""
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 
 def check_times(**times: Ttl) -> None:

@@ -20,6 +20,7 @@ from crdtcache.loading.transactions import Transaction, finders
 __all__ = ["follow_django"]
 
 _NAME: Final = "_crdtcache_follower"
+_FAILED_IN_LIBPQ: Final = (3, 4)  # PQTRANS_INERROR, and PQTRANS_UNKNOWN of a lost connection
 
 
 def _in_transaction(connection: Any) -> bool:
@@ -33,9 +34,18 @@ class _OfConnection(Transaction):
     def __init__(self, connection: Any) -> None:
         super().__init__()
         self._connection = connection
+        #: Whether a statement has failed, and no savepoint was rolled back since.
+        self.has_failed = False
 
     def is_open(self) -> bool:
         return not self.ended and _in_transaction(self._connection)
+
+    def is_broken(self, error: BaseException) -> bool:
+        if not self.is_open():
+            return super().is_broken(error)
+        # The execute wrapper sees no failure of `COPY`, of a fetch, or of the driver's own cursors. psycopg knows them.
+        status = getattr(getattr(self._connection.connection, "info", None), "transaction_status", 0)
+        return self.has_failed or self._connection.needs_rollback or status in _FAILED_IN_LIBPQ
 
 
 class _Follower:
@@ -43,14 +53,14 @@ class _Follower:
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
-        self._transaction: Transaction | None = None
+        self._transaction: _OfConnection | None = None
         connection.execute_wrappers.insert(0, self)  # `with connection.execute_wrapper()` removes the last one
         connection.commit = self._ending(connection.commit, commits=True)
         connection.rollback = self._ending(connection.rollback, commits=False)
         if connection.in_atomic_block and (unseen := self.transaction()) is not None:
             unseen.wrote = True
 
-    def transaction(self) -> Transaction | None:
+    def transaction(self) -> _OfConnection | None:
         """The open transaction of the connection."""
         if not _in_transaction(self._connection):
             self.end(committed=False)
@@ -72,10 +82,13 @@ class _Follower:
             return execute(sql, *more)
         transaction.note(sql)
         try:
-            return execute(sql, *more)
-        except BaseException:
-            transaction.intact = False  # PostgreSQL answers a later COMMIT by rolling back, without an error
+            result = execute(sql, *more)
+        except BaseException:  # PostgreSQL answers a later COMMIT by rolling back, without an error
+            transaction.intact, transaction.has_failed = False, True
             raise
+        if transaction.has_failed and str(sql).startswith("ROLLBACK"):
+            transaction.has_failed = False
+        return result
 
     def _ending(self, method: Callable[[], None], *, commits: bool) -> Callable[[], None]:
         @functools.wraps(method)

@@ -37,11 +37,24 @@ from crdtcache.loading.names import Names, class_name, has_identity, identity, o
 from crdtcache.values.format import HALVES, encode
 from crdtcache.values.hints import signature
 
-__all__ = ["Call", "KeyOf", "Tags", "TagsOf", "by_name", "explicit_key", "key_maker", "listed", "tag_maker"]
+__all__ = [
+    "Call",
+    "KeyOf",
+    "Tags",
+    "TagsOf",
+    "Variants",
+    "by_name",
+    "explicit_key",
+    "flattened",
+    "key_maker",
+    "listed",
+    "tag_maker",
+]
 
 _PLAIN: Final = (str, int, float, bool, type(None), date, time, timedelta, Decimal, UUID, Enum)
 _LONGEST: Final = 200  # bytes of a tuple key; beyond it the arguments become one digest
 _MOST_OVERHEAD: Final = 9  # bytes of an item of such a key beside its characters
+_KEPT_OF_LONG: Final = 48  # characters of a long text that its shortened key certainly begins with
 _BIG: Final = 1 << 63
 _AS_THEY_ARE: Final = (str, bytes, int)
 _MARK: Final = "\x1f"  # ASCII's unit separator: begins what a template's key adds to the text of its fields
@@ -51,6 +64,8 @@ Call: TypeAlias = "tuple[tuple[Any, ...], Mapping[str, Any]]"
 """The arguments of a call, by position and by name."""
 Tags: TypeAlias = "Iterable[str] | Callable[..., Iterable[str]]"
 """`tags=` of a decorator: templates such as "team:{team_id}", or a function of the same arguments that returns tags."""
+Variants: TypeAlias = "tuple[str, Callable[[Any], bool]]"
+"""Some keys: with what they begin, as `KeyOf.below`, and a test. It passes each shortened key that may be one."""
 TagsOf: TypeAlias = "Callable[[tuple[Any, ...], Mapping[str, Any]], list[str]]"
 
 
@@ -105,6 +120,14 @@ class KeyOf:
 
     def owns(self, key: object) -> bool:
         """Whether `key` is one that this function's calls can have. Raises TypeError if that cannot be known."""
+        raise NotImplementedError
+
+    def depends_on(self, name: str) -> bool:
+        """Whether the key may depend on the parameter `name`."""
+        return name not in self.ignored
+
+    def variants(self, call: Call, free: Collection[str]) -> Variants:
+        """The keys of all calls that differ from `call` only in the parameters `free`. Only if `repeats`."""
         raise NotImplementedError
 
     def may_make(self, key: object) -> bool:
@@ -214,6 +237,20 @@ class _ByArguments(KeyOf):
     def owns(self, key: object) -> bool:
         return isinstance(key, tuple) and bool(key) and key[0] == self.first
 
+    def variants(self, call: Call, free: Collection[str]) -> Variants:
+        first, bound = self.first, self.bound(*call)
+        names = [name for name in bound if name not in self.ignored]
+        fixed = [(at, self._encoded(name, bound[name])) for at, name in enumerate(names, 1) if name not in free]
+
+        def is_variant(key: Any) -> bool:
+            if key.__class__ is not tuple or key[:1] != (first,):
+                return False
+            if len(key) == 2 and key[1].__class__ is tuple and key[1][:1] == (b"",):
+                return True
+            return len(key) == len(names) + 1 and all(key[at] == part for at, part in fixed)
+
+        return self.below, is_variant
+
 
 def _is_assigned(variable: CellType) -> bool:
     try:
@@ -277,7 +314,7 @@ class _ByTemplate(KeyOf):
                 self.begin += literal
             if field is None:
                 continue
-            if re.split(r"[.\[]", field, maxsplit=1)[0] not in self.names:
+            if _parameter_of(field) not in self.names:
                 raise ConfigError(
                     f"{self.given}: {{{field}}} is no parameter of {self.name} ({', '.join(self.names) or 'none'})"
                 )
@@ -315,13 +352,7 @@ class _ByTemplate(KeyOf):
         key, lengths, clear = self.begin, [], True
         last = len(self.fields) - 1
         for number, (field, spec, conversion) in enumerate(self.fields):
-            value, _ = _formatter.get_field(field, (), bound)
-            if not isinstance(value, _PLAIN):
-                raise TypeError(
-                    f"{self.given} of {self.name}: {{{field}}} is a {value.__class__.__name__}, whose text "
-                    f"may differ from run to run; use an attribute such as {{{field}.id}}, or give a function instead"
-                )
-            text = format(_formatter.convert_field(value, cast("Any", conversion)) if conversion else value, spec)
+            value, text = self._field(bound, field, spec, conversion)
             after = self.after[number]
             key += text + after
             lengths.append("-" if value is None else str(len(text)))
@@ -329,6 +360,38 @@ class _ByTemplate(KeyOf):
             ends = number == last or (text + after).index(after) == len(text)
             clear = clear and ends and value is not None and _MARK not in text
         return (key if clear or self.of_tag else f"{key}{_MARK}{','.join(lengths)}") + self.suffix
+
+    def _field(self, bound: Mapping[str, Any], field: str, spec: str, conversion: Any) -> tuple[object, str]:
+        """The value of a field, and its text."""
+        value, _ = _formatter.get_field(field, (), bound)
+        if not isinstance(value, _PLAIN):
+            raise TypeError(
+                f"{self.given} of {self.name}: {{{field}}} is a {value.__class__.__name__}, whose text "
+                f"may differ from run to run; use an attribute such as {{{field}.id}}, or give a function instead"
+            )
+        return value, format(_formatter.convert_field(value, conversion) if conversion else value, spec)
+
+    def depends_on(self, name: str) -> bool:
+        return any(_parameter_of(field) == name for field, _, _ in self.fields)
+
+    def variants(self, call: Call, free: Collection[str]) -> Variants:
+        bound, pieces = self.bound(*call), [self.begin]  # the known text between the free fields
+        for field, after in zip(self.fields, self.after, strict=True):
+            if _parameter_of(field[0]) in free:
+                pieces.append(after)
+            else:
+                pieces[-1] += self._field(bound, *field)[1] + after
+        below = pieces[0][:_KEPT_OF_LONG]
+
+        def is_variant(key: Any) -> bool:
+            if not (isinstance(key, str) and key.startswith(below) and self.owns(key)):
+                return False
+            # The last piece must end the key, or the id 1 would stand for 10 too.
+            text = key.removesuffix(self.suffix).rpartition(_MARK)[0] or key.removesuffix(self.suffix)
+            fits = text.startswith(pieces[0]) and text.endswith(pieces[-1]) and all(each in text for each in pieces)
+            return fits or SHORT_TEXT.search(key) is not None
+
+        return below, is_variant
 
     @property
     def first(self) -> str:
@@ -348,6 +411,10 @@ class _ByTemplate(KeyOf):
             return True
         text = "".join(literals)
         return bool(text) and all(str(key).count(each) == text.count(each) for each in re.findall(r"\W", text))
+
+
+def _parameter_of(field: str) -> str:
+    return re.split(r"[.\[]", field, maxsplit=1)[0]
 
 
 class _ByFunction(KeyOf):
@@ -429,6 +496,12 @@ def listed(tags: Iterable[str]) -> list[str]:
     if isinstance(tags, str | bytes) or not isinstance(tags, Iterable):
         raise ConfigError(f"tags={tags!r}: a list is needed, such as ['team:7']")
     return list(tags)
+
+
+def flattened(given: Iterable[Any]) -> list[str]:
+    """The tags among the arguments of a call. Each argument is a tag, or several."""
+    lists = [each if isinstance(each, Iterable) and not isinstance(each, str | bytes) else [each] for each in given]
+    return [tag for each in lists for tag in each]
 
 
 def by_name(key_of: KeyOf, bound: Mapping[str, Any]) -> Call:

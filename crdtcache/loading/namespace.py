@@ -36,7 +36,8 @@ from crdtcache.cache.views import Items, Values
 from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds
 from crdtcache.core.entry import Version, key_bytes
 from crdtcache.errors import ConfigError
-from crdtcache.loading.results import Fill, Rule, awaited, plainly, source
+from crdtcache.loading.loader import Loader
+from crdtcache.loading.results import Rule, awaited, plainly, source
 from crdtcache.loading.single_flight import Flights
 from crdtcache.process.loops import refuse_loop, sleeper
 from crdtcache.values.subclasses import plain_key
@@ -60,7 +61,7 @@ class Namespace(MutableMapping[K, V]):
     (['42'], ['user:42'])
     """
 
-    __slots__ = ("_cache", "_fill", "_loader", "_next_popped", "_prefix", "_ttl", "name")
+    __slots__ = ("_cache", "_loader", "_loading", "_next_popped", "_prefix", "_ttl", "name")
 
     def __init__(
         self,
@@ -80,7 +81,7 @@ class Namespace(MutableMapping[K, V]):
         self._prefix = f"{name}:"
         self._ttl = ttl
         self._loader = loader
-        self._fill = Fill(cache, flights, rule)
+        self._loading = Loader(cache, flights, rule)
         self._next_popped: Iterator[K] = iter(())
 
     def key(self, key: K) -> Any:
@@ -210,7 +211,7 @@ class Namespace(MutableMapping[K, V]):
 
     async def aclear(self) -> None:
         """As `clear`, in trio or asyncio: other tasks run in between."""
-        keys = [key for key, _ in self._own(self._fill.known_keys(below=self._prefix))]
+        keys = [key for key, _ in self._own(self._loading.known_keys(below=self._prefix))]
         for start in range(0, len(keys), _STEP):
             self._cache.mapping.delete_many(keys[start : start + _STEP])
             wake, asleep = sleeper()
@@ -250,13 +251,13 @@ class Namespace(MutableMapping[K, V]):
     def get_or_set(self, key: K, default_or_factory: V | Callable[[], V] | Missing = MISSING) -> V:
         """As `Node.get_or_set`, with the namespace's `ttl`; left out, it is the namespace's `loader`."""
         refuse_loop("get_or_set()", "await namespace.aget_or_set(...)")
-        return cast("V", self._fill.get(self.key(key), plainly(self._source(key, default_or_factory))))
+        return cast("V", self._loading.get(self.key(key), plainly(self._source(key, default_or_factory))))
 
     async def aget_or_set(
         self, key: K, default_or_factory: V | Callable[[], V | Awaitable[V]] | Missing = MISSING
     ) -> V:
         """As `get_or_set`, in trio or asyncio; the function may be async."""
-        return cast("V", await self._fill.aget(self.key(key), awaited(self._source(key, default_or_factory))))
+        return cast("V", await self._loading.aget(self.key(key), awaited(self._source(key, default_or_factory))))
 
     def _source(self, key: K, default_or_factory: object) -> Callable[[], object]:
         return source(default_or_factory, self._loader, key)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import weakref
 from collections.abc import Hashable, Iterator
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from crdtcache.config.units import Default
 from crdtcache.loading.cached import Cached
@@ -17,6 +17,8 @@ from crdtcache.loading.keys import Call, KeyOf, by_name
 from crdtcache.loading.results import Rule
 
 __all__ = ["Readers", "Terms"]
+
+C = TypeVar("C", bound=Cached[Any, Any])
 
 _MOST_NAMESPACES = 1_000
 
@@ -35,14 +37,15 @@ class Readers:
         self._functions: dict[int, weakref.ref[Cached[Any, Any]]] = {}
         self._namespaces: dict[str, Rule] = {}
 
-    def add(self, function: Cached[Any, Any]) -> None:
-        """Note a cached function."""
+    def add(self, function: C) -> C:
+        """Note a cached function, and return it."""
         number = id(function)
         self._functions[number] = weakref.ref(function, lambda _: self._functions.pop(number, None))
+        return function
 
     def add_namespace(self, name: str, rule: Rule) -> None:
-        """Note a namespace, if it has a time to live of its own."""
-        if not isinstance(rule.ttl, Default) and len(self._namespaces) < _MOST_NAMESPACES:
+        """Note a namespace, if it has a time to live or a stale time of its own."""
+        if (rule.stale_ms or not isinstance(rule.ttl, Default)) and len(self._namespaces) < _MOST_NAMESPACES:
             self._namespaces[name] = rule
 
     def of(self, key: Hashable, writer: KeyOf, call: Call) -> list[Terms]:

@@ -33,10 +33,10 @@ class Saving:
             functools.partial(self._store, stored, ttl, stale_ms),
             functools.partial(cache.mapping.delete, key),
         )
+        at_end(transactions, cache, key, delete, store if cache.latest(key) < self._as_of else None)
         if not transactions:
             store()
             return
-        at_end(transactions, cache, key, delete, store if cache.latest(key) < self._as_of else None)
         try:
             delete()
         finally:  # the transaction holds the lock of the row, so the next writer of the key begins after this time

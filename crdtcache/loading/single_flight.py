@@ -4,17 +4,17 @@ The first caller that misses a key leads: it runs the function. Callers that mis
 given a copy of the leader's value or exception. A caller that comes after the key was changed does not wait for a
 load that began before: it leads a new one. If the leader is cancelled, one of the waiting callers leads next.
 
-A caller inside a flight must not wait for a flight that waits for its own. `contextvars` tell which flights a caller
-is inside: those of its own calls, of its task's parent, and of the caller of its worker thread. Every wait is an edge
-from these flights to the one that is waited for. A wait that would close a circle is not begun, and the caller runs
-the function itself. So recursion ends, and so do two loads that need each other; it costs one extra run.
+A caller inside a flight must not wait for a flight that waits for its own. `steps.inside` tells which flights a
+caller is inside: those of its own calls, of its task's parent, and of the caller of its worker thread. Every wait is an
+edge from these flights to the one that is waited for. A wait that would close a circle is not begun, and the caller
+runs the function itself. So recursion ends, and so do two loads that need each other; it costs one extra run.
 
 Decision: a flight stores no future of any event loop, only functions that wake a waiter from any thread. So threads
 and several loops may wait for one leader. The refused alternative, a lock per key, deadlocks when the function calls
 itself, and cannot hand over if its owner is cancelled.
 
 A signal handler may raise in the middle of a call, as the time limits of Celery do. So a flight also ends if its leader
-is gone without a word: it has a `Leader`, to which only the call that leads refers.
+is gone without a word: it refers weakly to an object that only the leading call keeps alive.
 
 This module cannot see every circle. A waiting thread may hold a lock that the leader's function needs. Or the function
 joins a bare `threading.Thread`, which inherits no context and wants the same key. Or its database never answers. So a
@@ -28,107 +28,59 @@ from __future__ import annotations
 import contextlib
 import threading
 import weakref
-from collections.abc import Callable, Hashable, Iterator
-from contextvars import ContextVar
-from enum import Enum
+from collections.abc import Callable, Generator, Hashable, Iterator
+from math import inf
 from types import TracebackType
 from typing import Any, Final
 
-from crdtcache.config.units import MISSING
+from crdtcache.loading.background import Background
+from crdtcache.loading.steps import running
 from crdtcache.process.loops import event_loop, sleeper
 from crdtcache.process.wait import now
+from crdtcache.values.tagged import Marks
 
-__all__ = ["PATIENCE_S", "Flight", "Flights"]
+__all__ = ["PATIENCE_S", "Flight", "Flights", "Joining"]
 
 PATIENCE_S = 5.0  # after which the first of the waiting callers is released
 
-_inside: ContextVar[tuple[Flight, ...]] = ContextVar("crdtcache_flights", default=())
 # One for the process: circles may run through the functions of several nodes. Held for a few steps only.
 _lock = threading.RLock()  # as a fork enters it once per node
-
-
-class _Join(Enum):
-    """Whether a caller waits, and if not, the reason."""
-
-    WAITING = 0
-    ENDED = 1
-    CIRCLE = 2
-
 
 _OWN_BYTES: Final = type("", (Exception,), {}).__basicsize__ - Exception.__basicsize__
 """How much larger than its base an exception of a class written in Python is, for its weak references."""
 
 
-class Leader:
-    """The call that leads a flight refers to this object. So it is gone as soon as the call is."""
-
-    __slots__ = ("__weakref__",)
-
-
 class Flight:
-    """One run of a function for one key.
+    """One load of one key. Most flights have no waiter, so their fields begin as those of the class."""
 
-    `seen`: the version of the key when the run began. `thread`: the leader's if it is a plain call, which cannot move.
-    `shared`: False if the value cannot be copied. Then every waiter runs the function itself, all at once.
-    """
+    ended = False
+    #: False if the value cannot be copied. Then every waiter runs the function itself, all at once.
+    shared = True
+    #: The time of the load, once the function runs. A caller that knows of a later change of the key does not join.
+    as_of: float = inf
+    #: The marks of the key's tags at that time.
+    marks: Marks | None = None
+    #: The marks that the run has learned, once it has ended.
+    learned: Marks = ()
+    #: Gives each waiter a copy of the value, if the flight has ended with one.
+    read: Callable[[], object] | None = None
+    leader: weakref.ref[object] | None = None
+    waits_for: tuple[Flight, ...] = ()
+    wakers: tuple[Callable[[], None], ...] = ()
+    _error: Exception | None = None
+    _stack: TracebackType | None = None  # the leader's, without that of its callers
 
-    __slots__ = (
-        "_error",
-        "_read",
-        "_stack",
-        "_wakers",
-        "began_s",
-        "ended",
-        "leader",
-        "releases_at",
-        "seen",
-        "shared",
-        "thread",
-        "waits_for",
-    )
-
-    def __init__(self, seen: object, thread: int | None) -> None:
-        self.seen = seen
+    def __init__(self, thread: int | None) -> None:
+        #: The leader's thread if it is a plain call, which cannot move.
         self.thread = thread
-        self.ended = False
-        self.shared = True
-        self._read: Callable[[], object] | None = None
-        self._error: Exception | None = None
-        self._stack: TracebackType | None = None  # the leader's, without that of its callers
-        self._wakers: list[Callable[[], None]] = []
-        self.waits_for: list[Flight] = []
         self.began_s = now()
         self.releases_at = self.began_s + PATIENCE_S
-        self.leader: weakref.ref[Leader] | None = None
 
-    def land(self, read: Callable[[], object]) -> None:
-        """The leader, or a caller that waits no longer, has a value: `read` gives every waiter a copy of its own."""
-        self._read = read
-        self.end(None)
+    def error(self) -> Exception | None:
+        """A copy of the leader's exception, if it has raised one."""
+        return copy_of(self._error).with_traceback(self._stack) if self._error is not None else None
 
-    def outcome(self) -> object:
-        """A copy of the value, the leader's exception raised, or MISSING if there is neither for others."""
-        if self._read is not None:
-            return self._read()
-        if self._error is not None:
-            raise copy_of(self._error).with_traceback(self._stack)
-        return MISSING
-
-    def wait(self) -> bool:
-        """Block this thread until the flight has ended; False if that might be for ever, mostly at once."""
-        if self.thread == threading.get_ident() or event_loop() is not None:
-            # The leader is further up on this very stack; or it may need the loop that would stand still here.
-            return False
-        landed = threading.Event()
-        with self._waiting(landed.set) as joined:
-            if joined is _Join.WAITING:
-                # The leader may have been interrupted while it woke the callers.
-                while not (self.ended or landed.wait(max(0.0, self.releases_at - now()))):
-                    if self._releases():
-                        return False
-        return joined is not _Join.CIRCLE
-
-    def _releases(self) -> bool:
+    def releases(self) -> bool:
         """Whether the caller is the one that need not wait any longer."""
         with _lock:
             at = now()
@@ -137,38 +89,25 @@ class Flight:
             self.releases_at = at + (at - self.began_s)
             return True
 
-    async def await_(self) -> bool:
-        """As `wait`, in trio or asyncio."""
-        wake, asleep = sleeper()
-        with self._waiting(wake) as joined:
-            while joined is _Join.WAITING and not self.ended:
-                await asleep(max(0.0, self.releases_at - now()))
-                if self._releases():
-                    return False
-        return joined is not _Join.CIRCLE
-
     @contextlib.contextmanager
-    def _waiting(self, wake: Callable[[], None]) -> Iterator[_Join]:
-        inside = [flight for flight in _inside.get() if not flight.ended]
+    def waiting(self, wake: Callable[[], None]) -> Iterator[bool]:
+        """Around a wait. Gives False if the flight has ended, or if the wait would close a circle."""
+        inside = [flight for run in running() for flight in run.flights if not flight.ended]
         with _lock:
-            if self.ended:
-                joined = _Join.ENDED
-            elif self._needs(inside):
-                joined = _Join.CIRCLE
-            else:
-                joined = _Join.WAITING
-                self._wakers.append(wake)
+            waits = not (self.ended or self._needs(inside))
+            if waits:
+                self.wakers += (wake,)
                 for flight in inside:
-                    flight.waits_for.append(self)
+                    flight.waits_for += (self,)
         try:
-            yield joined
+            yield waits
         finally:
-            if joined is _Join.WAITING:
+            if waits:
                 with _lock:
                     for flight in inside:
-                        flight.waits_for.remove(self)
-                    if wake in self._wakers:
-                        self._wakers.remove(wake)
+                        at = flight.waits_for.index(self)
+                        flight.waits_for = flight.waits_for[:at] + flight.waits_for[at + 1 :]
+                    self.wakers = tuple(each for each in self.wakers if each is not wake)
 
     def _needs(self, flights: list[Flight]) -> bool:
         """Whether this flight is one of `flights` or waits, over any number of others, for one of them."""
@@ -183,15 +122,46 @@ class Flight:
                 ahead.extend(flight.waits_for)
         return False
 
-    def end(self, error: Exception | None) -> None:
-        """The leader is through, or has given up: wake every waiter, in whatever thread and loop."""
+    def end(self, error: Exception | None = None) -> None:
+        """The load is through, or has given up: wake every waiter, in whatever thread and loop."""
         with _lock:
-            self.ended, self.leader = True, None
             if error is not None:
                 self._error, self._stack = error, error.__traceback__
-            wakers, self._wakers = self._wakers, []
+            self.ended, self.leader = True, None
+            wakers, self.wakers = self.wakers, ()
         for wake in wakers:
             wake()
+
+
+class Joining:
+    """The step that waits for `flight`, at most `most_s`. If it has not ended then, the caller must go on alone."""
+
+    def __init__(self, flight: Flight, most_s: float = inf) -> None:
+        self._flight = flight
+        self._until_s = now() + most_s
+
+    def block(self) -> None:
+        """Wait in this thread."""
+        if self._flight.thread == threading.get_ident() or event_loop() is not None:
+            return  # the leader is further up on this very stack; or it may need the loop that would stand still here
+        landed = threading.Event()
+        with contextlib.closing(self._pauses(landed.set)) as pauses:
+            for pause_s in pauses:
+                landed.wait(pause_s)
+
+    async def await_(self) -> None:
+        """Wait in trio or asyncio."""
+        wake, asleep = sleeper()
+        with contextlib.closing(self._pauses(wake)) as pauses:
+            for pause_s in pauses:
+                await asleep(pause_s)
+
+    def _pauses(self, wake: Callable[[], None]) -> Generator[float, None, None]:
+        """The leader may be interrupted while it wakes the callers, so no pause is endless."""
+        flight = self._flight
+        with flight.waiting(wake) as waits:
+            while waits and not (flight.ended or now() >= self._until_s or flight.releases()):
+                yield max(0.0, min(flight.releases_at, self._until_s) - now())
 
 
 def copy_of(error: Exception) -> Exception:
@@ -222,72 +192,51 @@ def copy_of(error: Exception) -> Exception:
 
 
 class Flights:
-    """The flights of one node, by key. `still` is what a fork enters: no flight is half changed then."""
+    """The loads of one node that are under way. `still` is what a fork enters: no flight is half changed then."""
 
     still = _lock
 
-    __slots__ = ("_by_key",)
+    #: Whether this call comes from a signal handler or finalizer that has interrupted a change of the flights.
+    interrupts: Final[Callable[[], bool]] = _lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001
+
+    __slots__ = ("_by_key", "background")
 
     def __init__(self) -> None:
         self._by_key: dict[Hashable, Flight] = {}
+        self.background = Background()
 
     def renew(self) -> None:
         """In a forked child: the leaders of these flights exist in the parent only."""
         self._by_key.clear()
+        self.background.renew()
 
     def keys(self) -> list[Hashable]:
         """The keys that are being loaded just now."""
         with _lock:
             return list(self._by_key)
 
-    def board(self, key: Hashable, seen: object, *, plain: bool) -> tuple[Flight, Leader | None]:
-        """The flight of `key`. If the caller leads it, also a `Leader` to keep while it does; then `lead` must follow.
+    def find(self, key: Hashable) -> Flight | None:
+        """The latest flight of `key`, unless it has ended."""
+        flight = self._by_key.get(key)
+        return None if flight is None or flight.ended else flight
 
-        `seen`: the version of the key now; a flight that began at another one is not joined. `plain`: no coroutine.
+    def lead(self, key: Hashable, leader: object, outdated: Flight | None, *, plain: bool) -> Flight | None:
+        """Begin a flight, which lasts until `end` or until `leader` is gone. `plain`: the leader is no coroutine.
+
+        Returns None if `key` has a flight already, other than the `outdated` one.
         """
+        led = Flight(threading.get_ident() if plain else None)
         with _lock:
             flight = self._by_key.get(key)
-            if flight is not None and flight.seen == seen and not flight.ended:
-                return flight, None
-            led, leader = Flight(seen, threading.get_ident() if plain else None), Leader()
-            led.leader = weakref.ref(leader, lambda _: self._end(key, led, None))
+            if flight is not None and flight is not outdated and not flight.ended:
+                return None
+            led.leader = weakref.ref(leader, lambda _: self.end(key, led))
             self._by_key[key] = led
-            return led, leader
+        return led
 
-    def _end(self, key: Hashable, flight: Flight, error: Exception | None) -> None:
+    def end(self, key: Hashable, flight: Flight, error: Exception | None = None) -> None:
+        """End `flight`. Its waiters are given `error`, unless it has a value."""
         with _lock:
             if self._by_key.get(key) is flight:
                 del self._by_key[key]
         flight.end(error)
-
-    @staticmethod
-    def interrupts() -> bool:
-        """Whether this call comes from a signal handler or finalizer that has interrupted a change of the flights."""
-        return _lock._is_owned()  # type: ignore[attr-defined,no-any-return]  # noqa: SLF001
-
-    @staticmethod
-    def is_nested() -> bool:
-        """Whether the flight that the caller leads is inside another one."""
-        return len(_inside.get()) > 1
-
-    @contextlib.contextmanager
-    def lead(self, key: Hashable, flight: Flight, last: Callable[[Hashable], object]) -> Iterator[None]:
-        """The body is the flight. Waiters are given the exception that it raises, unless it was cancelled.
-
-        `last` is called with the key after the body, however that ends.
-        """
-        around = [each for each in _inside.get() if not each.ended]  # a task may outlive the flight that began it
-        token = _inside.set((*around, flight))
-        error: Exception | None = None
-        try:
-            try:
-                yield
-            finally:
-                last(key)
-        except Exception as failure:
-            error = failure
-            raise
-        finally:
-            with contextlib.suppress(ValueError):  # a coroutine that was dropped ends in another context
-                _inside.reset(token)
-            self._end(key, flight, error)

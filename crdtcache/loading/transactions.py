@@ -9,30 +9,41 @@
 Decision: a transaction that has only read uses the cache as usual. With Django's `ATOMIC_REQUESTS` or a session for
 each request, all code runs inside a transaction, and a rule that kept all loads out would switch the cache off.
 
-The transactions of a caller are in a context variable, so its tasks and its `sync_to_async` calls share them.
+The transactions of a caller are in a context variable, so its tasks and its `sync_to_async` calls share them. A worker
+thread of anyio gets only a copy of its task's context, so the transactions that it enters are also noted for that task.
+FastAPI runs each plain `def` dependency in such a thread.
 """
 
 from __future__ import annotations
 
+import functools
+import itertools
 import logging
 import re
-from collections.abc import Callable, Hashable, Iterable, Iterator
-from contextlib import contextmanager
+import sys
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable, Hashable, Iterable
+from contextlib import suppress
 from contextvars import ContextVar
-from typing import Final
+from typing import Any, Final
 
+from crdtcache.process.loops import event_loop
 from crdtcache.process.wait import now
 
 __all__ = [
     "Transaction",
     "at_end",
     "current",
-    "deferred",
     "entered",
     "finders",
     "has_changed",
     "is_changing",
+    "owner",
     "still_open",
+    "unseen",
+    "worker_of",
 ]
 
 log = logging.getLogger("crdtcache")
@@ -45,22 +56,24 @@ entered: Final[ContextVar[tuple[Transaction, ...]]] = ContextVar("crdtcache_tran
 finders: Final[list[Callable[[Iterable[object]], None]]] = []
 """Each calls `enter` of the caller's transactions that have not run a statement. It gets the arguments of the call."""
 
+_of_task: Final[weakref.WeakKeyDictionary[object, tuple[Transaction, ...]]] = weakref.WeakKeyDictionary()
+
 _FIRST_WORD: Final = re.compile(r"(?:[\s(]|--[^\n]*\n|/\*.*?\*/)*+(\w+)", re.DOTALL)
 _READING: Final = frozenset({"SELECT", "SHOW", "SET", "BEGIN", "SAVEPOINT", "RELEASE", "ROLLBACK", "PRAGMA", "VALUES"})
 _WRITING: Final = re.compile(r"\b(?:INSERT|(?<!FOR )(?<!KEY )UPDATE|DELETE|MERGE)\b", re.IGNORECASE)
 
 
 class Transaction:
-    """One transaction, and the changes of caches that wait for its end.
-
-    `wrote`: it has changed the database. `intact`: no part of it has failed or was rolled back to a savepoint.
-    `began_s`: when it ran its first statement.
-    """
+    """One transaction, and the changes of caches that wait for its end."""
 
     def __init__(self, *, wrote: bool = False) -> None:
+        #: Whether it has changed the database.
         self.wrote = wrote
+        #: Whether no part of it has failed or was rolled back to a savepoint.
         self.intact = True
         self.ended = False
+        self.was_rolled_back = False
+        #: When it ran its first statement.
         self.began_s: float | None = None
         # (cache, key) -> the invalidation, and the write that takes its place after a commit
         self.changes: dict[tuple[object, Hashable], tuple[Action, Action | None]] = {}
@@ -73,10 +86,19 @@ class Transaction:
         """Whether it may see rows that others do not see."""
         return self.wrote or bool(self.changes)
 
+    def is_broken(self, error: BaseException) -> bool:  # noqa: ARG002
+        """Whether it cannot commit its writes any more, after a function that ran inside it has raised `error`."""
+        return self.was_rolled_back and self.wrote
+
     def enter(self) -> None:
         """Note that the caller works in this transaction."""
         if self not in entered.get():
             entered.set((*still_open(), self))
+            if (task := worker_of()) is not None:
+                _of_task[task] = (
+                    *(each for each in _of_task.get(task, ()) if each.is_open() and each is not self),
+                    self,
+                )
 
     def note(self, statement: object) -> None:
         """Note a statement that is about to run. One that is not known to only read counts as a write."""
@@ -94,13 +116,35 @@ class Transaction:
 
     def end(self, *, committed: bool) -> None:
         """Make the changes that have waited. Never raises: the caller would take its commit for failed."""
-        self.ended = True
+        self.ended, self.was_rolled_back = True, not committed
         changes, self.changes = self.changes, {}
         for invalidate, write in list(changes.values()):
             try:
                 (write if write is not None and committed and self.intact else invalidate)()
             except Exception:
                 log.exception("a change of the cache at the end of a transaction failed")
+
+
+def worker_of() -> object | None:
+    """The task of asyncio for which this thread works through anyio, or None. anyio has no public way to ask that."""
+    own = getattr(sys.modules.get("anyio._core._eventloop"), "threadlocals", None)
+    scope = getattr(own, "current_cancel_scope", None)
+    if scope is None:
+        return None
+    # The scope is the one around the task's wait for this thread. It may be that of a task group, with other tasks.
+    tasks = {getattr(each, "_host_task", None) for each in list(getattr(scope, "_child_scopes", ())) or [scope]}
+    return tasks.pop() if len(tasks) == 1 else None
+
+
+def owner() -> object:
+    """The task that the caller runs in or works for; else its thread."""
+    loop = event_loop()
+    if loop == "asyncio":
+        return sys.modules["asyncio"].current_task() or threading.current_thread()
+    if loop == "trio":
+        with suppress(RuntimeError):  # a callback outside of all tasks
+            return sys.modules["trio"].lowlevel.current_task()
+    return worker_of() or threading.current_thread()
 
 
 def still_open() -> tuple[Transaction, ...]:
@@ -118,6 +162,10 @@ def current(arguments: Iterable[object] = ()) -> tuple[Transaction, ...]:
     """The open transactions of the caller. `arguments`: those of its call, which may name a session."""
     for find in finders:
         find(arguments)
+    if _of_task:
+        for each in _of_task.get(owner(), ()):
+            if each.is_open():
+                each.enter()
     return still_open()
 
 
@@ -128,6 +176,8 @@ def at_end(
 
     If several have written, nothing says which of them holds the row. Then `write` is never called.
     """
+    if not transactions:
+        unseen.note(invalidate)
     if write is not None:
         transactions = tuple(each for each in transactions if each.is_dirty()) or transactions
     for each in transactions:
@@ -148,21 +198,42 @@ def has_changed(cache: object, keys: Iterable[Hashable]) -> bool:
     return bool(changing) and any((cache, key) in each.changes for key in keys for each in changing)
 
 
-class _Block(Transaction):
-    """A `with cache.deferred()`. Its statements are not seen, so it counts as having written."""
+class _Unseen:
+    """The changes made outside of all transactions while a `deferred` block is open, which they may belong to."""
+
+    def __init__(self) -> None:
+        #: Each open block, with the number of the first change after its beginning.
+        self.blocks: dict[Transaction, int] = {}
+        self._numbers = itertools.count()
+        self._trimming = threading.Lock()
+        self._removals: deque[tuple[int, Action]] = deque(maxlen=65_536)  # a block may never end
+
+    def watch(self, block: Transaction) -> None:
+        """Note the changes until `end`."""
+        self.blocks[block] = next(self._numbers)
+
+    def note(self, remove: Callable[..., object], *arguments: Any) -> None:
+        """Note a change that `remove` takes back."""
+        if self.blocks:
+            self._removals.append((next(self._numbers), functools.partial(remove, *arguments)))
+
+    def end(self, block: Transaction, *, removes: bool) -> bool:
+        """If `removes`, take back the changes since the beginning of `block`. Returns whether there were any."""
+        due = [remove for number, remove in self._removals.copy() if number > self.blocks[block]] if removes else []
+        del self.blocks[block]
+        oldest = min([next(self._numbers), *self.blocks.copy().values()])
+        if self._trimming.acquire(blocking=False):
+            try:
+                while self._removals and self._removals[0][0] < oldest:
+                    self._removals.popleft()
+            finally:
+                self._trimming.release()
+        for remove in due:
+            try:
+                remove()
+            except Exception:
+                log.exception("a change of the cache at the end of a transaction failed")
+        return bool(due)
 
 
-@contextmanager
-def deferred() -> Iterator[None]:
-    """The block is a transaction that commits unless it raises. A block inside another one is part of that."""
-    outer = next((each for each in still_open() if isinstance(each, _Block)), None)
-    block = outer or _Block(wrote=True)
-    block.enter()
-    try:
-        yield
-    except BaseException:
-        block.intact = False
-        raise
-    finally:
-        if outer is None:
-            block.end(committed=True)
+unseen: Final = _Unseen()

@@ -17,7 +17,8 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping
+import warnings
+from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple, TypeAlias
 
@@ -26,9 +27,9 @@ from crdtcache.config.units import DEFAULT, Default, Seconds, milliseconds
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.cached import Cached, check_function
 from crdtcache.loading.django_transactions import follow_django
-from crdtcache.loading.keys import Call, KeyOf, Tags, TagsOf, explicit_key, tag_maker
+from crdtcache.loading.keys import Call, KeyOf, Tags, TagsOf, Variants, explicit_key, tag_maker
 from crdtcache.loading.readers import Readers, Terms
-from crdtcache.loading.results import Rule, forgiven, invalidate
+from crdtcache.loading.results import Rule, forgiven, invalidate, remove
 from crdtcache.loading.saving import Saving
 from crdtcache.loading.transactions import at_end, current
 from crdtcache.values.hints import signature
@@ -122,14 +123,15 @@ def _begin_at(
     call: Call,
 ) -> _Begun:
     """Begin the save of the key `at`. `tags_of` and `ttl` are those of the writer, which go before its readers'."""
-    found = readers.of(at, key_of, call) or [_as_replaced(cache, at)]
+    replaced = _as_replaced(cache, at)  # it also has the tags that its function learned while it ran
+    found = readers.of(at, key_of, call) or [replaced]
     if tags_of is not None:
         marks = cache.writer.marks(tags_of(*call))
     elif any(each.tags is None for each in found):
         marks = None  # without the tags of its reader, the value would outlive their invalidation
     else:
-        marks = cache.writer.marks([tag for each in found for tag in each.tags or ()])
-    rules = [each.rule for each in found] if ttl is DEFAULT else [Rule(key_of.name, ttl)]
+        marks = cache.writer.marks([tag for each in (*found, replaced) for tag in each.tags or ()])
+    rules = [each.rule if ttl is DEFAULT else Rule(key_of.name, ttl, each.rule.stale_ms) for each in found]
     return _Begun(Saving(cache, key_of.name, at, marks), rules)
 
 
@@ -195,44 +197,53 @@ def _in_doubt(cache: Loads, begun: _Begun | None, call: Call) -> Iterator[None]:
         raise
 
 
-def invalidate_tags(cache: Loads, tags: list[str], arguments: tuple[object, ...] = ()) -> None:
+def invalidate_tags(cache: Loads, tags: list[str], *, keep_stale: bool = False) -> None:
     """Invalidate `tags` now, and again when the caller's transactions end."""
-    transactions = current(arguments)
-    for tag in tags if transactions else ():
-        at_end(transactions, cache, cache.forms.tag_keys([tag])[0], functools.partial(cache.writer.renew_tags, [tag]))
-    cache.writer.renew_tags(tags)
+    transactions = current()
+    for tag in tags:
+        again = functools.partial(cache.invalidate_tags, [tag], keep_stale=keep_stale)
+        at_end(transactions, cache, cache.forms.tag_keys([tag])[0], again)
+    cache.invalidate_tags(tags, keep_stale=keep_stale)
 
 
 class _Gone(NamedTuple):
-    """The keys and tags of a call of a function that invalidates, and its arguments."""
+    """What a call of a function that invalidates removes."""
 
     keys: list[Hashable]
+    #: Cached functions, each with its keys that differ only in parameters which the call does not have.
+    variants: list[tuple[Cached[Any, Any], Variants]]
     tags: list[str]
+    #: The arguments of the call, which may name its transaction.
     arguments: tuple[object, ...]
 
 
-def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags: Tags) -> Any:
+def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags: Tags, *, keep_stale: bool) -> Any:
     """The decorated `function`, for `Node.invalidates`."""
     check_function(function, "invalidates")
-    keys_of, tags_of = [_aimed(function, target) for target in targets], tag_maker(function, tags)
+    aims, tags_of = [_aim(function, target) for target in targets], tag_maker(function, tags)
     if not targets and tags_of is None:
         raise ConfigError("invalidates() deletes nothing: name cached functions or keys such as 'user:{user_id}'")
     follow_django()
 
     def aim(call: Call) -> _Gone:
         """Before the function runs, because it may change its arguments."""
-        named = tags_of(*call) if tags_of else []
-        cache.forms.tag_keys(named)  # raises for a tag that is none
-        return _Gone([key_of(*call) for key_of in keys_of], named, _arguments(call))
+        gone = _Gone([], [], tags_of(*call) if tags_of else [], _arguments(call))
+        cache.forms.tag_keys(gone.tags)  # raises for a tag that is none
+        for each in aims:
+            each(call, gone)
+        return gone
 
     def delete(gone: _Gone) -> None:
         name, transactions = getattr(function, "__qualname__", repr(function)), current(gone.arguments)
         for key in gone.keys:
-            at_end(transactions, cache, key, functools.partial(cache.mapping.delete, key))
+            at_end(transactions, cache, key, functools.partial(remove, cache, [key], keep_stale=keep_stale))
         with forgiven(cache, name):
-            invalidate_tags(cache, gone.tags)
+            invalidate_tags(cache, gone.tags, keep_stale=keep_stale)
         with forgiven(cache, name):
-            cache.mapping.delete_many(gone.keys)
+            remove(cache, gone.keys, keep_stale=keep_stale)
+        for target, variants in gone.variants:
+            with forgiven(cache, name):
+                target._invalidate_where(*variants, keep_stale=keep_stale)  # noqa: SLF001
 
     async def finish(running: Awaitable[Any], gone: _Gone) -> Any:
         try:
@@ -264,10 +275,14 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
     return deleter
 
 
-def _aimed(function: Any, target: Target) -> Callable[[tuple[Any, ...], Mapping[str, Any]], Hashable]:
-    """From a call of `function` to the key of `target`; parameters of a cached function are found by name."""
+def _aim(function: Any, target: Target) -> Callable[[Call, _Gone], None]:
+    """Adds the keys of `target` for a call of `function`. The parameters of a cached function are found by name.
+
+    If `function` lacks one that has a default, the results for all its values are meant.
+    """
     if not isinstance(target, Cached):
-        return explicit_key(function, target)
+        key_of = explicit_key(function, target)
+        return lambda call, gone: gone.keys.append(key_of(*call))
     theirs, ours = signature(target.__wrapped__), KeyOf(function)
     lacking = [
         name
@@ -284,11 +299,22 @@ def _aimed(function: Any, target: Target) -> Callable[[tuple[Any, ...], Mapping[
         )
     shared = [name for name in theirs.parameters if name in ours.names]
     ignored = dict.fromkeys(lacking)
+    free = [name for name in theirs.parameters if name not in (*shared, *lacking) and target.key_of.depends_on(name)]
+    if free and not target.key_of.repeats:
+        warnings.warn(
+            f"invalidates({target!r}) deletes only the result for the default of {', '.join(free)}: {ours.name} has no "
+            f"such parameter, and key= is a function. Give the results a tag, and write invalidates(tags=[...])",
+            stacklevel=4,
+        )
+        free = []
 
-    def key_of(args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
-        bound = ours.bound(args, kwargs)
-        call = inspect.BoundArguments(theirs, ignored | {name: bound[name] for name in shared})
-        call.apply_defaults()
-        return target.key_of(target.args + call.args, call.kwargs)
+    def aim(call: Call, gone: _Gone) -> None:
+        bound = ours.bound(*call)
+        given = inspect.BoundArguments(theirs, ignored | {name: bound[name] for name in shared})
+        given.apply_defaults()
+        for each in target._calls(target.args + given.args, given.kwargs):  # noqa: SLF001
+            gone.keys.append(target.key_of(*each))
+            if free:
+                gone.variants.append((target, target.key_of.variants(each, free)))
 
-    return key_of
+    return aim

@@ -4,7 +4,7 @@
  */
 #include "front.h"
 
-enum { FUNCTION, MISSED, MAPPING, ABSENT, TRANSACTIONS, GET_NAME, HEAD, PARTS };
+enum { FUNCTION, MISSED, MAPPING, ABSENT, TRANSACTIONS, RUNS, GET_NAME, HEAD, PARTS };
 
 typedef struct {
     PyObject_HEAD
@@ -31,16 +31,23 @@ static PyObject *usual_key(const CachedCall *cached, PyObject *const *arguments,
     return key;
 }
 
+/* Whether a context variable holds nothing. False with an exception, too. */
+static int is_empty(PyObject *variable)
+{
+    PyObject *value = NULL;
+    int empty = PyContextVar_Get(variable, NULL, &value) == 0 && value != NULL && PyObject_IsTrue(value) == 0;
+    Py_XDECREF(value);
+    return empty;
+}
+
 static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t flags, PyObject *names)
 {
     CachedCall *cached = (CachedCall *)self;
-    PyObject **parts = cached->parts, *transactions = NULL, *key = NULL;
+    PyObject **parts = cached->parts, *key = NULL;
     Py_ssize_t count = PyVectorcall_NARGS(flags);
     if (parts[HEAD] != NULL && names == NULL && count == cached->parameters
-        && PyContextVar_Get(parts[TRANSACTIONS], NULL, &transactions) == 0 && transactions != NULL
-        && PyObject_IsTrue(transactions) == 0)
+        && is_empty(parts[TRANSACTIONS]) && is_empty(parts[RUNS]))
         key = usual_key(cached, arguments, count);
-    Py_XDECREF(transactions);
     if (key == NULL)
         return PyErr_Occurred() ? NULL : PyObject_Vectorcall(parts[FUNCTION], arguments, flags, names);
     PyObject *lookup[] = {parts[MAPPING], key, parts[ABSENT]};
@@ -56,8 +63,8 @@ static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t 
 static PyObject *cached_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
     PyObject *given[GET_NAME];
-    if (!PyArg_ParseTuple(arguments, "OOOOO!:CachedCall", &given[FUNCTION], &given[MISSED], &given[MAPPING],
-                          &given[ABSENT], &PyContextVar_Type, &given[TRANSACTIONS]))
+    if (!PyArg_ParseTuple(arguments, "OOOOO!O!:CachedCall", &given[FUNCTION], &given[MISSED], &given[MAPPING],
+                          &given[ABSENT], &PyContextVar_Type, &given[TRANSACTIONS], &PyContextVar_Type, &given[RUNS]))
         return NULL;
     CachedCall *cached = (CachedCall *)type->tp_alloc(type, 0);
     if (cached == NULL)
@@ -97,7 +104,7 @@ static PyObject *use_keys(CachedCall *cached, PyObject *arguments)
 PyTypeObject CachedCallType = {
     PyVarObject_HEAD_INIT(NULL, 0)
     .tp_name = "crdtcache.native.CachedCall",
-    .tp_doc = "CachedCall(function, missed, mapping, missing, transactions): `missed` gets the key of a miss.",
+    .tp_doc = "CachedCall(function, missed, mapping, missing, transactions, runs): `missed` gets the key of a miss.",
     .tp_basicsize = sizeof(CachedCall),
     .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_HAVE_VECTORCALL,
     .tp_new = cached_new,

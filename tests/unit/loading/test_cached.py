@@ -507,7 +507,7 @@ def in_threads(*calls):
 
 
 def waiters(node) -> int:
-    return sum(len(flight._wakers) for flight in list(node._flights._by_key.values()))
+    return sum(len(flight.wakers) for flight in list(node._flights._by_key.values()))
 
 
 def test_threads_that_miss_together_wait_for_one_run(node, runs):
@@ -578,7 +578,8 @@ def test_callers_go_on_although_their_leader_is_interrupted_while_it_wakes_them(
     @node.cached(key="k")
     def load() -> str:
         eventually(lambda: waiters(node) == 2)
-        node._flights._by_key["k"]._wakers.insert(0, interrupt)
+        flight = node._flights._by_key["k"]
+        flight.wakers = (interrupt, *flight.wakers)
         return "value"
 
     assert sorted(map(repr, in_threads(*[load] * 3))) == ["'value'", "'value'", "KeyboardInterrupt()"]
@@ -899,13 +900,13 @@ def test_a_time_limit_that_strikes_anywhere_leaves_no_load_behind(node, monkeypa
     def price(number: int) -> int:
         return number
 
-    for number, step in enumerate(("lead", "_end")):
+    for number, step in enumerate(("lead", "end")):
         usual, strikes = getattr(single_flight.Flights, step), [TimeLimitError()]
 
-        def struck(*given, usual=usual, strikes=strikes):
+        def struck(*given, usual=usual, strikes=strikes, **named):
             if strikes:
                 raise strikes.pop()
-            return usual(*given)
+            return usual(*given, **named)
 
         monkeypatch.setattr(single_flight.Flights, step, struck)
         with pytest.raises(TimeLimitError):

@@ -118,9 +118,7 @@ def test_invalidating_a_cached_function_a_key_and_what_a_function_says(node):
     get_user(8)
     node.update({"user:7": 1, "user:8": 1, ("names", "Ada"): 1, ("names", "Grace"): 1})
     rename(7, name="Ada")
-    assert sorted(map(str, node)) == sorted(
-        map(str, [get_user.key(7, "de"), get_user.key(8), "user:8", ("names", "Grace")])
-    )
+    assert sorted(map(str, node)) == sorted(map(str, [get_user.key(8), "user:8", ("names", "Grace")]))
 
 
 def test_invalidating_what_takes_any_arguments(node):

@@ -1,0 +1,210 @@
+"""Cached functions that load many results at once: `cached_many`.
+
+>>> from crdtcache import Node
+>>> cache = Node(listen=None)
+>>> @cache.cached_many(key="square:{}")
+... def squares(numbers):
+...     print("computing", numbers)
+...     return {x: x * x for x in numbers}
+>>> squares([1, 2])
+computing [1, 2]
+{1: 1, 2: 4}
+>>> squares([2, 3]), cache["square:3"]
+computing [3]
+({2: 4, 3: 9}, 9)
+
+The key and the tags of an id are those of a call that has this id in the place of the list. So they are made by the
+same code as those of `cached`, and the two share their entries. An id without a result is stored as None, which is what
+a `cached` function returns for it.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, ParamSpec, TypeVar
+
+from crdtcache.cache.loads import Loads
+from crdtcache.config.units import MISSING
+from crdtcache.errors import ConfigError
+from crdtcache.loading.cached import Cached, Options, check_function, is_async
+from crdtcache.loading.keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
+from crdtcache.loading.loader import Call, Loader
+from crdtcache.loading.results import Load
+from crdtcache.loading.single_flight import Flights
+from crdtcache.loading.steps import Steps, await_, block
+
+__all__ = ["CachedMany", "make_cached_many"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_ID_FIELD: Final = re.compile(r"\{\{|\{0?(?=[}:!.\[])")  # the beginning of "{}", "{0}" or "{:08d}"; or a literal brace
+
+
+class _Ids:
+    """The parameter `name` of `function`, which takes the list."""
+
+    def __init__(self, function: Callable[..., Any], options: Options) -> None:
+        plain = KeyOf(function, options.ignore)
+        named = re.findall(r"\{(\w+)", options.key) if isinstance(options.key, str) else []
+        others = {"self", "cls", *plain.ignored, *(named if options.key != _named(options.key, "_") else ())}
+        found = [each for each in plain.signature.parameters.values() if each.name not in others]
+        if not found or found[0].kind in (found[0].VAR_POSITIONAL, found[0].VAR_KEYWORD):
+            raise ConfigError(f"cached_many: {plain.name} needs a parameter that takes a list of ids")
+        self.function = plain.name
+        self.name = found[0].name
+        self._position = (
+            plain.names.index(self.name) if found[0].kind is not found[0].KEYWORD_ONLY else len(plain.names)
+        )
+
+    def given(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+        """The argument of a call."""
+        if len(args) <= self._position and self.name not in kwargs:
+            raise TypeError(f"{self.function}() is missing its argument {self.name}")
+        return args[self._position] if len(args) > self._position else kwargs[self.name]
+
+    def of(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[Any]:
+        """The ids of a call, each once."""
+        ids = self.given(args, kwargs)
+        if isinstance(ids, str | bytes) or not isinstance(ids, Iterable):
+            raise TypeError(
+                f"the argument {self.name} of {self.function} is a {type(ids).__name__}, and a list of ids is needed; "
+                f"if another parameter takes the list, write ignore=[{self.name!r}] or name {{{self.name}}} in key="
+            )
+        return list(dict.fromkeys(ids))
+
+    def replaced(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], by: object) -> tuple[tuple[Any, ...], Any]:
+        """The call with another argument in the place of the list."""
+        if len(args) > self._position:
+            return (*args[: self._position], by, *args[self._position + 1 :]), kwargs
+        return args, {**kwargs, self.name: by}
+
+
+class _Batch(Call):
+    """One call of a function of `cached_many`."""
+
+    pause_share = 0.5  # a collision costs a whole batch
+
+    def __init__(self, function: CachedMany[Any, Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        self._function, self._args, self._kwargs = function, args, kwargs
+        #: Each id that was asked for, with its key. Two ids may have one key, as 7 and "7".
+        self._keys: dict[Hashable, Hashable] = {}
+        self._ids: dict[Hashable, Hashable] = {}
+        loads, key_of, tags_of = [], function.key_of, function.tags_of
+        for each in function.ids.of(args, kwargs):
+            call = function.ids.replaced(args, kwargs, each)
+            key = self._keys[each] = key_of(*call)
+            if key not in self._ids:
+                self._ids[key] = each
+                loads.append(Load(key, tags_of(*call) if tags_of else ()))
+        produce = functools.partial(function.__wrapped__, *args, **kwargs)
+        super().__init__(function._loader, loads, produce, plain=not function.is_async)  # noqa: SLF001
+
+    def lookups(self) -> Steps:
+        """The steps of a call: look up all keys, in a follower with one round trip, and load the others."""
+        cache = self._cache
+        return self.steps([cache.mapping.get(key, MISSING) for key in cache.reader.prefetched(self._ids)])
+
+    def bind(self, loads: list[Load]) -> Callable[[], Any]:
+        args, kwargs = self._function.ids.replaced(self._args, self._kwargs, [self._ids[load.key] for load in loads])
+        return functools.partial(self._function.__wrapped__, *args, **kwargs)
+
+    def split(self, result: Any, loads: list[Load]) -> Sequence[Any]:
+        if not isinstance(result, Mapping):
+            name, kind = self._function.ids.function, type(result).__name__
+            raise TypeError(f"{name} has returned a {kind}; cached_many needs a mapping, such as {{row.id: row, ...}}")
+        # By key: the id "7" from a URL comes back from the database as 7, and must not be stored as missing.
+        by_key = {self._keys[each]: value for each, value in result.items() if each in self._keys}
+        for each in result.keys() - self._keys.keys():
+            with suppress(Exception):  # nobody has asked for it
+                key = self._function.key_of(*self._function.ids.replaced(self._args, self._kwargs, each))
+                by_key.setdefault(key, result[each])
+        return [by_key.get(load.key) for load in loads]
+
+    def result(self) -> dict[Any, Any]:
+        self.raise_error()
+        values = {load.key: load.value for load in self.loads}
+        return {each: values[key] for each, key in self._keys.items() if values[key] is not None}
+
+
+class CachedMany(Cached[P, R]):
+    """A function of `cached_many`. `key`, `peek` and `put` take one id in the place of the list."""
+
+    ids: _Ids
+    is_async: bool
+    _declared: Any  # this object, or the method of which it is a bound copy
+
+    def key(self, /, *args: Any, **kwargs: Any) -> Any:
+        """The key of one id."""
+        return super().key(*args, **kwargs)
+
+    def peek(self, /, *args: Any, **kwargs: Any) -> Any:
+        """The cached result of one id, or MISSING."""
+        return super().peek(*args, **kwargs)
+
+    def put(self, value: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Store `value` as the result of one id."""
+        return super().put(value, *args, **kwargs)
+
+    def invalidate(self, /, *args: Any, **kwargs: Any) -> bool:
+        """Delete the result of one id, or of each in a list or set. Returns whether any was visible here."""
+        invalidate, skip = super().invalidate, len(self.args)
+        visible = [invalidate(*each[skip:], **named) for each, named in self._calls(self.args + args, kwargs)]
+        return any(visible)
+
+    def _calls(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[tuple[tuple[Any, ...], Any]]:
+        """One call for each id. A tuple is one id, as of a primary key of several columns."""
+        given = self.ids.given(args, kwargs)
+        if isinstance(given, str | bytes | tuple) or not isinstance(given, Iterable):
+            return [(args, kwargs)]
+        return [self.ids.replaced(args, kwargs, each) for each in given]
+
+    def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Run the function for all these ids whatever is cached, and store what it returns."""
+        batch = _Batch(self._declared, self.args + args, kwargs)
+        return (_await_result if self.is_async else _result)(batch, batch.steps(None))
+
+
+def _result(batch: _Batch, steps: Steps) -> dict[Any, Any]:
+    block(steps)
+    return batch.result()
+
+
+async def _await_result(batch: _Batch, steps: Steps) -> dict[Any, Any]:
+    await await_(steps)
+    return batch.result()
+
+
+def _named(template: Any, name: str) -> Any:
+    """`template`, with `name` in its fields that have none. A function stays as it is."""
+    if not isinstance(template, str):
+        return template
+    return _ID_FIELD.sub(lambda found: "{{" if found[0] == "{{" else f"{{{name}", template)
+
+
+def make_cached_many(cache: Loads, flights: Flights, function: Callable[P, R], options: Options) -> CachedMany[P, R]:
+    """The cached `function`, for `Node.cached_many`. Raises `ConfigError`, the caller's fault."""
+    check_function(function, "cached_many")
+    ids = _Ids(function, options)
+    key_of = explicit_key(function, _named(options.key, ids.name), options.ignore, options.version)
+    if isinstance(options.key, str) and not key_of.depends_on(ids.name):
+        raise ConfigError(f"cached_many(key={options.key!r}): write {{}} where the id goes, as in 'user:{{}}'")
+    tags = options.tags if callable(options.tags) else [_named(each, ids.name) for each in listed(options.tags)]
+    tags_of: TagsOf | None = tag_maker(function, tags)
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        batch = _Batch(many, args, kwargs)
+        return _result(batch, batch.lookups())
+
+    async def acall(*args: Any, **kwargs: Any) -> Any:
+        batch = _Batch(many, args, kwargs)
+        return await _await_result(batch, batch.lookups())
+
+    caller = functools.wraps(function)(acall if is_async(function) else call)
+    many: CachedMany[P, R] = CachedMany(caller)
+    many._stand_for(function, caller, Loader(cache, flights, options.rule(key_of.name)), key_of, tags_of)  # noqa: SLF001
+    many.ids, many.is_async, many._declared = ids, is_async(function), many  # noqa: SLF001
+    return many

@@ -1,0 +1,81 @@
+"""The waits that let one node load a key for all nodes that need it together.
+
+A value that this node has evicted, or a large one that is on its way, is fetched. The load of a slow function is
+announced (rule A4). If two nodes do that at once, the earlier one loads. So a node first waits for the acks of the
+others, for a short time at most. A load inside another one waits for no other load: that might wait for this one.
+
+An announcement cannot stand where a value is. So the renewal of a stale or invalidated value is announced under a key
+of its own (`Loads.announcement_key`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Final
+
+from crdtcache.cache.loads import Loads
+from crdtcache.config.units import MISSING
+from crdtcache.loading.outages import Outages
+from crdtcache.loading.results import Load
+from crdtcache.loading.steps import Step, Steps, Until
+
+__all__ = ["SLOW_S", "Pace", "announce", "await_loads", "fetch", "is_loaded_elsewhere", "withdraw"]
+
+SLOW_S: Final = 0.01  # a function that takes as long is announced to other nodes
+_LONGEST_MS: Final = 10_000  # for so long other nodes wait
+_PAUSE_S: Final = 0.25  # the longest pause before a load, in which an earlier one may be heard of
+
+
+class Pace:
+    """How long the last run of a function took, and which runs have failed. All calls of `get_or_set` share one."""
+
+    __slots__ = ("outages", "took_s")
+
+    def __init__(self, *, one_source: bool = False) -> None:
+        self.took_s = 10 * _PAUSE_S  # the first pause may be the longest
+        self.outages = Outages(one_source=one_source)
+
+    def note(self, took_s: float) -> None:
+        """Note a run. The time grows slowly: one slow run among quick ones shall not make the next one pause."""
+        self.took_s = min(took_s, 2 * self.took_s)
+
+
+def fetch(cache: Loads, name: str, loads: list[Load]) -> Generator[Step, None, bool]:
+    """Wait for those values that the disk or another node has. Returns whether any was asked for."""
+    asked = [load.key for load in loads if load.old is MISSING and cache.begin_fetch(load.key)]
+    if asked:
+        yield Until(name, lambda: not any(map(cache.is_fetching, asked)), _LONGEST_MS / 1_000)
+    return bool(asked)
+
+
+def announce(cache: Loads, name: str, loads: list[Load], pause_s: float) -> Steps:
+    """Announce those `loads` that no other node has announced, and wait `pause_s` at most for earlier announcements."""
+    for load in loads:
+        load.announced = cache.announcement_key(load.key)
+    keys = [load.announced for load in loads]
+    sent = [key for key in keys if not cache.loads_elsewhere(key) and cache.announce(key, _LONGEST_MS)]
+
+    def is_settled() -> bool:
+        while sent and (cache.loads_elsewhere(sent[-1]) or cache.is_announced(sent[-1])):
+            sent.pop()
+        return not sent
+
+    if sent and pause_s:
+        yield Until(name, is_settled, min(pause_s, _PAUSE_S))
+
+
+def is_loaded_elsewhere(cache: Loads, load: Load) -> bool:
+    """Whether another process has won the announcement of `load`."""
+    return load.announced is not None and cache.loads_elsewhere(load.announced)
+
+
+def await_loads(cache: Loads, name: str, loads: list[Load]) -> Steps:
+    """Wait until the other processes have ended `loads`."""
+    yield Until(name, lambda: not any(is_loaded_elsewhere(cache, load) for load in loads), _LONGEST_MS / 1_000)
+    yield from fetch(cache, name, loads)  # a large value follows its write
+
+
+def withdraw(cache: Loads, load: Load) -> None:
+    """End the announcement of `load`, unless its result has replaced it."""
+    key, load.announced = load.announced, None
+    cache.announce(key, 0)

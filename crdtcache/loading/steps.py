@@ -1,0 +1,163 @@
+"""The two things that a load does outside of the cache: it runs a function, and it waits.
+
+A load is a generator of such steps. `block` carries them out in a thread, and `await_` in trio or asyncio, so the sync
+and async forms share all their logic. If the caller is cancelled in a step, the generator is closed.
+
+Decision: a step keeps its outcome in its own fields, an exception too. A generator cannot pass on a `StopIteration` of
+the user's function, and the function's stack stays as shallow as the caller's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from contextvars import ContextVar, Token
+from typing import Any, Final, Protocol, TypeAlias
+
+from crdtcache.cache.loads import Loads, Moment
+from crdtcache.cache.tags import VOID
+from crdtcache.process.spans import span
+from crdtcache.process.wait import await_until, wait_until
+from crdtcache.values.tagged import Marks
+
+__all__ = ["Run", "Step", "Steps", "Until", "add_tags", "await_", "block", "inherit", "inside", "running"]
+
+_POLL_S: Final = 0.02  # the longest time between two checks of a wait
+
+inside: Final[ContextVar[tuple[Run, ...]]] = ContextVar("crdtcache_runs", default=())
+"""The runs that the caller is inside, the outermost first. Some may have ended: a task can outlive its parent's run."""
+
+
+class Step(Protocol):
+    """Something that takes time."""
+
+    def block(self) -> None:
+        """Do it in this thread."""
+
+    async def await_(self) -> None:
+        """Do it in trio or asyncio."""
+
+
+Steps: TypeAlias = Generator[Step, None, None]
+
+
+def block(steps: Steps) -> None:
+    """Carry out `steps` in this thread."""
+    try:
+        for step in steps:
+            step.block()
+    finally:
+        steps.close()
+
+
+async def await_(steps: Steps) -> None:
+    """Carry out `steps` in trio or asyncio."""
+    try:
+        for step in steps:
+            await step.await_()
+    finally:
+        steps.close()
+
+
+class Until:
+    """The step that waits until `done` returns True, or for `most_s`. `name` is that of the function, for the span."""
+
+    def __init__(self, name: str, done: Callable[[], bool], most_s: float) -> None:
+        self._name, self._done, self._most_s = name, done, most_s
+
+    def block(self) -> None:
+        """Wait in this thread."""
+        with span("wait", self._name):
+            wait_until(self._done, self._most_s, _POLL_S)
+
+    async def await_(self) -> None:
+        """Wait in trio or asyncio."""
+        with span("wait", self._name):
+            await await_until(self._done, self._most_s, _POLL_S)
+
+
+class Run:
+    """The step that runs a user's function once."""
+
+    result: Any = None
+    error: Exception | None = None
+    ended = False
+    #: The state of the node when the run began.
+    began: Moment
+    #: The marks that the run has inherited from cached calls or got from `add_tags`, as an ordered set.
+    learned: dict[Any, None] | None = None
+    #: The marks, taken before the run, of the tags that the former result had. The run will probably add them again.
+    expected: Marks = ()
+    #: The transactions of SQLAlchemy in which a statement of this run has failed (`failures`).
+    failed_in: tuple[Any, ...] = ()
+
+    def __init__(self, cache: Loads, name: str, produce: Callable[[], Any], flights: list[Any]) -> None:
+        self.cache = cache
+        self.flights = flights
+        self._name = name
+        self._produce = produce
+
+    def block(self) -> None:
+        """Run a plain function."""
+        token = inside.set((*running(), self))
+        try:
+            with span("load", self._name):
+                self.result = self._produce()
+        except Exception as error:  # noqa: BLE001 - the load decides who gets it
+            self.error = error
+        finally:
+            self._end(token)
+
+    async def await_(self) -> None:
+        """Run a coroutine function."""
+        token = inside.set((*running(), self))
+        try:
+            with span("load", self._name):
+                self.result = await self._produce()
+        except Exception as error:  # noqa: BLE001 - the load decides who gets it
+            self.error = error
+        finally:
+            self._end(token)
+
+    def _end(self, token: Token[tuple[Run, ...]]) -> None:
+        self.ended = True
+        del self._produce  # a task that the function has started keeps this run alive, but not the arguments
+        try:  # noqa: SIM105 - `suppress` takes longer, and each miss comes here
+            inside.reset(token)
+        except ValueError:  # a coroutine that was dropped ends in another context
+            pass
+
+    def learn(self, marks: Marks) -> None:
+        """Let the result depend on `marks`. With two versions of one tag it is not stored, because one is outdated."""
+        if self.learned is None:
+            self.learned = {}
+        self.learned.update(dict.fromkeys(marks))
+
+
+def running() -> tuple[Run, ...]:
+    """The runs that the caller is inside, without those that have ended."""
+    runs = inside.get()
+    if runs and any(run.ended for run in runs):
+        runs = tuple(run for run in runs if not run.ended)
+        inside.set(runs)
+    return runs
+
+
+def _innermost(cache: Loads) -> Run | None:
+    return next((run for run in reversed(running()) if run.cache is cache), None)
+
+
+def inherit(cache: Loads, marks: Marks) -> None:
+    """The caller has used a value with `marks`. If a cached function is running, its result gets them too."""
+    if marks and (run := _innermost(cache)) is not None:
+        run.learn(marks)
+
+
+def add_tags(cache: Loads, tags: list[str]) -> None:
+    """Give `tags` to the result of the running function. It is not stored if one has changed since the run began."""
+    keys, run = cache.forms.tag_keys(tags), _innermost(cache)
+    if run is None:
+        return
+    known = {mark[0]: mark for mark in (*run.expected, *(run.learned or ()))}
+    new = [key for key in keys if key not in known]
+    run.learn(tuple(known[key] for key in keys if key in known))
+    run.learn((VOID,) if any(cache.may_have_changed(key, run.began) for key in new) else cache.marks_now(new))
