@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 __all__ = ["Conflict", "Region", "conflicts_of", "page", "portrait", "regions_of", "sentence", "summary"]
 
 
+_LATE_MS = 10_000  # a greater replication lag is a condition
 _DELETED_SOON_MS = 1_000  # an adapter deletes the key after a value was refused
 
 
@@ -70,6 +71,22 @@ def conflicts_of(
 
 def _worst(peers: list[Peer]) -> int | None:
     return max((peer.lag_ms for peer in peers if peer.connected and peer.lag_ms is not None), default=None)
+
+
+def _send_lag(peers: list[Peer], region: str) -> int | None:
+    return max((p.send_lag_ms for p in peers if p.region == region and p.send_lag_ms is not None), default=None)
+
+
+def _lagging(peers: list[Peer]) -> list[str]:
+    """The conditions of replication lag: a line for each direction, which names the worst peer."""
+    lines = []
+    source = max(peers, key=lambda peer: peer.lag_ms or 0, default=None)
+    if source is not None and (lag := source.lag_ms or 0) > _LATE_MS:
+        lines.append(f"writes of {source.name} in {source.region} arrive late: this node is {_span(lag)} behind")
+    target = max(peers, key=lambda peer: peer.send_lag_ms or 0, default=None)
+    if target is not None and (lag := target.send_lag_ms or 0) > _LATE_MS:
+        lines.append(f"writes for {target.name} in {target.region} wait to be sent, the oldest for {_span(lag)}")
+    return lines
 
 
 def is_reached(peer: Peer) -> bool:
@@ -136,7 +153,7 @@ def portrait(
         "http": http,
         "advertise": advertise,
         "disk": disk,
-        "conditions": conditions,
+        "conditions": [*conditions, *_lagging(peers)],
         "clock": {"corrected_by_ms": clock.ms, "suspect": clock.reason},
         "table": TABLE,
         "keys": stats["live"],
@@ -144,7 +161,7 @@ def portrait(
         "digest": f"{digest:016x}",
         "peers": [{**peer._asdict(), "origin": f"{peer.origin:016x}"} for peer in peers],
         "regions": {
-            region: {**found._asdict(), **_carried(traffic.get(region))}
+            region: {**found._asdict(), "send_lag_ms": _send_lag(peers, region), **_carried(traffic.get(region))}
             for region, found in regions_of(settings["region"], peers).items()
         },
         "stats": stats,

@@ -90,7 +90,9 @@ def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
 
     def by_region(name: str, kind: str, text: str, field: str, unit: float = 1) -> Metric:
         known = [
-            ({"region": region}, found[field] * unit) for region, found in regions.items() if found[field] is not None
+            ({"region": region}, found[field] * unit)
+            for region, found in regions.items()
+            if found.get(field) is not None
         ]
         return Metric(f"crdtcache_{name}", kind, text, known)
 
@@ -103,6 +105,13 @@ def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     )
     yield by_region(
         "lag_seconds", "gauge", "The greatest replication lag of a connected peer, by region", "lag_ms", 0.001
+    )
+    yield by_region(
+        "send_lag_seconds",
+        "gauge",
+        "The age of the oldest write that is yet to be sent, by region",
+        "send_lag_ms",
+        0.001,
     )
     yield by_region("peers", "gauge", "Other nodes that have not left, by region", "peers")
     yield by_region("peers_connected", "gauge", "Connected peers, by region", "connected")
