@@ -1,0 +1,10 @@
+"""PyInstaller finds the hook in this folder by the entry point `pyinstaller40`. Applications need no option."""
+
+from __future__ import annotations
+
+__all__ = ["hook_dirs"]
+
+
+def hook_dirs() -> list[str]:
+    """The folders with hooks."""
+    return list(__path__)

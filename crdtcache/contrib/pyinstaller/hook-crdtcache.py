@@ -1,0 +1,16 @@
+"""The modules that are imported by name at their first use, and the page of the dashboard."""  # noqa: N999 - PyInstaller's name
+
+from __future__ import annotations
+
+import pkgutil
+from pathlib import Path
+
+import crdtcache
+from crdtcache.values import libraries
+
+hiddenimports = [
+    *(getattr(crdtcache, name).__module__ for name in crdtcache.__all__ if callable(getattr(crdtcache, name))),
+    *(module.name for module in pkgutil.iter_modules(libraries.__path__, f"{libraries.__name__}.")),
+    "crdtcache.native._compiled",
+]
+datas = [(str(Path(crdtcache.__file__).parent / "server/http/dashboard.html"), "crdtcache/server/http")]
