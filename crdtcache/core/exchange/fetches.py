@@ -15,6 +15,8 @@ that it has not answered. So a transfer goes on with another source after a link
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.content import part_of, value_of
 from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STATE, VALUE, Key
@@ -25,11 +27,11 @@ from crdtcache.core.members.connection import PeerFault
 from crdtcache.core.members.members import Members
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Part
+from crdtcache.core.wire.regional import ABSENT, home_of, is_foreign
 
 __all__ = ["Fetches"]
 
 _UNREAD = Reading(0, 0)  # for changes that need no clock
-_ABSENT = 255  # the kind of a part that says: the value is not here
 _MOST_REQUESTS = 1_024  # of one peer that are not answered yet; it loses its link if it has more
 _MOST_LOST = 4_096
 _MOST_ABSENT = 16_384
@@ -38,6 +40,19 @@ _LEAST_POLL = 256  # bytes that a member is asked for when many are asked at onc
 _ROUNDS = 3  # of asking all members, after which an awaited value counts as lost
 _MOST_ROUNDS = 8
 _SLOWEST = 3  # the pause between two rounds is doubled so often
+
+
+class _Denial(NamedTuple):
+    """L7: no member within this round trip had the value of this version. They are not asked again before the end."""
+
+    version: tuple[int, int]
+    within_ms: int
+    end_ns: int
+
+    def answers(self, version: tuple[int, int], within_ms: int | None, now_ns: int) -> bool:
+        """Whether a request for `version` would go to the same members, or to fewer."""
+        is_covered = (NEVER if within_ms is None else within_ms) <= self.within_ms
+        return is_covered and version == self.version and now_ns < self.end_ns
 
 
 class Fetches:
@@ -51,11 +66,11 @@ class Fetches:
         self._members = members
         self._links = links
         self._ready = ready
-        self._region = region
+        self.region = region
         self._transfers: dict[Key, Transfer] = {}
         self._begun: dict[Key, Transfer] = {}  # those of which parts were requested
         self._lost: dict[Key, tuple[int, int]] = {}  # versions that no member had; one may come back with them on disk
-        self._absent: dict[Key, tuple[tuple[int, int], int]] = {}  # evicted everywhere: the version, and until when
+        self._absent: dict[Key, _Denial] = {}
         self.due_ns = NEVER  # when `look` has something to do
 
     def bytes_here(self, key: Key) -> int | None:
@@ -79,15 +94,15 @@ class Fetches:
         most so long. Members of other regions with a longer round trip are not asked.
         """
         entry = self._held.table.entries.get(key)
-        if entry is None or entry[STATE] != GHOST or not self._links:
+        if entry is None or entry[STATE] != GHOST or not self._links or is_foreign(key, self.region):
             return False
         value = entry[VALUE]
         if value.__class__ is tuple and value[0] > self._held.large.largest:
             return False
         transfer = self._transfers.get(key)
         if transfer is None or transfer.version != entry[:2]:
-            version, until_ns = self._absent.get(key, (None, 0))
-            if version == entry[:2] and now_ns < until_ns and not teller:
+            denial = self._absent.get(key)
+            if denial is not None and not teller and denial.answers(entry[:2], within_ms, now_ns):
                 return False
             self._begin(key, teller, now_ns, within_ms)
         elif transfer.within_ms is not None:
@@ -112,7 +127,7 @@ class Fetches:
         transfer = self._transfers[key] = Transfer(entry[:2], value if value.__class__ is tuple else None, teller)
         transfer.within_ms = within_ms
         writer = self._members.known.get(entry[ORIGIN])
-        if teller and writer is not None and writer.row.region != self._region:
+        if teller and writer is not None and writer.row.region != self.region:
             transfer.far_ns = now_ns  # also through a gateway of this region
         self._choose(key, transfer, now_ns)
 
@@ -124,19 +139,19 @@ class Fetches:
             transfer.source = next(iter(transfer.polled))
             self.due_ns = min(self.due_ns, self._next_ns(transfer))
             return
-        left = transfer.left([link for link in self._links.values() if self._is_in_reach(transfer, link)])
+        left = transfer.left([link for link in self._links.values() if self._is_in_reach(key, transfer, link)])
         if not left:
             self._note_absent(key, transfer, now_ns)
             self._pause(key, transfer, now_ns)
             return
 
         def distance(link: Link) -> tuple[bool, bool, int, int]:
-            remote = link.hello.region != self._region
+            remote = link.hello.region != self.region
             return link.number != transfer.teller, remote, self._members.round_trip_ms(link.hello.origin), link.number
 
         link = min(left, key=distance)
         transfer.source, transfer.heard_ns = link.number, now_ns
-        is_far = link.hello.region != self._region
+        is_far = link.hello.region != self.region
         if is_far and transfer.far_ns is None:
             transfer.far_ns = now_ns
         able = [each for each in sorted(left, key=distance) if not each.values.pace.owes_many]
@@ -149,9 +164,11 @@ class Fetches:
             self._ask(link, now_ns)
         self.due_ns = min(self.due_ns, self._next_ns(transfer))
 
-    def _is_in_reach(self, transfer: Transfer, link: Link) -> bool:
-        """Whether the peer can answer before the callers stop waiting."""
-        if link.hello.region == self._region or transfer.within_ms is None or transfer.teller:
+    def _is_in_reach(self, key: Key, transfer: Transfer, link: Link) -> bool:
+        """Whether the peer may have the value, and can answer before the callers stop waiting."""
+        if is_foreign(key, link.hello.home):
+            return False
+        if link.hello.region == self.region or transfer.within_ms is None or transfer.teller:
             return True
         return self._members.round_trip_ms(link.hello.origin) < transfer.within_ms
 
@@ -170,13 +187,22 @@ class Fetches:
             self._ready[link.number] = None
 
     def _note_absent(self, key: Key, transfer: Transfer, now_ns: int) -> None:
-        """Remember if every member has denied the value. Its writer must be one of them, or it may still come."""
-        writer = transfer.version[1]
-        denied = not (transfer.slow or transfer.teller) and self._links.keys() <= transfer.refused.keys()
-        if denied and (self._members.has_ended(writer) or self._members.known[writer].link is not None):
-            self._absent[key] = transfer.version, now_ns + _ABSENT_NS
-            if len(self._absent) > _MOST_ABSENT:
-                del self._absent[next(iter(self._absent))]
+        """Remember that the members in reach have denied the value.
+
+        Unless these are all members, its writer included, one of them may soon get it from another. Then the denial is
+        only good for the rest of a batch.
+        """
+        if transfer.slow or transfer.teller:
+            return
+        members, writer = self._members, transfer.version[1]
+        asked_all = home_of(key) is not None or self._links.keys() <= transfer.refused.keys()
+        if asked_all and (members.has_ended(writer) or members.known[writer].link is not None):
+            self._absent[key] = _Denial(transfer.version, NEVER, now_ns + _ABSENT_NS)
+        elif transfer.within_ms is not None:
+            brief_ns = self._held.tuning.context_ms * MS
+            self._absent[key] = _Denial(transfer.version, transfer.within_ms, now_ns + brief_ns)
+        if len(self._absent) > _MOST_ABSENT:
+            del self._absent[next(iter(self._absent))]
 
     def _next_ns(self, transfer: Transfer) -> int:
         """When another member is to be asked for a value."""
@@ -284,7 +310,7 @@ class Fetches:
         link.values.pace.owed -= 1
         transfer = self._transfers.get(key)
         if transfer is not None and link.number in transfer.polled and part[1:4] == (*transfer.version, 0):
-            if part.kind == _ABSENT:
+            if part.kind == ABSENT:
                 self._refused(key, transfer, link, now_ns)
                 return
             # The first member that has the value is asked for the rest.
@@ -297,7 +323,7 @@ class Fetches:
             return
         if asked[1] == link.number:
             link.values.pace.answered(asked[0], asked[2], now_ns)
-        elif part.kind == _ABSENT:
+        elif part.kind == ABSENT:
             transfer.refused[link.number] = None
             return
         else:  # it was requested here first, and then from another member
@@ -307,7 +333,7 @@ class Fetches:
         transfer.heard_ns = now_ns
         length = len(part.data)
         fits = transfer.size in (None, part.size) and part.offset + length <= part.size <= self._held.large.largest
-        if part.kind == _ABSENT or not fits or length > asked[0] or (part.size and not length):
+        if part.kind == ABSENT or not fits or length > asked[0] or (part.size and not length):
             transfer.missing.append((part.offset, asked[0]))
             self._refused(key, transfer, link, now_ns)
         else:
@@ -430,7 +456,7 @@ class Fetches:
             return Part(key, stamp, origin, offset, size, kind, data)
         if transfer is not None and transfer.version == (stamp, origin) and (data := transfer.part(offset, length)):
             return Part(key, stamp, origin, offset, transfer.size or 0, transfer.kind, data)
-        return Part(key, stamp, origin, offset, 0, _ABSENT, b"")
+        return Part(key, stamp, origin, offset, 0, ABSENT, b"")
 
     # ---- links and time -------------------------------------------------------------------------------------------
 

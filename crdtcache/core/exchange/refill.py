@@ -14,6 +14,7 @@ from crdtcache.core.entry import GHOST, STATE, Key
 from crdtcache.core.exchange.fetches import Fetches
 from crdtcache.core.exchange.recalls import Recalls
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.wire.regional import is_foreign
 
 __all__ = ["Refill"]
 
@@ -76,4 +77,4 @@ class Refill:
 
     def _is_evicted(self, key: Key) -> bool:
         entry = self._held.table.entries.get(key)
-        return entry is not None and entry[STATE] == GHOST
+        return entry is not None and entry[STATE] == GHOST and not is_foreign(key, self._fetches.region)
