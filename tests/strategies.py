@@ -41,6 +41,7 @@ from crdtcache.core.wire.messages import (
     Reached,
     Ready,
     Receipt,
+    Routes,
     Row,
     Slice,
     Statement,
@@ -56,6 +57,7 @@ near = st.builds(
     lambda ms, count: NOW + (ms << 16) + count, st.sampled_from([-60, 0, 100, 300, 10_000]), st.integers(0, 3)
 )
 words64 = st.one_of(st.integers(0, 3), near, st.integers(0, (1 << 64) - 1))
+_regions = st.lists(st.text("abc-1", max_size=8), max_size=3).map(tuple)
 origins = st.one_of(st.integers(1, 3), st.integers(1, (1 << 64) - 1))
 stamps = st.one_of(st.integers(1, 4), near, st.integers(1, (1 << 64) - 1))
 expiries = st.one_of(st.just(0), st.integers(1, 3), st.integers(0, (1 << 64) - 1))
@@ -177,6 +179,7 @@ messages = st.one_of(
     st.builds(InUse, st.lists(keys, max_size=3)),
     st.builds(Forgotten, words64, words64, st.lists(words64).map(tuple), st.lists(words64).map(tuple)),
     st.builds(Mark, words64, words64, words64, st.booleans(), words64),
+    st.builds(Routes, _regions, st.lists(words64, max_size=3).map(tuple), _regions),
     st.builds(Push, keys, stamps, origins, words64, words64, words64, st.binary(max_size=20)),
     st.builds(Ahead, origins, stamps, offered, st.booleans()),
 )

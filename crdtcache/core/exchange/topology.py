@@ -116,6 +116,14 @@ class Topology:
         told.pop(origin, None)
         return {member: tell for member, tell in told.items() if member in linked}
 
+    def onward(self, origin: int, regions: Iterable[str], linked: Container[int]) -> dict[int, Tell]:
+        """W6: the members of `linked` through which writes of `origin` enter those of `regions` that are known."""
+        entries: dict[int, Tell] = {}
+        for region in regions:
+            if region in self._regions and region != self.region:
+                self._enter(self.order(region, group_of(origin)), linked, entries)
+        return entries
+
     def _crosses(self, origin: int, role: Role) -> bool:
         """Whether this replica sends these writes to the other regions."""
         order = self.order(self.region, group_of(origin))
