@@ -26,6 +26,7 @@ from typing import Any
 from crdtcache.cache.loads import Loads
 from crdtcache.config.program import program_name
 from crdtcache.config.units import DEFAULT, MISSING
+from crdtcache.core.map.keys import begins_with
 from crdtcache.errors import CrdtCacheError
 from crdtcache.values.pickled import sealed
 
@@ -88,7 +89,7 @@ def _begins(key: Any, prefix: str, name: str) -> bool:
     """Whether `key` begins with `prefix`. The tuple ("user", 42) begins with "user:", as in a namespace."""
     if isinstance(key, str):
         return key.startswith(prefix)
-    return not prefix or (isinstance(key, tuple) and bool(key) and key[0] == name)
+    return not prefix or begins_with(key, name)
 
 
 def _get(loads: Loads, node: Any, request: dict[str, Any]) -> dict[str, Any]:

@@ -32,6 +32,7 @@ import msgpack
 
 from crdtcache.cache.long_keys import SHORT_TEXT
 from crdtcache.core.entry import Key, Packed, key_bytes
+from crdtcache.core.map.keys import begins_with
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.names import Names, class_name, has_identity, identity, outer_names, plain_name
 from crdtcache.values.format import HALVES, encode
@@ -235,7 +236,7 @@ class _ByArguments(KeyOf):
         return f"{self.first}:"
 
     def owns(self, key: object) -> bool:
-        return isinstance(key, tuple) and bool(key) and key[0] == self.first
+        return begins_with(key, self.first)
 
     def variants(self, call: Call, free: Collection[str]) -> Variants:
         first, bound = self.first, self.bound(*call)
@@ -243,9 +244,9 @@ class _ByArguments(KeyOf):
         fixed = [(at, self._encoded(name, bound[name])) for at, name in enumerate(names, 1) if name not in free]
 
         def is_variant(key: Any) -> bool:
-            if key.__class__ is not tuple or key[:1] != (first,):
+            if key.__class__ is not tuple or not begins_with(key, first):
                 return False
-            if len(key) == 2 and key[1].__class__ is tuple and key[1][:1] == (b"",):
+            if len(key) == 2 and begins_with(key[1], b""):
                 return True
             return len(key) == len(names) + 1 and all(key[at] == part for at, part in fixed)
 

@@ -35,6 +35,7 @@ from crdtcache.cache.loads import Loads
 from crdtcache.cache.views import Items, Values
 from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds
 from crdtcache.core.entry import Version, key_bytes
+from crdtcache.core.map.keys import begins_with
 from crdtcache.errors import ConfigError
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.results import Rule, awaited, plainly, source
@@ -98,7 +99,9 @@ class Namespace(MutableMapping[K, V]):
             if isinstance(key, str):
                 if key.startswith(prefix):
                     yield key, cast("K", key[skip:])
-            elif isinstance(key, tuple) and len(key) == 2 and key[0] == self.name and not isinstance(key[1], str):
+            elif (
+                isinstance(key, tuple) and len(key) == 2 and begins_with(key, self.name) and not isinstance(key[1], str)
+            ):
                 yield key, cast("K", key[1])
 
     def __getitem__(self, key: K) -> V:

@@ -24,6 +24,7 @@ from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading, stamp_ms
 from crdtcache.core.entry import GHOST, LOADING, ORIGIN, STAMP, STATE, TOUCH, VALUE, Key
 from crdtcache.core.exchange.compat import full_members
 from crdtcache.core.exchange.state import ReplicaState
+from crdtcache.core.map.keys import begins_with
 from crdtcache.core.map.shedding import forget_unnamed, names_of, room_of
 from crdtcache.core.members.members import Member
 from crdtcache.core.table.digest import GROUPS
@@ -41,7 +42,7 @@ _KEY_BYTES: Final = 100  # of a usual ghost, besides its part of the index
 
 def is_note(key: Key) -> bool:
     """Whether `key` is that of a round or of names."""
-    return key.__class__ is tuple and key[:1] in (_ROUND, (_NAMES,))
+    return key.__class__ is tuple and (begins_with(key, _ROUND[0]) or begins_with(key, _NAMES))
 
 
 @dataclass(slots=True)
@@ -216,7 +217,7 @@ class Rounds:
         held = self._held
         for key in fresh:
             content = self._content(key)
-            if key == _ROUND or not is_note(key) or len(content) < _HEAD.size:
+            if not begins_with(key, _NAMES) or len(content) < _HEAD.size:
                 continue
             entry, (stamp, origin, done) = held.table.entries[key], _HEAD.unpack_from(content)
             self._unanswered.pop(entry[ORIGIN], None)

@@ -6,7 +6,17 @@ from typing import Final
 
 from crdtcache.core.entry import Key
 
-__all__ = ["FOLDED", "REGISTER_BYTES", "counter_of", "named", "register_key", "space_key", "space_of", "text_of"]
+__all__ = [
+    "FOLDED",
+    "REGISTER_BYTES",
+    "begins_with",
+    "counter_of",
+    "named",
+    "register_key",
+    "space_key",
+    "space_of",
+    "text_of",
+]
 
 REGISTER_BYTES: Final = 20
 """A register has a key that is so much longer than that of its counter, at most."""
@@ -16,6 +26,15 @@ FOLDED: Final = 0
 
 _COUNT: Final = b"count"
 _CLEAR: Final = b"clear"
+
+
+def begins_with(key: object, first: str | bytes) -> bool:
+    """Whether `key` is a tuple with this first item. It never compares text with bytes, which `python -bb` forbids.
+
+    >>> begins_with(("user", 7), "user"), begins_with((b"user", 7), "user"), begins_with("user", "u")
+    (True, False, False)
+    """
+    return isinstance(key, tuple) and bool(key) and isinstance(key[0], type(first)) and key[0] == first
 
 
 def register_key(key: Key, number: int) -> Key:
@@ -33,7 +52,7 @@ def counter_of(key: Key) -> Key | None:
     >>> counter_of((b"count", "hits", 7)), counter_of("hits")
     ('hits', None)
     """
-    if key.__class__ is tuple and len(key) == 3 and key[0] == _COUNT and key[2].__class__ is int:
+    if key.__class__ is tuple and len(key) == 3 and begins_with(key, _COUNT) and key[2].__class__ is int:
         return key[1]
     return None
 
@@ -59,7 +78,7 @@ def space_of(key: Key) -> str | None:
     >>> space_of((b"clear", "page"))
     'page'
     """
-    if key.__class__ is tuple and len(key) == 2 and key[0] == _CLEAR and key[1].__class__ is str:
+    if key.__class__ is tuple and len(key) == 2 and begins_with(key, _CLEAR) and key[1].__class__ is str:
         return key[1]
     return None
 
