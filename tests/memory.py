@@ -24,7 +24,6 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
@@ -34,12 +33,11 @@ import trio
 import trio.testing
 
 from crdtcache import Node
-from crdtcache.config.addresses import parse
 from crdtcache.config.units import Seconds, seconds
 from crdtcache.core.clock import Reading
-from crdtcache.network import transport
 from crdtcache.process.loops import refuse_loop
 from crdtcache.testing import LocalCluster
+from tests.memory_network import Network
 from tests.waiting import LIMIT_S, eventually
 
 __all__ = ["MemoryCluster", "VirtualClock"]
@@ -123,114 +121,15 @@ class VirtualClock(trio.abc.Clock):
         return 0.0 if deadline <= self.current_time() else 86_400.0
 
 
-class _Stream(trio.abc.HalfCloseableStream):
-    """One end of a connection. `delay_s` returns the present latency towards the `other` end."""
-
-    other: _Stream
-
-    def __init__(self, delay_s: Callable[[], float]) -> None:
-        self._delay_s = delay_s
-        self._coming: deque[tuple[float, bytes]] = deque()  # when each chunk arrives; an empty one is the end
-        self._changed = trio.lowlevel.ParkingLot()
-        self._error: type[Exception] | None = None
-
-    def fail(self, error: type[Exception]) -> None:
-        """Drop what is on its way here. Every later call raises `error`."""
-        self._error = error
-        self._coming.clear()
-        self._changed.unpark_all()
-
-    def _send(self, data: bytes) -> None:
-        if self._error is None and self.other._error is None:
-            self.other._coming.append((round(trio.current_time() + self._delay_s(), 9), data))
-            self.other._changed.unpark_all()
-
-    async def wait_send_all_might_not_block(self) -> None:
-        await trio.lowlevel.checkpoint()
-        if self._error is not None:
-            raise self._error
-
-    async def send_all(self, data) -> None:
-        await self.wait_send_all_might_not_block()
-        if data:
-            self._send(bytes(data))
-
-    async def send_eof(self) -> None:
-        await self.wait_send_all_might_not_block()
-        self._send(b"")
-
-    async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        await trio.lowlevel.checkpoint()
-        while self._error is None:
-            due, data = self._coming[0] if self._coming else (math.inf, b"")
-            if due > trio.current_time():
-                with trio.move_on_at(due):
-                    await self._changed.park()
-            elif max_bytes is not None and len(data) > max_bytes:
-                self._coming[0] = due, data[max_bytes:]
-                return data[:max_bytes]
-            else:
-                return self._coming.popleft()[1] if data else b""
-        raise self._error
-
-    async def aclose(self) -> None:
-        self._send(b"")
-        self.fail(trio.ClosedResourceError)
-        await trio.lowlevel.checkpoint()
-
-
-class _Host(trio.abc.Listener):
-    """The `Transport` of one node, and its listener."""
-
-    def __init__(self, cluster: MemoryCluster, name: str, address: str) -> None:
-        self.name, self.address = name, address
-        self.called: list[tuple[str, _Stream]] = []  # the name of each callee, and this end of the connection
-        self._cluster = cluster
-        self._backlog: trio.MemorySendChannel | None = None  # None while the node does not listen
-
-    async def bind(self, listen: str, **_: object) -> transport.Listening:
-        self._backlog, self._accepted = trio.open_memory_channel(math.inf)
-        return transport.Listening([self], parse(self.address, "address"), None)
-
-    async def accept(self) -> _Stream:
-        return await self._accepted.receive()
-
-    async def aclose(self) -> None:
-        self._backlog = None
-        with suppress(trio.WouldBlock):
-            while True:
-                self._accepted.receive_nowait().other.fail(trio.BrokenResourceError)
-
-    async def call(self, address: str, timeout_s: float, limiter: object) -> _Stream | str:
-        callee = self._cluster._hosts.get(address)
-        pair = frozenset((self.name, callee.name if callee else ""))
-
-        def delay_s() -> float:
-            return self._cluster._latency.get(pair, 0.0)
-
-        await trio.sleep(min(2 * delay_s(), timeout_s))  # the handshake of TCP
-        if 2 * delay_s() > timeout_s:
-            return f"no answer within {timeout_s:g} s"
-        if callee is None or pair in self._cluster._cuts:
-            return "Network is unreachable"
-        if callee._backlog is None:
-            return transport.VACANT
-        near, far = _Stream(delay_s), _Stream(delay_s)
-        near.other, far.other = far, near
-        self.called = [*(each for each in self.called if each[1]._error is None), (callee.name, near)]
-        callee._backlog.send_nowait(far)
-        return near
-
-
 class _Member(Node):
     """A node that runs in the loop of its cluster, whichever thread starts or closes it."""
 
-    _host: _Host
+    _cluster: MemoryCluster
     _ended: Future[None] | None = None
 
     def start(self, timeout: Seconds = 5.0) -> _Member:
         if self._ended is None or self._ended.done():
-            cluster, started = self._host._cluster, threading.Event()
+            cluster, started = self._cluster, threading.Event()
             self._ended, self._closing = Future(), trio.Event()
             cluster._token.run_sync_soon(cluster._nursery.start_soon, self._run, started, self._ended)
             assert started.wait(LIMIT_S)
@@ -239,7 +138,7 @@ class _Member(Node):
         return self
 
     async def _run(self, started: threading.Event, ended: Future[None]) -> None:
-        transport.REPLACEMENT.set(self._host)
+        self._cluster._network.enter(self.name)
         try:
             async with self:
                 started.set()
@@ -252,7 +151,7 @@ class _Member(Node):
 
     def close(self, timeout: Seconds = 10.0) -> None:
         if self._ended is not None and not self._ended.done():
-            self._host._cluster._token.run_sync_soon(self._closing.set)
+            self._cluster._token.run_sync_soon(self._closing.set)
             eventually(self._ended.done)
             self._ended.result()
 
@@ -266,8 +165,8 @@ class MemoryCluster(LocalCluster):
     def __init__(self, n: int = 3, **settings) -> None:
         super().__init__(n, **{"tuning": None, "control": False, **settings})
         self.clock = VirtualClock()
-        hosts = (_Host(self, name, f"127.0.0.1:{7_001 + number}") for number, name in enumerate(self._regions))
-        self._hosts = {host.address: host for host in hosts}
+        self._network = Network()
+        self._cuts, self._latency = self._network.cuts, self._network.latency
 
     def __enter__(self) -> MemoryCluster:
         loop = threading.Thread(target=lambda: trio.run(self._carry, clock=self.clock), name="cluster", daemon=True)
@@ -277,10 +176,11 @@ class MemoryCluster(LocalCluster):
             stack.callback(loop.join)
             stack.callback(self._token.run_sync_soon, self._nursery.cancel_scope.cancel)
             stack.enter_context(pytest.MonkeyPatch.context()).setattr(time, "clock_gettime", self.clock.clock_gettime)
-            for host in self._hosts.values():
-                own = {"name": host.name, "region": self._regions[host.name], "listen": host.address}
-                node = _Member(list(self._hosts), clock=self.clock, thread=False, **own, **self._settings)
-                node._host = host
+            addresses = [f"127.0.0.1:{7_001 + number}" for number in range(len(self))]
+            for address, (name, region) in zip(addresses, self._regions.items(), strict=True):
+                own = {"name": name, "region": region, "listen": address}
+                node = _Member(addresses, clock=self.clock, thread=False, **own, **self._settings)
+                node._cluster = self
                 self._nodes.append(node.start())
             self._meet()
             self._close = stack.pop_all().close
@@ -317,8 +217,4 @@ class MemoryCluster(LocalCluster):
         return self._advance_until(self._equal, seconds(timeout))
 
     def _reset_cut_links(self) -> None:
-        for host in self._hosts.values():
-            for callee, stream in host.called:
-                if frozenset((host.name, callee)) in self._cuts:
-                    stream.fail(trio.BrokenResourceError)
-                    stream.other.fail(trio.BrokenResourceError)
+        self._network.reset_cut_connections()

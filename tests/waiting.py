@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from crdtcache.process.loops import event_loop
 from crdtcache.process.wait import await_until, wait_until
 
 __all__ = ["LIMIT_S", "aeventually", "eventually"]
@@ -26,11 +27,30 @@ def eventually(condition: Callable[[], T], limit_s: float = LIMIT_S) -> T:
 
 
 async def aeventually(condition: Callable[[], T], limit_s: float = LIMIT_S) -> T:
-    """As `eventually`, in trio or asyncio."""
+    """As `eventually`, in trio or asyncio. If trio runs on a mock clock, the seconds are those of that clock."""
     __tracebackhide__ = True
     poll = _Poll(condition)
-    await await_until(poll, limit_s)
+    if _on_mock_clock():
+        await _poll_in_trio(poll, limit_s)
+    else:
+        await await_until(poll, limit_s)
     return poll.result(limit_s)
+
+
+def _on_mock_clock() -> bool:
+    if event_loop() != "trio":
+        return False
+    import trio.testing  # not at the top: some tests check that their process has no trio
+
+    return isinstance(trio.lowlevel.current_clock(), trio.testing.MockClock)
+
+
+async def _poll_in_trio(poll: _Poll, limit_s: float) -> None:
+    import trio
+
+    with trio.move_on_after(limit_s):
+        while not poll():  # noqa: ASYNC110 - a condition has no event
+            await trio.sleep(0.01)
 
 
 class _Poll:

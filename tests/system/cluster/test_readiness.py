@@ -21,7 +21,7 @@ from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the loopback addresses 127.0.x.1")
 
-QUICK = Tuning(keepalive_ms=200, silent_ms=1_000, redial_ms=100, redial_slow_ms=400, dial_timeout_ms=400)
+QUICK = Tuning(redial_ms=100, redial_slow_ms=400)
 KEYS = {f"session:{number}": number for number in range(100)}
 
 
@@ -42,7 +42,7 @@ class Site(ExitStack):
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(listener, "_ENDING_S", 4.0)  # with QUICK, a pause ends the probe of a sibling's port
+    monkeypatch.setattr(listener, "_ENDING_S", 4.0)  # a pause would end the probe of a sibling's port
     with Site() as made:
         yield made
 

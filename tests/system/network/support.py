@@ -12,18 +12,28 @@ import trio
 
 from crdtcache.config.security import exposed
 from crdtcache.config.settings import digest_seed
+from crdtcache.core.clock import Reading
 from crdtcache.core.entry import VALUE
 from crdtcache.core.outcome import Change, Event
 from crdtcache.core.replica import Replica
+from crdtcache.network import transport
 from crdtcache.network.certificates import from_secrets
 from crdtcache.network.driver import Driver
 from crdtcache.process.clocks import SystemClock
 from crdtcache.tuning import Tuning
+from tests.node_clock import START_MS
+from tests.waiting import LIMIT_S
 
-# Waits are short, so that a test of a time-out takes a second and not ten.
-QUICK = Tuning(
-    keepalive_ms=200, silent_ms=1_000, context_ms=100, redial_ms=100, redial_slow_ms=200, dial_timeout_ms=500
-)
+# Retries come sooner. The timeouts of the failure detector stay, or a busy machine would look like a failure.
+QUICK = Tuning(context_ms=100, redial_ms=100, redial_slow_ms=200)
+
+
+class _TrioClock:
+    """The time of the current trio run, for a party on a network in memory."""
+
+    def reading(self):
+        ns = round(trio.current_time() * 1e9)
+        return Reading(START_MS + ns // 1_000_000, 10**12 + ns)
 
 
 class Party:
@@ -44,7 +54,7 @@ class Party:
         secrets = secret if isinstance(secret, tuple) else (secret,) if secret else ()
         self.name = name
         self.lock = threading.Lock()
-        self.clock = SystemClock()
+        self.clock = SystemClock() if transport.REPLACEMENT.get() is None else _TrioClock()
         self.events: list[Event] = []
         self.hook: Callable[[list[Event]], None] | None = None
         reading = self.clock.reading()
@@ -114,15 +124,17 @@ class Party:
 
 async def raw(address, data=b""):
     """A plain connection to a driver, with `data` sent."""
-    host, _, port = address.rpartition(":")
-    stream = await trio.open_tcp_stream(host.strip("[]"), int(port))
+    stream = await transport.call(address, LIMIT_S, trio.CapacityLimiter(1))
+    if isinstance(stream, str):
+        raise OSError(f"calling {address} failed: {stream}")
     if data:
-        with suppress(trio.BrokenResourceError):  # closed while we were still sending
+        # Shielded, or a cancelled caller would leave the socket open.
+        with trio.CancelScope(shield=True), suppress(trio.BrokenResourceError):  # closed while we were still sending
             await stream.send_all(data)
     return stream
 
 
-async def drained(stream, seconds=5.0):
+async def drained(stream, seconds=LIMIT_S):
     """Everything the other side sends until it closes; AssertionError if it does not within `seconds`."""
     got = b""
     with trio.move_on_after(seconds):

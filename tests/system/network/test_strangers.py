@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 import trio
 
+from crdtcache.core.outcome import Dial
 from crdtcache.core.wire.frames import frame
 from crdtcache.network.link import joined
 from crdtcache.network.quotas import Strangers
@@ -95,21 +96,24 @@ async def test_silent_connections_do_not_keep_out_a_member_far_away():
         streams = []
 
         async def flood():
-            while True:
-                streams.append(await raw(first.driver.address))
-                if len(streams) > 300:
-                    await streams.pop(0).aclose()
+            try:
+                while True:
+                    streams.append(await raw(first.driver.address))
+                    if len(streams) > 300:
+                        await streams.pop(0).aclose()
+            finally:
+                for stream in streams:
+                    stream.socket.close()
 
         nursery.start_soon(flood)
         try:
             await aeventually(lambda: len(streams) >= 200)
             second = Party("b", peers=[await serve(nursery, Relay(first.driver.address, 0.16))], listen=None, **SECRET)
             async with running(second.driver):
-                await aeventually(lambda: second.links() == 1, 6)
+                await aeventually(lambda: second.links() == 1)
+                assert sum(isinstance(event, Dial) for event in second.events) == 1, "its first call got through"
         finally:
             nursery.cancel_scope.cancel()
-            for stream in streams:
-                stream.socket.close()
 
 
 async def test_callers_that_try_again_at_once_are_kept_waiting():

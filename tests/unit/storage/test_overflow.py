@@ -76,6 +76,7 @@ def test_evicted_values_are_read_after_the_clock_was_set_back(tmp_path):
     with filled(tmp_path, clock=clock) as node:
         clock.tick(-3_600)
         assert node.fetch("key 0") == "value 0"
+        clock.tick(3_600)  # this clock also sets monotonic time back, and the close would wait for it
 
 
 def test_a_value_that_was_deleted_or_written_again_never_comes_back(tmp_path):
