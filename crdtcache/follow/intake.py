@@ -51,6 +51,7 @@ class Intake:
             check_numbers(request[4], bits=54)
             self._relay.touch(key, request[2:4], request[4], reading)
         replica.take_events()
+        self._holders.writing = None  # a call in the same frame may change this key, as a confirmed add does
         served.applied += 1
         if replica.operations.written != written:
             served.versions[replica.origin] = replica.operations.written.stamp

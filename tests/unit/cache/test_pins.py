@@ -49,6 +49,15 @@ def test_pins_outlast_a_flood_and_other_entries_do_not(limit, policy):
     checked(cache)
 
 
+def test_a_lock_that_is_taken_right_after_its_release_is_seen_by_its_holder():
+    """The delete and the add of a follower came in one frame, and its upstream took both for the follower's own."""
+    cache = Node()
+    for token in range(30):
+        assert cache.add("lock", token, ttl=60, confirm="region")
+        assert cache.get("lock") == token
+        cache.delete("lock")
+
+
 def test_a_pin_is_not_evicted_on_request_either():
     cache = Node()
     cache.set("revoked", True, ttl=60, pin=True)
