@@ -17,6 +17,7 @@ but no message would ever be late, and no connection would break in the middle o
 
 from __future__ import annotations
 
+import logging
 import secrets
 import threading
 import time
@@ -143,8 +144,15 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         self._close()
 
     def _close(self) -> None:
-        with ThreadPoolExecutor(len(self._regions)) as aside:  # each waits a moment for its last words, cut off or not
-            list(aside.map(lambda node: node.close(), self._nodes))
+        def is_news(record: logging.LogRecord) -> bool:  # the entries of a test are meant to be lost
+            return not str(record.msg).startswith("closing as the last")
+
+        logging.getLogger("crdtcache").addFilter(is_news)
+        try:
+            with ThreadPoolExecutor(len(self._regions)) as aside:  # each waits a moment for its last words
+                list(aside.map(lambda node: node.close(), self._nodes))
+        finally:
+            logging.getLogger("crdtcache").removeFilter(is_news)
         self._token.run_sync_soon(self._over.set)
         self._thread.join()
 
