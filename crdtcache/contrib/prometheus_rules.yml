@@ -1,0 +1,69 @@
+# Alerts for crdtcache. Add this file to `rule_files`. docs/troubleshooting.md has the cure for each condition.
+#
+# All alerts are for a scraped target, not for a worker. A new worker has a new `node` label, which would restart `for`.
+groups:
+  - name: crdtcache
+    rules:
+      - alert: CrdtcacheCutOff
+        expr: max by (job, instance) (crdtcache_condition{kind="cut_off"}) > 0
+        for: 60s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no other host, so it misses their log-outs and invalidations"
+          description: Check the firewall, peers= and advertise=. `crdtcache status` on the host names the addresses.
+
+      - alert: CrdtcacheRegionCutOff
+        expr: max by (job, instance) (crdtcache_condition{kind="region"}) > 0
+        for: 60s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no node of another region"
+          description: Both sides go on, and merge when the link is back. `crdtcache status` names the region.
+
+      - alert: CrdtcacheRefused
+        expr: max by (job, instance) (crdtcache_condition{kind="refused"}) > 0
+        for: 20s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} and one of its peers= refuse each other"
+          description: Give both the same cluster= and secret= or tls=.
+
+      - alert: CrdtcacheLagging
+        expr: max by (job, instance, region) ({__name__=~"crdtcache_(send_)?lag_seconds"}) > 10
+        for: 60s
+        labels: {severity: warning}
+        annotations:
+          summary: "writes between {{ $labels.instance }} and {{ $labels.region }} take {{ $value | humanizeDuration }}"
+          description: The link carries less than is written. Write less or smaller values, or widen the link.
+
+      - alert: CrdtcacheDiskFailing
+        expr: max by (job, instance) (crdtcache_condition{kind="disk"}) > 0
+        for: 60s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save its cache"
+          description: Free space, or correct the permissions of path=. The node retries by itself.
+
+      - alert: CrdtcacheMemory
+        expr: max by (job, instance) (crdtcache_condition{kind="memory"}) > 0
+        for: 180s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} exceeds max_bytes=, or loses more than cached values to keep it"
+          description: Raise max_bytes=. `crdtcache status` says what has no room.
+
+      - alert: CrdtcacheNotReady
+        expr: max by (job, instance) (crdtcache_ready) == 0
+        for: 300s
+        labels: {severity: warning}
+        annotations:
+          summary: "no node of {{ $labels.instance }} has the entries of its cluster"
+          description: "`crdtcache status` says what it waits for."
+
+      - alert: CrdtcacheCondition
+        expr: max by (job, instance, kind) (crdtcache_condition{kind=~"seed|clock|other"}) > 0
+        for: 600s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a lasting problem of the kind {{ $labels.kind }}"
+          description: "`crdtcache status` has it in words."

@@ -1,0 +1,182 @@
+"""The shipped alerts in a real Prometheus: each fault fires its own, and a rolling deploy fires none.
+
+All faults run side by side, each as a job of its own. Only the `for` of the rules is shortened.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+import time
+import urllib.parse
+import urllib.request
+from contextlib import ExitStack, suppress
+from importlib.resources import files
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.server.http import metrics
+from crdtcache.testing import LocalCluster
+from tests.extras import missing
+from tests.pages import TOP
+from tests.ports import free_port
+from tests.waiting import eventually
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="hosts are addresses in 127/8")]
+
+RULES = files("crdtcache.contrib").joinpath("prometheus_rules.yml").read_text()
+FASTER = 20
+ANY_PORT = "127.0.0.1:0"
+EXPECTED = {
+    "host": "CrdtcacheCutOff",
+    "region": "CrdtcacheRegionCutOff",
+    "secret": "CrdtcacheRefused",
+    "link": "CrdtcacheLagging",
+    "disk": "CrdtcacheDiskFailing",
+    "memory": "CrdtcacheMemory",
+}
+
+
+class Faults:
+    """Each method causes one fault, and returns the node to scrape."""
+
+    def __init__(self, running, folder):
+        self.running, self.folder = running, folder
+
+    def node(self, *peers, **settings):
+        settings = {"listen": ANY_PORT, "http": ANY_PORT, "control": False, **settings}
+        return self.running.enter_context(Node(list(peers) or None, **settings))
+
+    def host(self):
+        here, firewalled = f"127.0.1.1:{free_port()}", f"127.0.2.1:{free_port()}"
+        return [self.node(here, firewalled, listen=here) for _worker in range(2)][0]  # noqa: RUF015 - both must run
+
+    def region(self):
+        cluster = self.running.enter_context(LocalCluster(4, regions=["eu", "us"], http=ANY_PORT, control=False))
+        cluster.cut("eu", "us")
+        return cluster[0]
+
+    def secret(self):
+        seed = self.node(secret="pXq3mV8s0LrT5yKd9WbN2cZh7GfA4eJu")
+        return self.node(seed.status()["address"], secret="pXq3mV8s0LrT5yKd9WbN2cZh7GfA4eJv")
+
+    def link(self):
+        writer = self.node(region="eu")
+        reader = self.node(self.thin_link_to(writer.status()["address"]), region="us", listen=None)
+        assert reader.wait_ready(60)
+        writer.set_many({number: os.urandom(500) for number in range(12_000)})  # two minutes of that link
+        return writer
+
+    def thin_link_to(self, address):
+        """Another address of that node, for one connection of 50 kB/s."""
+        listener = self.running.enter_context(socket.create_server(("127.0.0.1", 0)))
+
+        def carry(source, target):
+            with suppress(OSError):
+                while data := source.recv(2_500):
+                    target.sendall(data)
+                    time.sleep(len(data) / 50_000)
+
+        def serve():
+            with suppress(OSError), listener.accept()[0] as caller, socket.socket() as called:
+                called.connect(("127.0.0.1", int(address.rpartition(":")[2])))
+                threading.Thread(target=carry, args=(called, caller), daemon=True).start()
+                carry(caller, called)
+
+        threading.Thread(target=serve, daemon=True).start()
+        return f"127.0.0.1:{listener.getsockname()[1]}"
+
+    def disk(self):
+        node = self.node(path=self.folder / "disk")
+        shutil.rmtree(self.folder / "disk")
+        (self.folder / "disk").touch()  # no folder can be made there any more
+        return node
+
+    def memory(self):
+        """A node with `durability="safe"` cannot follow the larger one, so it holds all keys."""
+        large = self.node()
+        small = self.node(large.status()["address"], max_bytes="200kB", path=self.folder / "small", durability="safe")
+        assert small.wait_ready(60)
+        large.set_many({f"key:{number}": "value" for number in range(3_000)})
+        return small
+
+
+class Service:
+    """Two regions of two hosts. Each host has a node with fixed ports."""
+
+    def __init__(self, running):
+        self.ports = [(f"127.0.3.{host}:{free_port()}", f"127.0.0.1:{free_port()}") for host in range(1, 5)]
+        self.nodes = [self.start(number) for number in range(4)]
+        running.callback(lambda: [node.close(1) for node in self.nodes])
+        assert all(node.wait_ready(60) for node in self.nodes)
+
+    def start(self, number):
+        (listen, http), seeds = self.ports[number], [address for address, _ in self.ports]
+        return Node(seeds, region=("eu", "us")[number % 2], listen=listen, http=http, control=False).start()
+
+    def deploy(self):
+        for number in range(4):
+            self.nodes[number].set_many({f"{number}:{key}": "value" for key in range(500)})
+            self.nodes[number].close()
+            time.sleep(30 / FASTER)  # the new process starts
+            self.nodes[number] = self.start(number)
+            assert self.nodes[number].wait_ready(60)
+        assert len(self.nodes[-1]) == 2_000
+
+
+def start_prometheus(running, folder, targets):
+    """Returns a function that gives the (job, alert) of all alerts that have fired so far."""
+    (folder / "rules.yml").write_text(re.sub(r"for: (\d+)s", lambda s: f"for: {int(s[1]) * 1_000 // FASTER}ms", RULES))
+    jobs = [{"job_name": job, "static_configs": [{"targets": found}]} for job, found in targets.items()]
+    times = {"scrape_interval": "1s", "evaluation_interval": "500ms"}
+    (folder / "config.yml").write_text(
+        json.dumps({"global": times, "rule_files": ["rules.yml"], "scrape_configs": jobs})
+    )
+    address = f"127.0.0.1:{free_port()}"
+    command = ["prometheus", "--config.file=config.yml", "--log.level=warn", f"--web.listen-address={address}"]
+    process = running.enter_context(subprocess.Popen(command, cwd=folder))
+    running.callback(process.kill)
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def query(expression):
+        assert process.poll() is None, "Prometheus has refused its configuration"
+        with (
+            suppress(OSError),
+            opener.open(f"http://{address}/api/v1/query?query={urllib.parse.quote(expression)}") as reply,
+        ):
+            return [series["metric"] for series in json.load(reply)["data"]["result"]]
+        return []
+
+    eventually(
+        lambda: time.sleep(0.5) or len(query("max_over_time(crdtcache_info[1h])")) >= sum(map(len, targets.values()))
+    )
+    return lambda: {
+        (each["job"], each["alertname"]) for each in query('max_over_time(ALERTS{alertstate="firing"}[1h])')
+    }
+
+
+def test_each_fault_fires_its_alert_and_a_rolling_deploy_fires_none(tmp_path):
+    if shutil.which("prometheus") is None:
+        missing("needs Prometheus: apt-get install prometheus")
+    with ExitStack() as running:
+        service, faults = Service(running), Faults(running, tmp_path)
+        targets = {job: [getattr(faults, job)().status()["http"]] for job in EXPECTED}
+        fired = start_prometheus(running, tmp_path, {**targets, "deploy": [http for _, http in service.ports]})
+        service.deploy()
+        with suppress(AssertionError):
+            eventually(lambda: time.sleep(0.5) or fired() >= EXPECTED.items())
+        assert fired() >= EXPECTED.items()
+        assert not [alert for job, alert in fired() if job == "deploy"]
+
+
+def test_the_words_that_tell_the_kind_of_a_condition_are_those_of_the_manual():
+    page = (TOP / "docs/troubleshooting.md").read_text()
+    assert [text for texts in metrics._KINDS.values() for text in texts if text not in page] == []
+    assert [kind for kind in metrics._KINDS if not re.search(rf'kind=~?"(\w+\|)*{kind}\b', RULES)] == []
