@@ -3,6 +3,8 @@
 Decision: each column has a description of its dtype beside the stream. `pyarrow.Table.from_pandas` would guess instead:
 it turns a column of objects into one of numbers or text, a list into an array, and a label into text, and it refuses
 two columns of one name. A column that Arrow has no exact type for, such as one of objects, is stored as a numpy array.
+
+Each column costs some 50 µs to read. So a wide frame stores its columns of each numpy dtype as one array instead.
 """
 
 from __future__ import annotations
@@ -19,6 +21,8 @@ from crdtcache.values.libraries.encoding import Encoding, exactly, loaded
 from crdtcache.values.value_types import Real
 
 __all__ = ["ENCODINGS"]
+
+_WIDE: Final = 32  # columns
 
 
 # -- columns ---------------------------------------------------------------------------------------------------------
@@ -164,14 +168,29 @@ def _read_series(written: list[Any]) -> object:
 
 
 def _write_frame(frame: Any) -> object:
-    return [_write_columns(column for _, column in frame.items()), frame.index, frame.columns, frame.attrs]
+    labels = [frame.index, frame.columns, frame.attrs]
+    if frame.shape[1] <= _WIDE:
+        return [_write_columns(column for _, column in frame.items()), *labels]
+    numpy = loaded("numpy")
+    by_dtype: dict[object, list[int]] = {}
+    for position, dtype in enumerate(frame.dtypes):
+        by_dtype.setdefault(dtype if isinstance(dtype, numpy.dtype) else None, []).append(position)
+    others = by_dtype.pop(None, [])
+    blocks = [numpy.asfortranarray(frame.iloc[:, each].to_numpy(dtype)) for dtype, each in by_dtype.items()]
+    order = numpy.array([position for each in (others, *by_dtype.values()) for position in each], "<i4")
+    return [_write_columns(column for _, column in frame.iloc[:, others].items()), *labels, blocks, order]
 
 
 def _read_frame(written: list[Any]) -> object:
     pandas = loaded("pandas")
-    columns, index, labels, attrs = written
+    columns, index, labels, attrs, *wide = written
     rows = pandas.RangeIndex(len(index))
-    frame = pandas.DataFrame(dict(enumerate(_series(each, rows) for each in _read_columns(columns))), index=rows)
+    arrays = [_series(each, rows) if each.dtype == object else each for each in _read_columns(columns)]
+    frame = pandas.DataFrame(dict(enumerate(arrays)), index=rows)
+    if wide:
+        blocks, order = wide
+        parts = [frame] * bool(arrays) + [pandas.DataFrame(each, rows, dtype=each.dtype, copy=False) for each in blocks]
+        frame = parts[0] if len(parts) == 1 else pandas.concat(parts, axis=1).take(order.argsort(), axis=1)
     frame.index, frame.columns, frame.attrs = index, labels, attrs
     return frame
 

@@ -98,13 +98,24 @@ def frames(draw):
 
 
 @fewer
-@given(frames())
-def test_a_frame_of_pandas_comes_back_equal(frame):
-    found = again(frame)
+@given(frames(), st.sampled_from([0, 32]))
+def test_a_frame_of_pandas_comes_back_equal(frame, wide):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("crdtcache.values.libraries.pandas_frames._WIDE", wide)
+        found = again(frame)
     pd.testing.assert_frame_equal(found, frame, check_exact=True, check_index_type=True, check_column_type=True)
     assert (found.attrs, repr(list(found.dtypes))) == (frame.attrs, repr(list(frame.dtypes)))
     for (_, ours), (_, theirs) in zip(found.items(), frame.items(), strict=True):
         assert repr(ours.tolist()) == repr(theirs.tolist())  # tells None, NaN and NA apart
+
+
+def test_a_wide_frame_is_read_as_one_block_that_can_be_changed():
+    frame = pd.DataFrame(np.arange(6_000.0).reshape(3, 2_000))
+    stored = encode(frame)
+    found = decode(stored)
+    assert (found._mgr.nblocks, len(stored) < frame.size * 10) == (1, True)
+    found.iloc[0, 0] = -1.0
+    pd.testing.assert_frame_equal(decode(stored), frame)
 
 
 @fewer
