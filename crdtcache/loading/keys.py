@@ -35,7 +35,7 @@ from crdtcache.core.entry import Key, Packed, key_bytes
 from crdtcache.core.map.keys import begins_with
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.names import Names, class_name, has_identity, identity, outer_names, plain_name
-from crdtcache.values.format import HALVES, encode
+from crdtcache.values.format import HALVES, encode_tree
 from crdtcache.values.hints import signature
 
 __all__ = [
@@ -213,8 +213,8 @@ class _ByArguments(KeyOf):
         try:
             if has_identity(argument):
                 kind, own = identity(argument)
-                return (kind, _in_order(encode(own)))
-            stored = encode(argument)
+                return (kind, _in_order(encode_tree(own)))
+            stored = encode_tree(argument)
             if stored.__class__ in _AS_THEY_ARE and (stored.__class__ is not int or -_BIG < stored < _BIG):
                 return stored
             return (_in_order(stored),)

@@ -35,7 +35,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.places import place
-from crdtcache.values.format import encode
+from crdtcache.values.format import encode_tree
 
 __all__ = ["Names", "class_name", "function_name", "has_identity", "identity", "outer_names", "plain_name"]
 
@@ -139,7 +139,7 @@ def _add_value(parts: _Parts, name: str, value: Any, ignore: Collection[str]) ->
         parts.fixed.append((name, identity(value)))
     else:
         try:
-            written = encode(value, _LARGEST)
+            written = encode_tree(value, _LARGEST)
             hash(value)
         except (EncodeError, ValueTooLarge):
             parts.others.append((name, value))

@@ -35,12 +35,25 @@ import msgpack
 from crdtcache.core.entry import Packed, Value
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.native import compiled, extension
-from crdtcache.values.registry import BUILT_IN, WRITERS, for_extension, home, read_like, read_named, writer_of
+from crdtcache.values.graphs import Graph, NeedsGraph, Table, reading, writing
+from crdtcache.values.registry import BUILT_IN, WRITERS, for_extension, home, read_like, read_named, register, writer_of
 from crdtcache.values.sizes import CONTAINERS, least_size, room_after
 from crdtcache.values.subclasses import plain_writer
 from crdtcache.values.value_types import ATOM_READERS, zone_bytes
 
-__all__ = ["HALVES", "PLAIN", "NoEncoding", "cause_of", "decode", "encode", "explained", "native", "pack", "size"]
+__all__ = [
+    "HALVES",
+    "PLAIN",
+    "NoEncoding",
+    "cause_of",
+    "decode",
+    "encode",
+    "encode_tree",
+    "explained",
+    "native",
+    "pack",
+    "size",
+]
 
 PLAIN, RICH = 1, 2
 
@@ -61,6 +74,12 @@ def encode(value: object, limit: int | None = None) -> Value:
         raise explained(value, error) from error
 
 
+def encode_tree(value: object, limit: int | None = None) -> Value:
+    """As `encode`, but no two parts share their relatives (`graphs`). For keys, whose bytes must not change."""
+    with writing(None):
+        return encode(value, limit)
+
+
 def pack(value: object, limit: int | None) -> tuple[Value, bool]:
     """The result of `encode`, and whether each part of `value` comes back as an object of its own class.
 
@@ -69,7 +88,7 @@ def pack(value: object, limit: int | None) -> tuple[Value, bool]:
     kind = type(value)
     stored: Any = value
     if kind is dict or kind is list:
-        return _pack_container(value, limit)
+        return _pack_whole(value, limit)
     elif kind is str:
         if limit is not None and len(stored) > limit:
             raise ValueTooLarge.of_value(len(stored), limit, at_least=not stored.isascii())
@@ -85,7 +104,7 @@ def pack(value: object, limit: int | None) -> tuple[Value, bool]:
     elif kind is bytes:
         length = len(stored)
     elif writer_of(kind) is not None:
-        return _pack_container(value, limit)
+        return _pack_whole(value, limit)
     elif (kind is bytearray or kind is memoryview) and limit is not None and len(stored) > limit:
         raise ValueTooLarge.of_value(memoryview(stored).nbytes, limit)
     else:
@@ -223,7 +242,7 @@ def _pack_container(value: object, limit: int | None) -> tuple[Packed, bool]:
     try:
         packed = native.encode(value, limit) if native is not None else NotImplemented
         return _pack_in_python(value, limit) if packed is NotImplemented else packed
-    except (NoEncoding, ValueTooLarge):
+    except (NoEncoding, ValueTooLarge, NeedsGraph):
         raise
     except Exception as error:  # noqa: BLE001 - the next attempt raises it again
         failure = error
@@ -234,6 +253,26 @@ def _pack_container(value: object, limit: int | None) -> tuple[Packed, bool]:
     if not is_expected:
         raise failure  # the value is not its cause: a signal handler has raised it
     return careful
+
+
+def _pack_whole(value: object, limit: int | None) -> tuple[Value, bool]:
+    """As `_pack_container`. Two or more objects that may share their relatives get a table (`graphs`)."""
+    try:
+        return _pack_container(value, limit)
+    except NeedsGraph as needed:
+        reader, write = needed.reader, needed.write
+    table = Table()
+    with suppress(EncodeError, NoEncoding), writing(table):
+        body, keeps_classes = _pack_container(value, limit)
+        if len(table.objects) > 1:
+            with writing(None):
+                stored, kept = _pack_container(Graph(reader, write(table.objects), bytes(body)), limit)
+            return stored, keeps_classes and kept
+    with writing(None):  # after a failure, this finds its place in the caller's value
+        try:
+            return _pack_container(value, limit)
+        except NoEncoding as error:
+            raise explained(value, error) from error
 
 
 def _pack_in_python(value: object, limit: int | None) -> tuple[Packed, bool]:
@@ -262,6 +301,8 @@ def _packed_with_care(value: object, limit: int | None) -> tuple[Packed, bool]:
     try:
         least = 0 if limit is None else least_size(value, limit, packer.instead)
         body = b"" if limit is not None and least > limit else packer.pack(value)
+    except NeedsGraph:
+        raise
     except Exception as error:
         if _failure(value, _Packer(HALVES)) is None:  # a signal handler has raised it
             raise
@@ -425,6 +466,18 @@ _TUPLE_END, _SET_END, _FROZENSET_END = (msgpack.ExtType(code, b"") for code in (
 WRITERS[tuple] = lambda items: [*items, _TUPLE_END]
 WRITERS[set] = lambda items: [*_write_set(items), _SET_END]
 WRITERS[frozenset] = lambda items: [*_write_set(items), _FROZENSET_END]
+
+
+def _read_graph(written: list[Any]) -> Any:
+    reader, rows, body = written
+    objects = read_named([reader, rows])
+    if type(objects) is not list or type(body) is not bytes:
+        raise EncodeError("a table of objects with parts of the wrong types")
+    with reading(objects):
+        return decode(Packed(body))
+
+
+register(Graph, name="crdtcache.Graph", encode=list, decode=_read_graph)
 
 
 def _in_c() -> compiled.Format:

@@ -9,6 +9,7 @@ peer cannot make a process import anything. Each module of this folder is loaded
 
 from __future__ import annotations
 
+import functools
 import importlib
 from collections.abc import Callable
 from typing import Any, Final
@@ -49,6 +50,7 @@ def writer_for(kind: type) -> tuple[str, Callable[[Any], object]] | None:
     return None
 
 
+@functools.lru_cache(maxsize=256)
 def reader_named(name: str) -> Callable[[Any], object] | None:
     """The function that builds an object that was stored under `name`; None if there is no such encoding."""
     if not name.startswith(_PREFIX):

@@ -1,7 +1,8 @@
 """The results of SQLAlchemy: rows, their mappings, and objects of mapped classes, SQLModel's included.
 
 An object comes back detached, with the columns and relationships that were loaded. Related objects refer to each other
-in circles, so an object is stored as a list of all objects that it reaches, and a relationship as positions in it.
+in circles, so an object is stored as a table of all objects that it reaches, and a relationship as positions in it.
+The objects of one value share that table (`values.graphs`).
 
 Decision: no query is made to encode an object. One that is expired, or that has changes which are not flushed, is
 refused. Its copy would raise at the first use, or show values that the database never had.
@@ -16,6 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from crdtcache.errors import EncodeError
+from crdtcache.values.graphs import Table, position_of, resolve
 from crdtcache.values.libraries.encoding import Encoding, class_named, exactly, is_mapped, loaded, name_of
 
 __all__ = ["ENCODINGS"]
@@ -42,16 +44,16 @@ def _read_row(written: list[Any]) -> Any:
     return _row_maker(tuple(names))(values)
 
 
-def _write_object(root: object) -> object:
-    objects, positions = [root], {id(root): 0}
+def _write_object(obj: object) -> object:
+    position = position_of(obj, "lib:sqlalchemy.objects", _write_objects)
+    return _write_objects([obj]) if position is None else position
 
-    def position(obj: object) -> int:
-        if id(obj) not in positions:
-            positions[id(obj)] = len(objects)
-            objects.append(obj)
-        return positions[id(obj)]
 
-    return [_take_apart(obj, position) for obj in objects]  # the list grows meanwhile
+def _write_objects(roots: list[Any]) -> object:
+    table = Table()
+    for root in roots:
+        table.position(root)
+    return [_take_apart(obj, table.position) for obj in table.objects]  # the list grows meanwhile
 
 
 def _take_apart(obj: object, position: Callable[[object], int]) -> list[object]:
@@ -104,39 +106,68 @@ def _plain(value: object) -> object:
     return value
 
 
-def _read_object(written: list[list[Any]]) -> object:
-    objects = [_new_object(name, values, unloaded, model) for name, _, values, unloaded, _, model in written]
-    orm, inspect = loaded("sqlalchemy.orm"), loaded("sqlalchemy").inspect
-    for obj, (_, has_row, _, _, related, _) in zip(objects, written, strict=True):
-        state = inspect(obj)
+def _read_object(written: int | list[list[Any]]) -> object:
+    return resolve(written) if isinstance(written, int) else _read_objects(written)[0]
+
+
+def _read_objects(written: list[list[Any]]) -> list[object]:
+    builders = {name: _Builder(name) for name in {row[0] for row in written}}
+    objects = [builders[name].new(values, unloaded, model) for name, _, values, unloaded, _, model in written]
+    states = [
+        builders[name].link(obj, related, objects, has_row=has_row, is_whole=not unloaded)
+        for obj, (name, has_row, _, unloaded, related, _) in zip(objects, written, strict=True)
+    ]
+    for state in states:  # as `Session.merge(load=False)` does: for `reconstructor` and `Mutable`
+        state.manager.dispatch.load(state, None)
+    return objects
+
+
+class _Builder:
+    """Builds the objects of the mapped class `name`. It looks up once what they have in common."""
+
+    def __init__(self, name: str) -> None:
+        kind = class_named(name) or _written.get(name)
+        if kind is None or not is_mapped(kind):
+            raise EncodeError(f"this process has not imported the mapped class {name}")
+        self._orm = loaded("sqlalchemy.orm")
+        self._mapper = mapper = loaded("sqlalchemy").inspect(kind)
+        columns = mapper.column_attrs  # this configures the mappers, as a first query does
+        self._columns = frozenset(columns.keys())
+        self._enums = [(column.key, enums.__members__) for column in columns if (enums := _enum_of(column))]
+        self._is_collection = {each.key: each.uselist for each in mapper.relationships}
+        self._primary_key = [mapper.get_property_by_column(column).key for column in mapper.primary_key]
+
+    def new(self, values: dict[str, Any], unloaded: list[str], model: list[object]) -> object:
+        """An object with these attributes, and without relationships."""
+        if not values.keys() >= self._columns and (lacking := self._columns.difference(values, unloaded)):
+            raise EncodeError(f"the stored {self._mapper.class_.__name__} has no column {min(lacking)!r}")
+        for name, members in self._enums:
+            if values.get(name) is not None:
+                values[name] = members.get(values[name], values[name])
+        obj = self._mapper.class_manager.new_instance()
+        vars(obj).update(values)
+        for attribute, value in zip(_OF_PYDANTIC, model, strict=False) if model else ():
+            object.__setattr__(obj, attribute, value)
+        return obj
+
+    def link(
+        self, obj: object, related: dict[str, Any], objects: list[object], *, has_row: bool, is_whole: bool
+    ) -> Any:
+        """Give `obj` its relationships, and its identity if it has a row. Returns its state."""
+        attributes, state = vars(obj), self._orm.attributes.instance_state(obj)
         for name, at in related.items():
-            if name in state.mapper.relationships:
-                value = [objects[each] for each in at] if isinstance(at, list) else None if at is None else objects[at]
-                orm.attributes.set_committed_value(obj, name, value)
-        if has_row:
-            orm.make_transient_to_detached(obj)
-    for state in map(inspect, objects):
-        state.manager.dispatch.load(
-            state, None
-        )  # as `Session.merge(load=False)` does: for `reconstructor` and `Mutable`
-    return objects[0]
-
-
-def _new_object(name: str, values: dict[str, Any], unloaded: list[str], model: list[object]) -> object:
-    kind = class_named(name) or _written.get(name)
-    if kind is None or not is_mapped(kind):
-        raise EncodeError(f"this process has not imported the mapped class {name}")
-    mapper = loaded("sqlalchemy").inspect(kind)
-    for column in mapper.column_attrs:  # this configures the mappers, as a first query does
-        if column.key not in values and column.key not in unloaded:
-            raise EncodeError(f"the stored {kind.__name__} has no column {column.key!r}")
-        if (members := _enum_of(column)) and values.get(column.key) is not None:
-            values[column.key] = members.__members__.get(values[column.key], values[column.key])
-    obj = mapper.class_manager.new_instance()
-    vars(obj).update(values)
-    for attribute, value in zip(_OF_PYDANTIC, model, strict=False):
-        object.__setattr__(obj, attribute, value)
-    return obj
+            is_collection = self._is_collection.get(name)
+            if is_collection:
+                self._orm.attributes.set_committed_value(obj, name, [objects[each] for each in at])
+            elif is_collection is not None:
+                attributes[name] = None if at is None else objects[at]
+        if has_row and is_whole:  # nothing is to be expired, which is most of the time of the call below
+            state.key = self._mapper.identity_key_from_primary_key(
+                tuple([attributes[key] for key in self._primary_key])
+            )
+        elif has_row:
+            self._orm.make_transient_to_detached(obj)
+        return state
 
 
 ENCODINGS: Final = {
@@ -147,4 +178,5 @@ ENCODINGS: Final = {
         lambda written: _read_row(written)._mapping,  # noqa: SLF001 - public, like `_fields` of a named tuple
     ),
     "sqlalchemy.object": Encoding(is_mapped, _write_object, _read_object),
+    "sqlalchemy.objects": Encoding(lambda _: False, _write_objects, _read_objects),
 }

@@ -6,7 +6,7 @@ import enum
 import pytest
 
 from crdtcache import register
-from crdtcache.errors import EncodeError
+from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.node import Node
 from crdtcache.values.format import decode, encode
 from tests.extras import needed
@@ -144,3 +144,77 @@ def test_a_class_that_is_not_mapped_is_not_built(session):
     stored = encode(session.get(Team, 1))
     with pytest.raises(EncodeError, match="mapped class"):
         decode(type(stored)(stored.replace(b":Team", b":Base")))
+
+
+@pytest.fixture
+def members(session):
+    session.add_all(Member(id=number, team_id=1) for number in range(3, 201))
+    session.flush()
+    session.expunge_all()
+    return list(session.get(Team, 1, options=[orm.selectinload(Team.members).joinedload(Member.team)]).members)
+
+
+@register
+@dataclasses.dataclass
+class Page:
+    items: list
+
+
+@pytest.mark.parametrize(
+    ("wrap", "unwrap"),
+    [
+        (list, list),
+        (tuple, list),
+        (set, lambda found: sorted(found, key=lambda member: member.id)),
+        (lambda members: {member.id: [member] for member in members}, lambda found: [one for [one] in found.values()]),
+        (lambda members: ["half \ud83d", *members], lambda found: found[1:]),
+        (Page, lambda found: found.items),
+    ],
+    ids=["list", "tuple", "set", "dict", "odd text", "dataclass"],
+)
+def test_the_objects_of_one_value_share_their_relatives(members, wrap, unwrap):
+    stored = encode(wrap(members))
+    found = unwrap(decode(stored))
+    assert len(stored) < 2 * len(encode(members[0]))
+    assert [member.id for member in found] == list(range(1, 201))
+    assert all(member.team is found[0].team for member in found)
+    assert found[0].team.members == found
+    assert [sa.inspect(member).key for member in found] == [sa.inspect(member).key for member in members]
+
+
+def test_shared_objects_join_a_session_and_save_their_changes(session, members):
+    found = again(members)
+    session.expunge_all()
+    session.add_all(found)
+    assert not session.dirty
+    found[5].role, found[6].team = Role.ADMIN, None
+    session.commit()
+    assert session.execute(sa.text("select role, team_id from member where id in (6, 7)")).all() == [
+        ("ADMIN", 1),
+        (None, None),
+    ]
+
+
+def test_a_failure_beside_shared_objects_names_its_place(members):
+    with pytest.raises(EncodeError, match=r"value\[200\] is a builtins.object"):
+        encode([*members, object()])
+    with pytest.raises(ValueTooLarge):
+        encode(members, 5_000)
+    members[7].role = Role.ADMIN
+    with pytest.raises(EncodeError, match="changes that the database has not seen"):
+        encode(members)
+
+
+def test_single_objects_and_keys_keep_the_form_that_older_releases_read(members):
+    assert b"crdtcache.Graph" in encode(members)
+    assert b"crdtcache.Graph" not in encode({"one": members[0]})
+    load = Node().cached(lambda notes: 1)
+    one, two = Note(1, "a"), Note(2, "b")
+    assert load.key({1: one, 2: two}) == load.key({2: two, 1: one})
+
+
+def test_a_position_outside_of_its_table_cannot_be_read(members):
+    stored = encode(members[:2])
+    assert stored.count(b"sqlalchemy.object\x01") == 1
+    with pytest.raises(EncodeError, match="position"):
+        decode(type(stored)(stored.replace(b"sqlalchemy.object\x01", b"sqlalchemy.object\xff")))

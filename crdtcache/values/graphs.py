@@ -1,0 +1,95 @@
+"""Stores the objects that refer to each other once for a whole value, such as 200 rows of an ORM with one parent.
+
+MessagePack writes a tree, so each object of a list would be written with all that it reaches. Instead such a value
+becomes a `Graph`: one table of the objects, and the packed value, in which each of them is its position in that table.
+
+Decision: the first such object interrupts the packing (`NeedsGraph`), which then starts again. So other values pay
+nothing, and the packer may make several attempts at a part: a position, once given, stays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple
+
+from crdtcache.errors import EncodeError
+
+__all__ = ["Graph", "NeedsGraph", "Table", "position_of", "reading", "resolve", "writing"]
+
+
+class NeedsGraph(EncodeError):
+    """The value has an object that belongs in a table. `write` makes the rows of such objects for `reader`."""
+
+    def __init__(self, reader: str, write: Callable[[list[Any]], object]) -> None:
+        super().__init__("an object that may share its relatives")
+        self.reader, self.write = reader, write
+
+
+class Graph(NamedTuple):
+    """The stored form of a value with a table."""
+
+    #: The name of the encoding in `values.libraries` that makes a list of objects from `rows`.
+    reader: str
+    rows: object
+    #: The packed value.
+    body: bytes
+
+
+class Table:
+    """Objects by their positions, in the order in which they were met."""
+
+    def __init__(self) -> None:
+        self.objects: list[Any] = []
+        self._positions: dict[int, int] = {}
+
+    def position(self, obj: object) -> int:
+        """The position of `obj`, which is added if it is new."""
+        position = self._positions.setdefault(id(obj), len(self.objects))
+        if position == len(self.objects):
+            self.objects.append(obj)
+        return position
+
+
+_written: Final[ContextVar[Table | None]] = ContextVar("crdtcache_graph")  # None: each object is written by itself
+_read: Final[ContextVar[list[Any] | None]] = ContextVar("crdtcache_objects", default=None)
+
+
+@contextmanager
+def writing(table: Table | None) -> Iterator[None]:
+    """Inside the `with`, objects are written as positions in `table`. Without one, each has all that it reaches."""
+    token = _written.set(table)
+    try:
+        yield
+    finally:
+        _written.reset(token)
+
+
+def position_of(obj: object, reader: str, write: Callable[[list[Any]], object]) -> int | None:
+    """The position to write in the place of `obj`; None if it is to be written by itself. Raises `NeedsGraph`."""
+    try:
+        table = _written.get()
+    except LookupError:
+        raise NeedsGraph(reader, write) from None
+    return None if table is None else table.position(obj)
+
+
+@contextmanager
+def reading(objects: list[Any]) -> Iterator[None]:
+    """Inside the `with`, positions stand for `objects`. Raises `EncodeError` inside another one."""
+    if _read.get() is not None:
+        raise EncodeError("a table of objects inside another one")
+    token = _read.set(objects)
+    try:
+        yield
+    finally:
+        _read.reset(token)
+
+
+def resolve(position: int) -> object:
+    """The object at `position` in the table of the value that is being read."""
+    objects = _read.get()
+    if objects is None or not 0 <= position < len(objects):
+        raise EncodeError(f"no table has an object at the position {position}")
+    return objects[position]
