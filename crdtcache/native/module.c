@@ -1,11 +1,33 @@
 /* The module `crdtcache.native._compiled`: it collects the types of the other files. */
 #include "front.h"
 
+#ifdef __linux__
+#include <sys/eventfd.h>
+
+/* `os.eventfd_write(file.fileno(), 1)`, but it keeps the GIL. So no other thread can close the file meanwhile. */
+static PyObject *signal_event(PyObject *module, PyObject *file)
+{
+    int descriptor = PyObject_AsFileDescriptor(file);
+    if (descriptor < 0)
+        return NULL;
+    eventfd_write(descriptor, 1); /* it fails only if 2**64 signals wait */
+    Py_RETURN_NONE;
+}
+#endif
+
+static PyMethodDef functions[] = {
+#ifdef __linux__
+    {"signal_event", signal_event, METH_O},
+#endif
+    {NULL},
+};
+
 static struct PyModuleDef definition = {
     PyModuleDef_HEAD_INIT,
     .m_name = "crdtcache.native._compiled",
     .m_doc = "The parts of crdtcache that exist in C, too. Import `crdtcache.native` instead.",
     .m_size = -1,
+    .m_methods = functions,
 };
 
 /* The build defines FINGERPRINT; see sources.py. */

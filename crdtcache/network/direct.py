@@ -1,33 +1,74 @@
-"""Sends a write on an idle link from the thread that made it, so that the network thread need not wake up for it.
+"""How a write leaves the thread that made it.
 
-This happens at most once a millisecond. The next write wakes the network thread, which collects all later ones.
-A writer that waits for receipts always sends by itself: it cannot write again before they have come.
+Usually that thread only signals the network thread (`Wakeup`), which then sends on all links. So a `set` costs the same
+with any number of peers. The writing thread sends by itself (`DirectSender`) in two cases, which saves the hand-over:
+
+- It is about to wait for acks, and so has nothing else to do.
+- There is one link, and nothing was sent for a millisecond.
 
 A thread sends only while it holds the lock and the writer of the link sleeps. So frames stay in order. An exception of
 a signal handler may lose a frame or cut it off. Then the peer pulls the writes, or breaks the link and gets them on the
 next one.
 
-Decision: more than four links are left to the network thread. A `set` would take too long.
+Decision: more than four links are always left to the network thread. Each send releases the GIL, and beside a busy
+thread it takes 5 ms to get it back.
 """
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from io import FileIO
 from operator import attrgetter
+
+import trio
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.replica import Replica
+from crdtcache.native import compiled, extension
 from crdtcache.network.link import Wire
 from crdtcache.process.clocks import TimeSource
 
-__all__ = ["DirectSender"]
+__all__ = ["DirectSender", "Wakeup"]
 
 _IDLE_NS = 1_000_000
 _MOST_LINKS = 4
 _MOST_BYTES = 16_384
 _is_direct = attrgetter("link.direct")
+
+
+class Wakeup:
+    """Wakes a task of the network thread from any thread, through an eventfd. It needs Linux and the extension.
+
+    The caller keeps the GIL. Trio's `run_sync_soon`, which other systems use, releases it once. The caller then waits
+    for a busy thread, or for the very thread that it has woken.
+    """
+
+    IS_AVAILABLE = hasattr(extension, "signal_event") and hasattr(os, "eventfd")
+
+    def __init__(self) -> None:
+        self._event = FileIO(os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK))
+
+    def signal(self) -> None:
+        """Make `serve` call its function once more. It does nothing after `close`."""
+        try:  # noqa: SIM105 - `suppress` would cost as much as the rest
+            compiled.signal_event(self._event)
+        except ValueError:
+            pass
+
+    @trio.lowlevel.enable_ki_protection
+    async def serve(self, woken: Callable[[], None]) -> None:
+        """Call `woken` after each signal, until this task is cancelled."""
+        while True:
+            await trio.lowlevel.wait_readable(self._event)
+            self._event.read(8)
+            woken()
+
+    def close(self) -> None:
+        """Close the eventfd. No task may be in `serve`."""
+        self._event.close()
 
 
 class DirectSender:

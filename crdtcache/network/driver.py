@@ -19,7 +19,7 @@ import itertools
 import logging
 import threading
 from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from typing import Any
 
 import trio
@@ -32,7 +32,7 @@ from crdtcache.network.admission import Greeted
 from crdtcache.network.client_port import ClientPorts
 from crdtcache.network.conditions import PASSING_S
 from crdtcache.network.control import Control
-from crdtcache.network.direct import DirectSender
+from crdtcache.network.direct import DirectSender, Wakeup
 from crdtcache.network.goodbye import STOP_S, hand_over, warn_if_last
 from crdtcache.network.link import HEADER, SEND_BYTES, LinkLost, Traffic, Wire
 from crdtcache.network.listener import Doors
@@ -98,6 +98,7 @@ class Driver:
         self._nursery: trio.Nursery | None = None
         self._token: trio.lowlevel.TrioToken | None = None
         self._thread = 0
+        self._wakeup: Wakeup | None = None
         self._wires: dict[int, Wire] = {}
         self._parked: dict[int, Wire] = {}  # links with a sleeping writer
         self._alarm_ns = 0  # when the timer wakes up; 0: it does not sleep
@@ -142,9 +143,13 @@ class Driver:
         # there, so the writers are never woken at once.
         inside = threading.get_ident() == self._thread
         self._waiters.unsent = False
-        if self.asleep and (inside or not self._direct.send(self._parked, self.soon, urgent=urgent)):
+        may_send = not inside and (urgent or len(self._wires) == 1)
+        if self.asleep and not (may_send and self._direct.send(self._parked, self.soon, urgent=urgent)):
             self.asleep = False
-            self.soon(self._ring)
+            if inside or (wakeup := self._wakeup) is None:
+                self.soon(self._ring)
+            else:
+                wakeup.signal()
 
     def soon(self, call: Callable[[], object]) -> None:
         """Call this function soon in the thread of `run`. Any thread may do so, even in a finalizer. Raises nothing."""
@@ -177,6 +182,8 @@ class Driver:
                 self._thread = threading.get_ident()
                 nursery.start_soon(self._doors.stand, self._take_link, self._retime)
                 nursery.start_soon(self._keep_time)
+                if Wakeup.IS_AVAILABLE:
+                    nursery.start_soon(self._await_writes)
                 self._reach = Reach(self._replica, self._lock, self.conditions, self._doors.ask)
                 if not self._doors.shared:  # a firewall may allow only the port of the first worker
                     nursery.start_soon(self._reach.watch)
@@ -225,6 +232,8 @@ class Driver:
         self._nursery = None
         with self._lock:  # no thread sends on their sockets from here on
             self._parked.clear()
+        if self._wakeup is not None:
+            self._wakeup.close()
         self._doors.abandon()
         self.clients.abandon()
         if self._control is not None:
@@ -363,6 +372,12 @@ class Driver:
                     wire.bell.unpark()
                 events = self._replica.take_events()
             self._act(events)
+
+    async def _await_writes(self) -> None:
+        """Wake the writers after each write of another thread."""
+        with closing(Wakeup()) as wakeup:
+            self._wakeup = wakeup
+            await wakeup.serve(self._ring)
 
     def _ring(self) -> None:
         """Wake all sleeping writers after a write, because each has something to send."""
