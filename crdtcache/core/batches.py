@@ -12,42 +12,47 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from crdtcache.core.clock import COUNTER_BITS, STEP, Reading
-from crdtcache.core.entry import AS_OF, DEAD, GHOST, ORIGIN, STAMP, STATE, Entry, Key
+from crdtcache.core.entry import AS_OF, COUNT, DEAD, ORIGIN, STAMP, STATE, Entry, Key
 from crdtcache.core.exchange.parts import Exchange
 from crdtcache.core.exchange.state import ReplicaState, recovering
-from crdtcache.tuning import LONGEST_KEY
 
 __all__ = ["Batch", "Batches", "Terms"]
 
 _ANY: Final = (1 << 64) - 1  # no stamp is greater
 _MOST_EVICTIONS: Final = 1_024
-_LARGEST_GHOST: Final = 64 * LONGEST_KEY  # accounted bytes; the key may be a tuple of very short parts
 _UNREAD: Final = Reading(0, 0)
 
 
 class Terms(NamedTuple):
-    """What may be done to the table without this replica.
+    """What may be done to the table without this replica."""
 
-    A write has `origin`, and its stamp is what `Clock.issue` gives after `last`, with this `step` and `shift`. Keys in
-    `special` are neither written nor evicted.
-
-    Up to `evictions` values may be evicted, in the table's order. Each has its first lease, weighs at most
-    `largest_victim`, and if it is an own one, has a stamp from `oldest_victim` to `newest_victim`. `forgets`: no ghost
-    stays, and only own values may go. `frees_bytes`: also if `max_bytes` is exceeded. `keeps_values`: the batch has the
-    evicted values.
-    """
-
+    #: The origin of each write.
     origin: int
+    #: The stamp of a write is what `Clock.issue` gives after this one.
     last: int
+    #: The clock's `STEP`.
     step: int
+    #: The clock's `COUNTER_BITS`.
     shift: int
-    special: Mapping[Key, object]
+    #: Counters are neither written nor evicted.
+    counters: Mapping[Key, object]
+    #: Nor are the keys of which a follower must be notified.
+    watched: Mapping[Key, object]
+    #: So many values may be evicted, in the table's order. None of them was touched.
     evictions: int
+    #: The least stamp of an own value that may be evicted.
     oldest_victim: int
+    #: The greatest such stamp.
     newest_victim: int
+    #: The greatest weight of a value that may be evicted.
     largest_victim: int
+    #: Evictions end when ghosts take so many bytes.
+    most_ghost_bytes: int
+    #: Whether an eviction leaves no ghost. Only own values may go then.
     forgets: bool
+    #: Whether values may be evicted for `max_bytes`, too.
     frees_bytes: bool
+    #: Whether the batch keeps the evicted values.
     keeps_values: bool
 
 
@@ -77,24 +82,22 @@ class Batches:
         if journal.on_change is not None:
             return None
         alone = self._forgets = self._memory.is_alone()
-        spills, registers = journal.spill is not None, held.counters.registers
-        evictions = _MOST_EVICTIONS if evicts and not (alone and spills) else 0
-        if budget.max_bytes is not None:  # once ghosts take half of it, each write helps a round
-            room = budget.max_bytes // 2 - budget.sizes[GHOST]
-            evictions = min(evictions, max(0, room if alone else room // _LARGEST_GHOST))
-        only_values = not (budget.sizes[GHOST] or held.lapses.overdue or registers or held.tombstones)
+        spills, most, sizes = journal.spill is not None, budget.max_bytes or _ANY >> 1, budget.sizes
+        others_go_first = held.lapses.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most  # `MemoryLimits`
         return Terms(
             origin=held.origin,
             last=held.clock.last,
             step=STEP,
             shift=COUNTER_BITS,
-            special=registers,
-            evictions=evictions,
+            counters=held.counters.registers,
+            watched={},
+            evictions=_MOST_EVICTIONS if evicts and not (alone and spills) else 0,
             oldest_victim=held.shared + 1 if alone else 0,  # `eviction.only_here`
             newest_victim=held.sent if self._state.links else _ANY,  # E2
             largest_victim=_ANY >> 1 if alone else held.tuning.inline_bytes,
+            most_ghost_bytes=most // 2,  # from there on, each write helps a cycle of key GC
             forgets=alone,
-            frees_bytes=alone and only_values,
+            frees_bytes=not others_go_first,
             keeps_values=spills,
         )
 

@@ -115,6 +115,8 @@ int table_store(Table *table, PyObject *key, Record *held, const Entry *entry, b
         return -1;
     if (entry->state == LIVE && (!was_live || grown > table->index_bytes[LIVE]))
         order_grew(table, 1, grown);
+    if (held == NULL)
+        prefixes_change(table, key, true);
     return 0;
 }
 
@@ -127,20 +129,9 @@ int table_forget(Table *table, Record *record)
     budget_count(table, record->state, weight(record->key) + weight(record_value(record)), -1);
     table_hide(table, record);
     expiry_set(table, record, 0, false);
+    prefixes_change(table, record->key, false);
     records_remove(table, record);
     return 0;
-}
-
-int table_tell(Table *table, PyObject *key, bool is_new)
-{
-    if (table->watcher == NULL || table->watcher == Py_None)
-        return 0;
-    PyObject *watcher = Py_NewRef(table->watcher);
-    PyObject *result = PyObject_CallFunctionObjArgs(watcher, key, is_new ? Py_True : Py_False, NULL);
-    int status = result != NULL ? 0 : -1;
-    Py_XDECREF(result);
-    Py_DECREF(watcher);
-    return status;
 }
 
 /* Show a live record, or `entry` in the place of a ghost. `entry` has passed `entry_parse`. */

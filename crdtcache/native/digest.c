@@ -35,6 +35,8 @@ int digest_load_hash(void)
     return -1;
 }
 
+uint64_t digest_hash(const void *bytes, size_t size) { return hash64(bytes, size, 0); }
+
 static unsigned char *write_number(unsigned char *end, uint64_t number, int size)
 {
     while (size--)
@@ -139,7 +141,7 @@ int digest_compare(const Table *table, PyObject *key, const Record *held, const 
     int status = read_content(key, &content);
     if (status == 0) {
         difference->leaf = held != NULL ? held->leaf : hash64(content.bytes, content.size, table->seed) >> 48;
-        __builtin_prefetch(&table->tree->sums[difference->leaf]);
+        PREFETCH(&table->tree->sums[difference->leaf]);
         difference->delta = entry != NULL ? contribution(table, &content, entry) : 0;
     }
     if (status == 0 && held != NULL) {

@@ -35,7 +35,7 @@ static bool is_time_untouched(const Front *front)
 bool front_now(Front *front, int64_t *now_ms)
 {
     struct timespec time = {0};
-    bool is_plain = front->has_system_clock && is_time_untouched(front) && clock_gettime(CLOCK_REALTIME, &time) == 0;
+    bool is_plain = front->has_system_clock && is_time_untouched(front) && timespec_get(&time, TIME_UTC) != 0;
     int64_t wall_ms = (int64_t)time.tv_sec * 1000 + time.tv_nsec / 1000000;
     uint64_t turn = LOCK_OF(front)->turns;
     if (is_plain && turn == front->seen_turn && (uint64_t)(wall_ms - front->seen_ms) < TRUSTED_MS) {

@@ -32,13 +32,13 @@ typedef struct {
 /* The numbers of `crdtcache.core.batches.Terms`. */
 typedef struct {
     unsigned long long origin, last, step, oldest_victim, newest_victim;
-    long long largest_victim;
+    long long largest_victim, most_ghost_bytes;
     int shift, evictions, forgets, frees_bytes, keeps_values;
 } Terms;
 
 /* The first ones are the arguments of `Front`, and are described where Python passes them. */
 enum { LOCK, FORMAT, SAME_PROCESS, MISSING, DEFAULT_TTL, VERSION, LOOK, OPEN, AS_KEY, SPAN_OF, BEGIN, MAKE_ROOM,
-       GIVEN, TIME_GLOBALS = GIVEN, TIME_NAME, ASLEEP_NAME, TABLE, SPECIAL, HEARD, DRIVER, RANDOM, LAST_TTL, OBJECTS };
+       GIVEN, TIME_GLOBALS = GIVEN, TIME_NAME, ASLEEP_NAME, TABLE, SPECIAL, WATCHED, HEARD, DRIVER, RANDOM, LAST_TTL, OBJECTS };
 
 typedef struct {
     PyObject_HEAD

@@ -4,6 +4,12 @@
 
 #include "table.h"
 
+#ifdef __GNUC__
+#define PREFETCH(address) __builtin_prefetch(address)
+#else
+#define PREFETCH(address) ((void)0)
+#endif
+
 #define CHUNK_BITS 9 /* records are allocated 512 at a time, so growth never copies them */
 #define CHUNK_MASK ((1u << CHUNK_BITS) - 1)
 
@@ -78,6 +84,7 @@ PyObject *expiry_due(Table *table, uint64_t now_ms, Py_ssize_t most);
 /* digest.c */
 typedef struct { uint64_t delta; uint16_t leaf; } Difference;
 int digest_load_hash(void);
+uint64_t digest_hash(const void *bytes, size_t size); /* without a seed */
 int digest_open(Table *table);
 void digest_reset(Table *table);
 int digest_compare(const Table *table, PyObject *key, const Record *held, const Entry *entry, Difference *difference);
@@ -90,6 +97,10 @@ int table_show(Table *table, Record *record, PyObject *entry);
 bool table_hide(Table *table, Record *record);
 void table_hide_all(Table *table);
 int table_rebuild(Table *table, bool forget);
+
+/* prefixes.c */
+void prefixes_change(Table *table, PyObject *key, bool is_new); /* `Prefixes.change`; it runs no Python code */
+PyObject *prefixes_hide_cleared(Table *table, PyObject *arguments);
 
 /* columns.c */
 PyObject *columns_add(Table *table, PyObject *pairs);

@@ -123,7 +123,7 @@ static void grow_index(Table *table)
             table->bucket_mask = 2 * table->bucket_mask + 1;
         Number *split = &table->buckets[table->bucket_count & table->bucket_mask >> 1], chain = *split;
         *split = table->buckets[table->bucket_count++] = NO_RECORD;
-        __builtin_prefetch(record_at(table, split[LEAST_BUCKETS / 2])); /* for a later split */
+        PREFETCH(record_at(table, split[LEAST_BUCKETS / 2])); /* for a later split */
         index_chain(table, chain);
     }
 }

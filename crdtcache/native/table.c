@@ -11,7 +11,7 @@ static PyObject *table_new(PyTypeObject *type, PyObject *arguments, PyObject *ke
     table->maxsize = table->max_bytes = NO_LIMIT;
     table->record_size = sizeof(Record) + BY_HAND * sizeof(Links);
     table->generation = 1;
-    if ((table->pinned = PyDict_New()) == NULL || records_open(table) < 0)
+    if ((table->pinned = PyDict_New()) == NULL || (table->levels = PyDict_New()) == NULL || records_open(table) < 0)
         Py_CLEAR(table);
     return (PyObject *)table;
 }
@@ -41,20 +41,14 @@ static int table_init(Table *table, PyObject *arguments, PyObject *keywords)
 static int table_traverse(Table *table, visitproc visit, void *arg)
 {
     Py_VISIT(table->pinned);
-    Py_VISIT(table->watcher);
-    return 0;
-}
-
-static int table_clear(Table *table)
-{
-    Py_CLEAR(table->watcher);
+    Py_VISIT(table->levels);
     return 0;
 }
 
 static void table_dealloc(Table *table)
 {
     PyObject_GC_UnTrack(table);
-    table_clear(table);
+    Py_XDECREF(table->levels);
     Py_XDECREF(table->pinned);
     records_close(table);
     expiry_reset(table);
@@ -78,9 +72,17 @@ static PyObject *replace(Table *table, PyObject *const *arguments, Py_ssize_t co
         return NULL;
     if (forgets && held == NULL)
         Py_RETURN_NONE;
-    bool keys_change = forgets || held == NULL;
-    int status = forgets ? table_forget(table, held) : table_store(table, key, held, &entry, used);
-    return none_unless_failed(status == 0 && keys_change ? table_tell(table, key, !forgets) : status);
+    return none_unless_failed(forgets ? table_forget(table, held) : table_store(table, key, held, &entry, used));
+}
+
+static PyObject *index_keys(Table *table, PyObject *keys)
+{
+    if (!PyList_CheckExact(keys))
+        return PyErr_Format(PyExc_TypeError, "expected a list of keys");
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(keys); i++)
+        if (is_key(PyList_GET_ITEM(keys, i)))
+            prefixes_change(table, PyList_GET_ITEM(keys, i), true);
+    Py_RETURN_NONE;
 }
 
 static PyObject *rebuild(Table *table, PyObject *forget)
@@ -147,6 +149,14 @@ static PyObject *keys_by_use(Table *table, PyObject *arguments)
     return keys;
 }
 
+static PyObject *all_keys(Table *table, PyObject *unused)
+{
+    PyObject *keys = PyList_New(0);
+    if (keys != NULL && keys_append(table, keys, table->arrivals, BY_ARRIVAL, false, PY_SSIZE_T_MAX) < 0)
+        Py_CLEAR(keys);
+    return keys;
+}
+
 static PyObject *oldest(Table *table, PyObject *unused)
 {
     Record *record = order_oldest(table);
@@ -202,9 +212,12 @@ static PyMethodDef table_methods[] = {
     {"promote", METHOD(promote), METH_O},
     {"show", METHOD(show), METH_FASTCALL},
     {"hide", METHOD(hide), METH_O},
+    {"_hide_cleared", METHOD(prefixes_hide_cleared), METH_VARARGS},
+    {"_index", METHOD(index_keys), METH_O},
     {"hide_all", METHOD(hide_all), METH_NOARGS},
     {"is_used", METHOD(is_used), METH_O},
     {"_keys_by_use", METHOD(keys_by_use), METH_VARARGS},
+    {"all_keys", METHOD(all_keys), METH_NOARGS},
     {"oldest", METHOD(oldest), METH_NOARGS},
     {"inherit", METHOD(inherit), METH_VARARGS | METH_KEYWORDS},
     {"rest", METHOD(rest), METH_NOARGS},
@@ -222,11 +235,10 @@ PyTypeObject TableType = {
     .tp_new = table_new,
     .tp_init = (initproc)table_init,
     .tp_traverse = (traverseproc)table_traverse,
-    .tp_clear = (inquiry)table_clear,
     .tp_dealloc = (destructor)table_dealloc,
     .tp_methods = table_methods,
     .tp_members = (PyMemberDef[]){{"_pinned", T_OBJECT_EX, offsetof(Table, pinned), READONLY},
-                                  {"watcher", T_OBJECT, offsetof(Table, watcher)}, {NULL}},
+                                  {"_levels", T_OBJECT_EX, offsetof(Table, levels), READONLY}, {NULL}},
 };
 
 int table_add_types(PyObject *module)

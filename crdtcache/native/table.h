@@ -88,7 +88,8 @@ typedef struct {
     /* changes.c */
     Py_ssize_t former_count;
     PyObject *pinned;  /* a dict: key -> entry */
-    PyObject *watcher; /* NULL or None, or called by `table_tell` */
+    /* prefixes.c */
+    PyObject *levels; /* a dict: `Prefixes.levels` */
 } Table;
 
 #define NO_LIMIT ((int64_t)1 << 52)
@@ -128,10 +129,6 @@ int table_store(Table *table, PyObject *key, Record *held, const Entry *entry, b
 
 /* `Table.replace` by None. 0, or -1 with an exception and no change. */
 int table_forget(Table *table, Record *record);
-
-/* Call this after `key` was stored without a `held` record, and after it was forgotten. If the table has a `watcher`
- * (the index of prefixes), it runs Python code. 0, or -1 with an exception. */
-int table_tell(Table *table, PyObject *key, bool is_new);
 
 bool budget_over(const Table *table);        /* `Budget.over` */
 bool budget_evicts(const Table *table);      /* `Budget.evicts` */

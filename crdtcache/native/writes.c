@@ -11,9 +11,6 @@ static bool has_terms(const Front *front)
            && front->batch->count < BATCH && table_of(front) != NULL;
 }
 
-/* Whether Python must be told of each key that comes or goes. */
-static bool is_watched(const Table *table) { return table->watcher != NULL && table->watcher != Py_None; }
-
 /* Ask Python for terms. If the last ones were of little use, it is not asked for the next `patience` writes. */
 static bool get_terms(Front *front)
 {
@@ -83,11 +80,12 @@ static PyObject *stored_form(Front *front, PyObject *value)
 /* Whether Python wants to make each change of `key` itself. True with an exception, too. */
 static bool is_special(const Front *front, PyObject *key)
 {
-    PyObject *special = front->objects[SPECIAL], *heard = front->objects[HEARD];
+    PyObject *special = front->objects[SPECIAL], *watched = front->objects[WATCHED], *heard = front->objects[HEARD];
     for (Py_ssize_t i = 0; PyUnicode_CheckExact(key) && i < PyTuple_GET_SIZE(heard); i++)
         if (PyUnicode_Tailmatch(key, PyTuple_GET_ITEM(heard, i), 0, PY_SSIZE_T_MAX, -1))
             return true;
-    return PyDict_GET_SIZE(special) && PyDict_Contains(special, key);
+    return (PyDict_GET_SIZE(special) && PyDict_Contains(special, key))
+           || (PyDict_GET_SIZE(watched) && PyDict_Contains(watched, key));
 }
 
 /* Prepare the next note of the batch. It counts once `displaced_count` has grown. */
@@ -124,10 +122,11 @@ static bool may_be_number(PyObject *value)
 static bool evict(Front *front, Table *table)
 {
     Terms *terms = &front->terms;
-    bool may_evict = terms->evictions > 0 && (terms->frees_bytes || table->bytes <= table->max_bytes);
+    bool may_evict = terms->evictions > 0 && table->bytes_of[GHOST] < terms->most_ghost_bytes
+                     && (terms->frees_bytes || table->bytes <= table->max_bytes);
     Record *victim = may_evict && budget_evicts(table) ? order_oldest(table) : NULL;
     if (victim == NULL || victim->state != LIVE || victim->has_annex || weight(victim->value) > terms->largest_victim
-        || (terms->forgets ? is_watched(table) : may_be_number(victim->value)) || is_special(front, victim->key))
+        || (!terms->forgets && may_be_number(victim->value)) || is_special(front, victim->key))
         return false;
     bool is_covered = terms->oldest_victim <= victim->stamp && victim->stamp <= terms->newest_victim;
     if (victim->origin == terms->origin ? !is_covered : terms->forgets)
@@ -150,7 +149,7 @@ static bool store(Front *front, PyObject *key, Entry *entry, int64_t now_ms)
     Table *table = table_of(front);
     Terms *terms = &front->terms;
     uint64_t stamp = Py_MAX((terms->last | (terms->step - 1)) + 1, (uint64_t)now_ms << terms->shift);
-    if (stamp <= terms->last || (held == NULL && is_watched(table)))
+    if (stamp <= terms->last)
         return false;
     entry->stamp = entry->touch = entry->as_of = stamp;
     entry->origin = entry->toucher = terms->origin;
@@ -211,10 +210,11 @@ PyObject *front_allow(Front *front, PyObject *arguments)
 {
     Terms terms;
     PyObject *given[LAST_TTL];
-    if (!PyArg_ParseTuple(arguments, "(KKKiO!iKKLppp)O!OO:allow", &terms.origin, &terms.last, &terms.step, &terms.shift,
-                          &PyDict_Type, &given[SPECIAL], &terms.evictions, &terms.oldest_victim, &terms.newest_victim,
-                          &terms.largest_victim, &terms.forgets, &terms.frees_bytes, &terms.keeps_values, &PyTuple_Type,
-                          &given[HEARD], &given[DRIVER], &given[RANDOM]))
+    if (!PyArg_ParseTuple(arguments, "(KKKiO!O!iKKLLppp)O!OO:allow", &terms.origin, &terms.last, &terms.step,
+                          &terms.shift, &PyDict_Type, &given[SPECIAL], &PyDict_Type, &given[WATCHED], &terms.evictions,
+                          &terms.oldest_victim, &terms.newest_victim, &terms.largest_victim, &terms.most_ghost_bytes,
+                          &terms.forgets, &terms.frees_bytes, &terms.keeps_values, &PyTuple_Type, &given[HEARD],
+                          &given[DRIVER], &given[RANDOM]))
         return NULL;
     if (LOCK_OF(front)->depth == 0 || LOCK_OF(front)->is_in_debt)
         return PyErr_Format(PyExc_RuntimeError, "terms are given under the lock, after the last batch is settled");

@@ -22,10 +22,8 @@ def take_new(
     held: LWWMap, offered: Iterable[tuple[Key, Entry]], reading: Reading
 ) -> tuple[list[Key], list[tuple[Key, Entry]]]:
     """Store the plain live entries of new keys (O4). Returns their keys, and the others, which are to be offered."""
-    if held.clears.marks:
-        return [], list(offered)
     context, here, registers, own = held.context, held.table.entries, held.counters.registers, held.origin
-    mark, now_ms = max(context.clear_mark[0], held.horizon.latest), reading.wall_ms
+    mark, now_ms = max(context.clear_mark[0], held.clears.latest, held.horizon.latest), reading.wall_ms
     limit = held.clock.limit(now_ms)
     new: list[tuple[Key, Entry]] = []
     others: list[tuple[Key, Entry]] = []
@@ -53,12 +51,13 @@ def take_slice(held: LWWMap, part: Slice, reading: Reading) -> list[Key] | None:
     """
     context, origin, items = held.context, part.origin, ItemColumns.of(part.items)
     keys, frontier, registers = items.keys, context.frontier.get(origin, -1), held.counters.registers
-    if not keys or items.odd or part.clears or held.clears.marks or held.clears.pending or held.large.awaited:
+    if not keys or items.odd or part.clears or held.clears.pending or held.large.awaited:
         return None
     stamps, origins, touches, _, expires, begins, states, _ = zip(*items.entries, strict=True)
     first = stamps[0]
     if not (
         part.lo <= frontier < first > context.clear_mark[0]
+        and held.clears.latest < first
         and held.horizon.latest < first <= stamps[-1] <= part.hi <= held.clock.limit(reading.wall_ms)
         and stamps == touches == begins
         and origins.count(origin) == states.count(LIVE) == len(keys)

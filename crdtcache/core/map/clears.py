@@ -9,12 +9,16 @@ tombstone under a key of its own. So it is logged, sent, compared and collected 
 
 from __future__ import annotations
 
-from crdtcache.core.entry import DEAD, STATE, Entry, Key, cleared
+from functools import partial
+
+from crdtcache.core.entry import DEAD, STATE, Entry, Key
 from crdtcache.core.map.context import Context
 from crdtcache.core.map.keys import FOLDED, counter_of, named, register_key, space_key, space_of
 from crdtcache.core.table.table import Table
 
 __all__ = ["Clears"]
+
+_MOST_SCANS = 4  # for more clears at once, it is cheaper to complete the index first
 
 
 class Clears:
@@ -24,6 +28,7 @@ class Clears:
         self._table = table
         self._context = context
         self.marks: dict[str, tuple[int, int]] = {}
+        self.latest = 0  # no mark has a greater stamp
         self.fresh: dict[str, None] = {}  # namespaces that were cleared; a lookup may still find their keys
         self.pending: list[Key] = []  # keys that `clearing.clear_step` has not looked at yet
         self._all = False  # these are all keys, whatever `pending` holds
@@ -68,28 +73,31 @@ class Clears:
             self.marks.pop(name, None)
             return
         self.marks[name] = entry[:2]
+        self.latest = max(self.latest, entry[0])
         self.fresh[name] = None
         self.pending.append(key)  # so that `clearing.clear_step` comes and calls `hide`, if nothing else has
 
     def hide(self) -> list[Key]:
-        """Hide the keys that clears of namespaces since the last call remove, and return them.
+        """Hide the keys that clears of namespaces since the last call remove. Returns the counters among them.
 
-        Until the index is built, this looks at all keys. A peer may tell of a thousand clears at once, and one look is
-        enough for them.
+        Until the index is built, each clear scans all keys. A peer may tell of a thousand clears at once.
         """
-        table, begins, self.fresh = self._table, [f"{name}:" for name in self.fresh], {}
-        for begin in begins:
-            table.prefixes.prepare(begin)
-        entries, former, mark_of = table.entries, table.former, self.space_mark
-        if len(begins) > 1 and table.prefixes.waiting:
-            below = list(entries)
-        else:
-            below = list(dict.fromkeys([key for begin in begins for key in table.prefixes.below(begin)]))
-        below = [key for key in below if cleared(former.get(key) or entries[key], mark_of(key))]
-        for key in below:
-            table.hide(key)
-        self.pending += below
-        return below
+        table, names, self.fresh = self._table, [name for name in self.fresh if name in self.marks], {}
+        if len(names) > _MOST_SCANS or len(table.entries) <= table.scans_above:
+            for name in names:
+                table.prefixes.prepare(f"{name}:")
+        if len(names) > _MOST_SCANS and table.prefixes.waiting:
+            table.prefixes.step(len(table.prefixes.waiting))
+        counters: list[Key] = []
+        for name in names:
+            hidden = table.hide_cleared(name, self.marks[name], partial(_belongs, name))
+            if table.pinned:
+                counters += [counter for key in hidden if (counter := named(key)) in table.pinned]
+            if len(hidden) > len(self.pending):  # to copy a million keys would double the time
+                hidden[:0], self.pending = self.pending, hidden
+            else:
+                self.pending += hidden
+        return counters
 
     def hide_all(self) -> None:
         """Hide all keys. `upcoming` lists them: thousands of clears by a member must not cause thousands of lists."""
@@ -99,7 +107,7 @@ class Clears:
     def upcoming(self, count: int) -> list[Key]:
         """The last `count` keys of `pending`."""
         if self._all:
-            self.pending, self._all = list(self._table.entries), False
+            self.pending, self._all = self._table.all_keys(), False
         return self.pending[-count:]
 
     def rebuild(self) -> None:
@@ -107,8 +115,16 @@ class Clears:
         entries = self._table.entries
         dead = ((space_of(key), entry) for key, entry in entries.items() if entry[STATE] == DEAD)
         self.marks = {name: entry[:2] for name, entry in dead if name is not None}
+        self.latest = max(self.marks.values(), default=(0, 0))[0]
         if self.marks or self._context.clear_mark > (0, 0):
             self.pending = list(entries)
+
+
+def _belongs(name: str, key: Key) -> bool:
+    key = named(key)
+    if key.__class__ is str:
+        return key.startswith(f"{name}:")
+    return key.__class__ is tuple and key[:1] == (name,) and len(key) == 2 and key[1].__class__ is not str
 
 
 def _first_of(key: Key) -> str:

@@ -57,22 +57,22 @@ class _Budget(compiled.Budget, Budget):
 
 
 class _Prefixes(Prefixes):
-    """Until it is first used, the table does not call it."""
+    """The table keeps the levels up to date by itself (`native/prefixes.c`)."""
 
-    __slots__ = ("table",)
-    table: NativeTable
+    __slots__ = ("_table",)
 
-    def prepare(self, begin: str) -> None:
-        if ":" in begin:
-            self.table.watcher = self._follow
-        super().prepare(begin)
+    def __init__(self, table: NativeTable, text_of: Callable[[Key], str]) -> None:
+        super().__init__(table.entries, table.budget, text_of)
+        self._table, self.levels = table, table._levels  # noqa: SLF001
 
-    def _follow(self, key: Key, new: bool) -> None:
-        self.change([key], new=new)
+    def add(self, keys: list[Key]) -> None:
+        self._table._index(keys)  # noqa: SLF001
 
 
 class NativeTable(compiled.Table, Table):
     """A `Table` of records in C. `index_bytes` is what an entry is accounted with, besides its key and value."""
+
+    scans_above = 200_000
 
     def __init__(
         self,
@@ -91,14 +91,13 @@ class NativeTable(compiled.Table, Table):
         self.young, self.old = _View(self, _YOUNG), _View(self, _OLD)
         self.pinned = self._pinned
         self.expiring = _Wheel(self)
-        self.prefixes = prefixes = _Prefixes(self.entries, budget, text_of)
-        prefixes.table = self
+        self.prefixes = _Prefixes(self, text_of)
         self._digest = _Digest(self, seed=seed) if seed is not None else None
 
     def add(self, entries: Sequence[tuple[Key, Entry]]) -> None:
         self._add(entries)
         if self.prefixes.levels:
-            self.prefixes.change([key for key, _ in entries], new=True)
+            self.prefixes.add([key for key, _ in entries])
 
     def drop(self, keys: Sequence[Key]) -> tuple[list[int], list[Entry]]:
         ghosts = list(map(self.entries.__getitem__, keys))
@@ -106,9 +105,13 @@ class NativeTable(compiled.Table, Table):
             self.replace(key, None, None)
         return list(map(self.digest.keyhash64, keys)), ghosts
 
+    def hide_cleared(self, name: str, mark: tuple[int, int], _belongs: Callable[[Key], bool]) -> list[Key]:
+        keys = self._near(name)
+        return self._hide_cleared(None if keys is self.entries else keys, name, mark) if keys else []
+
     def rebuild(self, shows: Callable[[Key, Entry], bool] | None) -> None:
-        self.prefixes.levels, self.prefixes.waiting = {}, []
-        self.watcher = None
+        self.prefixes.levels.clear()
+        self.prefixes.waiting = []
         self._rebuild(shows is None)
         self._pinned.clear()
         for key, entry in self.entries.items():

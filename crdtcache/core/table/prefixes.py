@@ -48,12 +48,13 @@ class Prefixes:
         """Begin to build the level for `begin`, unless it is there."""
         depth = min(begin.count(":"), _DEEPEST)
         if depth and depth not in self.levels:
-            self.waiting = list(self._entries)[::-1]
+            self.waiting = list(self._entries)
+            self.waiting.reverse()
             self.levels[depth] = Buckets()
 
     def step(self, count: int) -> None:
         """Add the next `count` keys that wait."""
-        self.change([key for key in reversed(self.waiting[-count:]) if key in self._entries], new=True)
+        self.add([key for key in reversed(self.waiting[-count:]) if key in self._entries])
         del self.waiting[-count:]
 
     def below(self, begin: str) -> list[Key]:
@@ -64,10 +65,19 @@ class Prefixes:
     def candidates(self, begin: str) -> Collection[Key]:
         """The keys that `below` looks at: one bucket, or all keys while its level is being built."""
         self.prepare(begin)
+        bucket = self.bucket(begin)
+        return self._entries if bucket is None else bucket
+
+    def bucket(self, begin: str) -> Collection[Key] | None:
+        """The bucket that has all keys below `begin`; None unless its level is complete."""
         depth = min(begin.count(":"), _DEEPEST)
-        if depth and not self.waiting:
-            return self.levels[depth].get(_bucket_of(begin, depth) or 0, ())
-        return self._entries
+        if depth not in self.levels or self.waiting:
+            return None
+        return self.levels[depth].get(_bucket_of(begin, depth) or 0, ())
+
+    def add(self, keys: list[Key]) -> None:
+        """Put keys that have an entry into all levels."""
+        self.change(keys, new=True)
 
     def change(self, keys: Iterable[Key], *, new: bool) -> None:
         """These keys have an entry now (`new`), or none any more. Only the table calls it."""

@@ -9,11 +9,12 @@ There are two implementations: `reference` in Python, and `native` in C. Given t
 
 from __future__ import annotations
 
+import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol
 
-from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, LOADING, STATE, VALUE, Entry, Key, is_pinned
+from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, LOADING, STATE, VALUE, Entry, Key, cleared, is_pinned
 from crdtcache.core.table.budget import Budget, weight
 from crdtcache.core.table.digest import Tree
 from crdtcache.core.table.expiry import Expiring
@@ -55,6 +56,8 @@ class Table(ABC):
     budget: Budget
     expiring: Expiring
     prefixes: Prefixes
+    #: With more entries, a clear builds no index: that would hold the lock for longer than a scan does.
+    scans_above = sys.maxsize
     _pinned: dict[Key, Entry]
     _digest: Tree | None
 
@@ -116,6 +119,26 @@ class Table(ABC):
     @abstractmethod
     def hide_all(self) -> None:
         """Show nothing, not even what is pinned."""
+
+    def all_keys(self) -> list[Key]:
+        """The keys of all entries, in the order of their arrival."""
+        return list(self.entries)
+
+    def hide_cleared(self, name: str, mark: tuple[int, int], belongs: Callable[[Key], bool], /) -> list[Key]:
+        """Hide the keys that a clear of the namespace `name` at `mark` removes, and return them.
+
+        `belongs`: whether a key is in that namespace.
+        """
+        entries, former = self.entries, self.former
+        keys = [key for key in self._near(name) if belongs(key) and cleared(former.get(key) or entries[key], mark)]
+        for key in keys:
+            self.hide(key)
+        return keys
+
+    def _near(self, name: str) -> Collection[Key]:
+        """Keys among which are all of a namespace. To look up a large share of the keys takes longer than a scan."""
+        bucket = self.prefixes.bucket(f"{name}:")
+        return self.entries if bucket is None or len(bucket) > max(1_024, len(self.entries) // 16) else bucket
 
     # ---- order of use ---------------------------------------------------------------------------------------------
 

@@ -7,7 +7,6 @@ Each call must give the same answer. At random moments, all that the replicas kn
 from __future__ import annotations
 
 import operator
-import random
 import sys
 from datetime import timedelta
 from decimal import Decimal
@@ -20,6 +19,7 @@ from crdtcache import MISSING, MsgpackCodec, Node, Tuning
 from crdtcache.cache import shortcuts
 from crdtcache.core.entry import LIVE
 from crdtcache.node import parts_of
+from crdtcache.process import forks
 from crdtcache.roles import backends
 from crdtcache.testing import FakeClock
 from tests.unit.native import needs_extension
@@ -49,6 +49,7 @@ SETTINGS = [
     {"max_bytes": 1_000_000, "maxsize": 30, "peers": "127.0.0.1:1"},  # never started; it leaves ghosts
     {"maxsize": 8, "peers": "127.0.0.1:1", "tuning": Tuning(inline_bytes=512, log_records=64)},
     {"maxsize": None, "max_bytes": 100_000},
+    {"maxsize": None, "max_bytes": 100_000, "peers": "127.0.0.1:1"},
     {"max_value_bytes": 800, "loader": lambda key: "loaded"},
     {"codec": Codec(), "maxsize": 20},
 ]
@@ -159,7 +160,7 @@ def run(seed, patch, calls=1_500):
     others = 0 if SETTINGS[seed % len(SETTINGS)].get("policy") == "sieve" else 0.06
     patch.setattr(backends, "new_origin", lambda: OWN)
     patch.setattr(shortcuts, "PATIENCE", 0)
-    patch.setattr(random, "random", lambda: number % 10 / 10)  # for the jitter
+    patch.setattr(forks.rng, "random", lambda: number % 10 / 10)  # for the jitter
     fast, plain = (Twin(clock, SETTINGS[seed % len(SETTINGS)], native=native) for native in (True, False))
     settle = fast.state.replica.batches.settle
     fast.state.replica.batches.settle = lambda batch: (batches.append(len(batch.keys)), settle(batch))
@@ -179,6 +180,22 @@ def test_the_same_answers_and_the_same_knowledge(seed, monkeypatch):
     writes, lookups = run(seed, monkeypatch)
     assert writes > 0.1 or "codec" in SETTINGS[seed]
     assert lookups > 0.6
+
+
+@pytest.mark.parametrize("peers", [(), "127.0.0.1:1"])
+@pytest.mark.parametrize("before", [len, lambda space: space.clear()])
+def test_writes_stay_in_c_after_a_namespace_was_used_and_when_the_memory_is_full(before, peers):
+    node, batches = Node(listen=None, peers=peers, maxsize=None, max_bytes=2_000_000), []
+    node.delete("gone")
+    before(node.namespace("user"))
+    replica = parts_of(node).state.replica
+    settle = replica.batches.settle
+    replica.batches.settle = lambda batch: (batches.append(len(batch.keys)), settle(batch))
+    for number in range(3_000):
+        node.set(f"user:{number}", "x" * 1_000)
+    assert 1_000 < len(node.namespace("user")) == len(node) < 2_000
+    assert sum(batches) > 2_900
+    assert len(batches) < 10
 
 
 if __name__ == "__main__":

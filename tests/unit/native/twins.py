@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from crdtcache.core.clock import PIN
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, LOADING, STAMP, STATE, VALUE, Packed
+from crdtcache.core.map.clears import _belongs
 from crdtcache.core.map.keys import text_of
 from crdtcache.core.table.choice import new_table
 from crdtcache.core.table.digest import GROUPS, LEAF, ROOT
@@ -21,6 +22,8 @@ ODD_KEYS = [
     *(0, -1, -2, MOST, 2**63, -(2**63), 2**61 - 1, "", b"", (), "a", b"a", ("a",), (b"a",), "ä", "€", "\U0001f600"),
     *[(kind * size,) for kind in ("x", b"x", "é") for size in (15, 16, 31, 32, 255, 256, 65_535, 65_536)],
     *(tuple(range(15)), tuple(range(16)), (((("deep",),),),), "y" * 300, b"y" * 2_000),
+    *("é:€:1", ("é", 1), ("n1", "text"), ("n1", 1, 2), ("n2:0", 1), ":", ("", 1), "n1", "n11:"),
+    *((b"count", "n1:a", 7), (b"count", ("n1", 1), 7), (b"count", "n1:a", "no register")),
 ]
 VALUES = [None, True, 7, MOST, -0.0, float("nan"), "", "v", "ü" * 9, b"b", Packed(b"\x01p"), "w" * 400, b"z" * 5_000]
 TTLS = [0, 0, 1, 50, 64, 900, 60_000, 66_000, 131_072, 200_000, 86_400_000]
@@ -143,6 +146,10 @@ class Twins:
         begin, count = rng.choice(["n1:", "n2:0:", "k"]), rng.choice([1, 1_000])
         self.same(lambda table: (table.prefixes.below(begin), table.prefixes.step(count)))
 
+    def clear_namespace(self, rng):
+        name, mark = rng.choice(["n1", "n2:0", "é", ""]), (self.now << 16 | rng.randrange(99), rng.choice([1, 2]))
+        self.same(lambda table: table.hide_cleared(name, mark, lambda key: _belongs(name, key)))
+
     def reorder_all(self, rng):
         choice, size = rng.randrange(6), rng.choice([0, 100])
         shows = None if choice == 3 else lambda _, entry: entry[VALUE] != "v"
@@ -171,7 +178,7 @@ class Twins:
             self.same(
                 lambda table, view=view: [(key, getattr(table, view).get(key)) for key in [*getattr(table, view)]]
             )
-        self.same(lambda table: (dict(table.former), table.keys(), table.recent(), table.recent(3)))
+        self.same(lambda table: (dict(table.former), table.all_keys(), table.keys(), table.recent(), table.recent(3)))
 
     def compare_digests(self):
         if self.has_digest:
@@ -201,5 +208,6 @@ STEPS = {
     Twins.expire: 3,
     Twins.schedule: 10,
     Twins.list_prefix: 0.2,
+    Twins.clear_namespace: 1,
     Twins.reorder_all: 0.2,
 }

@@ -1,0 +1,159 @@
+/* Keys by the names that they begin with: the index of `crdtcache.core.table.prefixes`, and the clear of a namespace. */
+#include "parts.h"
+
+#define BUCKETS 4096
+#define KEY_BYTES 64
+#define SPARSE_BYTES 512
+#define AHEAD 16 /* records; a scan asks for their keys early */
+
+/* `keys.named`: the counter of a register, and any other key itself. */
+static PyObject *named(PyObject *key)
+{
+    PyObject *first = PyTuple_CheckExact(key) && PyTuple_GET_SIZE(key) == 3 ? PyTuple_GET_ITEM(key, 0) : Py_None;
+    bool is_register = PyBytes_CheckExact(first) && PyBytes_GET_SIZE(first) == 5
+                       && memcmp(PyBytes_AS_STRING(first), "count", 5) == 0 && PyLong_CheckExact(PyTuple_GET_ITEM(key, 2));
+    return is_register ? PyTuple_GET_ITEM(key, 1) : key;
+}
+
+/* `keys.text_of`, as ASCII text or as bytes of UTF-8. None if it is empty. */
+static PyObject *text_of(PyObject *key)
+{
+    key = named(key);
+    bool is_tuple = PyTuple_CheckExact(key) && PyTuple_GET_SIZE(key) > 0;
+    PyObject *text = is_tuple ? PyTuple_GET_ITEM(key, 0) : key;
+    if (!PyUnicode_CheckExact(text))
+        Py_RETURN_NONE;
+    text = is_tuple ? PyUnicode_FromFormat("%U:", text) : Py_NewRef(text);
+    if (text != NULL && !PyUnicode_IS_ASCII(text))
+        Py_SETREF(text, PyUnicode_AsEncodedString(text, "utf-8", "replace"));
+    return text;
+}
+
+/* `_bucket_of`; -1 if the text has fewer colons. */
+static long bucket_of(PyObject *text, long depth)
+{
+    bool is_bytes = PyBytes_CheckExact(text);
+    const char *start = is_bytes ? PyBytes_AS_STRING(text) : PyUnicode_DATA(text), *next = start;
+    const char *end = start + (is_bytes ? PyBytes_GET_SIZE(text) : PyUnicode_GET_LENGTH(text));
+    for (; depth > 0; depth--, next++)
+        if ((next = memchr(next, ':', end - next)) == NULL)
+            return -1;
+    return (long)(digest_hash(start, next - start) % BUCKETS);
+}
+
+/* The end of `Buckets.discard`. */
+static int shrink(PyObject *level, PyObject *number, PyObject *keys)
+{
+    Py_ssize_t count = PyDict_GET_SIZE(keys);
+    if (count == 0)
+        return PyDict_DelItem(level, number);
+    if (count & (count - 1))
+        return 0;
+    PyObject *size = PyObject_CallMethod(keys, "__sizeof__", NULL), *key;
+    bool is_sparse = size != NULL && PyLong_AsSsize_t(size) > SPARSE_BYTES * count;
+    Py_XDECREF(size);
+    PyObject *copy = is_sparse ? PyDict_New() : NULL;
+    for (Py_ssize_t place = 0; copy != NULL && PyDict_Next(keys, &place, &key, NULL);)
+        if (PyDict_SetItem(copy, key, Py_None) < 0)
+            Py_CLEAR(copy);
+    int status = copy != NULL ? PyDict_SetItem(level, number, copy) : PyErr_Occurred() ? -1 : 0;
+    Py_XDECREF(copy);
+    return status;
+}
+
+/* Returns by how many keys the bucket has grown. The caller looks for an exception. */
+static Py_ssize_t change_bucket(PyObject *level, PyObject *number, PyObject *key, bool is_new)
+{
+    PyObject *keys = Py_XNewRef(PyDict_GetItemWithError(level, number));
+    if (keys == NULL && is_new && (keys = PyDict_New()) != NULL && PyDict_SetItem(level, number, keys) < 0)
+        Py_CLEAR(keys);
+    if (keys == NULL)
+        return 0;
+    Py_ssize_t before = PyDict_GET_SIZE(keys);
+    if (is_new)
+        PyDict_SetItem(keys, key, Py_None);
+    else if (PyDict_Contains(keys, key) == 1 && PyDict_DelItem(keys, key) == 0)
+        shrink(level, number, keys);
+    Py_ssize_t grown = PyDict_GET_SIZE(keys) - before;
+    Py_DECREF(keys);
+    return grown;
+}
+
+void prefixes_change(Table *table, PyObject *key, bool is_new)
+{
+    if (PyDict_GET_SIZE(table->levels) == 0)
+        return;
+    int was_collecting = PyGC_Disable(); /* it would run finalizers in the middle of a change */
+    PyObject *text = text_of(key), *depth, *level;
+    bool is_whole = text != NULL;
+    for (Py_ssize_t place = 0; is_whole && text != Py_None && PyDict_Next(table->levels, &place, &depth, &level);) {
+        long bucket = bucket_of(text, PyLong_AsLong(depth));
+        PyObject *number = bucket >= 0 ? PyLong_FromLong(bucket) : NULL;
+        int64_t grown = number != NULL ? KEY_BYTES * change_bucket(level, number, key, is_new) : 0;
+        table->overhead += grown;
+        table->bytes += grown;
+        Py_XDECREF(number);
+        is_whole = !PyErr_Occurred();
+    }
+    Py_XDECREF(text);
+    if (!is_whole) { /* there is no memory: the next use builds the index again */
+        PyErr_Clear();
+        PyDict_Clear(table->levels);
+    }
+    if (was_collecting)
+        PyGC_Enable();
+}
+
+/* -- the clear of a namespace ------------------------------------------------------------------------------------- */
+
+typedef struct { PyObject *name, *hidden; unsigned long long stamp, origin; } Clear;
+
+static bool belongs(PyObject *key, PyObject *name)
+{
+    key = named(key);
+    Py_ssize_t length = PyUnicode_GET_LENGTH(name);
+    if (PyUnicode_CheckExact(key))
+        return PyUnicode_GET_LENGTH(key) > length && PyUnicode_READ_CHAR(key, length) == ':'
+               && PyUnicode_Tailmatch(key, name, 0, length, -1) == 1;
+    return PyTuple_CheckExact(key) && PyTuple_GET_SIZE(key) == 2 && PyUnicode_CheckExact(PyTuple_GET_ITEM(key, 0))
+           && !PyUnicode_CheckExact(PyTuple_GET_ITEM(key, 1)) && PyUnicode_Compare(PyTuple_GET_ITEM(key, 0), name) == 0;
+}
+
+static int hide_if_cleared(Table *table, Record *record, const Clear *clear)
+{
+    Entry entry = {.as_of = record->as_of, .origin = record->origin};
+    if (record_former(record) != NULL && entry_parse(record_former(record), &entry) < 0)
+        return -1;
+    bool is_older = entry.as_of < clear->stamp || (entry.as_of == clear->stamp && entry.origin <= clear->origin);
+    if (!is_older || !belongs(record->key, clear->name))
+        return 0;
+    table_hide(table, record);
+    return PyList_Append(clear->hidden, record->key);
+}
+
+/* `Table.hide_cleared`. */
+PyObject *prefixes_hide_cleared(Table *table, PyObject *arguments)
+{
+    Clear clear;
+    PyObject *keys, *key;
+    if (!PyArg_ParseTuple(arguments, "OU(KK)", &keys, &clear.name, &clear.stamp, &clear.origin))
+        return NULL;
+    if (keys != Py_None && !PyDict_CheckExact(keys))
+        return PyErr_Format(PyExc_TypeError, "expected a bucket of the index, or None");
+    int status = (clear.hidden = PyList_New(0)) != NULL ? 0 : -1;
+    for (Number number = keys == Py_None ? table->arrivals.first : NO_RECORD; status == 0 && number != NO_RECORD;) {
+        Record *record = record_at(table, number);
+        if (number + AHEAD <= table->count) /* most records have arrived in the order of their numbers */
+            PREFETCH(record_at(table, number + AHEAD)->key);
+        number = record->links[BY_ARRIVAL].later;
+        status = hide_if_cleared(table, record, &clear);
+    }
+    for (Py_ssize_t place = 0; status == 0 && keys != Py_None && PyDict_Next(keys, &place, &key, NULL);) {
+        Record *record = NULL;
+        if (is_key(key) && (status = table_find(table, key, &record)) == 0 && record != NULL)
+            status = hide_if_cleared(table, record, &clear);
+    }
+    if (status < 0)
+        Py_CLEAR(clear.hidden);
+    return clear.hidden;
+}
