@@ -18,6 +18,7 @@ from crdtcache.core.entry import (
     Value,
 )
 from crdtcache.core.map.keys import counter_of, space_of
+from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.errors import KeyTypeError
 from crdtcache.process.forks import rng
 from crdtcache.tuning import LONGEST_KEY
@@ -52,6 +53,8 @@ class Forms:
         "exact",
         "largest",
         "longest_lag_ms",
+        "region",
+        "source_lag_ms",
         "ttl_jitter",
         "ttl_ms",
     )
@@ -64,7 +67,9 @@ class Forms:
         self.ttl_ms: Final = milliseconds(settings.ttl or 0, "ttl")
         self.ttl_jitter: Final = settings.ttl_jitter
         self._pickles: Final = Pickles(settings.pickle_key) if settings.pickle_key is not None else NO_KEY
-        self.longest_lag_ms = 0  # of all `source_lag=` that were given to this node and its functions
+        self.region: Final = settings.region
+        self.source_lag_ms: Final = 0
+        self.longest_lag_ms = self.source_lag_ms  # of all `source_lag=` that were given to this node and its functions
         self._seed = seed
         self._other_seeds = [digest_seed(settings.cluster, secret) for secret in settings.secret[1:]]
         self._checked: Key = ""  # the last result of `as_key`: a load asks seven times about the same object
@@ -83,12 +88,22 @@ class Forms:
         return own
 
     def as_keys(self, key: object) -> list[Key]:
-        """The keys to delete for `key`. The first is `as_key`. A long key has one for each secret of this node."""
+        """The keys to delete for `key`. The first is `as_key`. A long key has one for each secret of this node.
+
+        A regional key also has its guard.
+        """
         own = self.as_key(key)
+        if home_of(key) is not None:
+            return [own, *self.as_keys(plain_key_of(key))]
         if own is key:
             return [own]
         others = (short_key(cast("Key", key), LONGEST_KEY, seed) for seed in self._other_seeds)
         return [own, *(other for other in others if other != own)]
+
+    def guards(self, key: object, tags: Iterable[str]) -> list[Key]:
+        """The keys whose change invalidates the value of `key`: those of `tags`, and last that of a regional guard."""
+        keys: list[Key] = [*self.tag_keys(tags)] if tags else []
+        return keys if home_of(key) is None else [*keys, self.as_key(plain_key_of(key))]
 
     def tag_keys(self, tags: Iterable[str]) -> list[str]:
         """The keys of the entries of `tags`. Raises `KeyTypeError`, the caller's fault."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections import deque
+from collections.abc import Sequence
 from math import inf
 from typing import Any, Final, TypeAlias
 
@@ -12,7 +13,7 @@ from crdtcache.cache import tags as tagging
 from crdtcache.cache.forms import Forms
 from crdtcache.cache.front import Front
 from crdtcache.cache.reading import Reader
-from crdtcache.cache.source_lag import SourceLag
+from crdtcache.cache.source_lag import SourceLag, checked_lag_ms
 from crdtcache.cache.state import State
 from crdtcache.cache.writing import Writer
 from crdtcache.config.units import DEFAULT, MAX_MS, MISSING, Default, Seconds
@@ -27,11 +28,13 @@ from crdtcache.core.entry import (
     TOUCH,
     TOUCHER,
     VALUE,
+    Key,
     Value,
     Version,
     key_bytes,
 )
-from crdtcache.errors import EncodeError
+from crdtcache.core.wire.regional import home_of
+from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.format import size
 from crdtcache.values.tagged import Marks, is_tagged, unwrap, wrap
 
@@ -43,6 +46,7 @@ Moment: TypeAlias = tuple[int, int]
 """A point in the life of a node: its time in Unix ms, and the stamp of its last own write."""
 
 _RENEWAL: Final = "__renewal__"
+_LONGEST_REGION: Final = 200  # bytes; the short form of a long key must keep all of its region
 
 
 class Loads:
@@ -57,6 +61,7 @@ class Loads:
         self.mapping, self.forms, self.reader, self.writer = mapping, forms, reader, writer
         self.interrupts = state.interrupts
         self.unstored = self.unstored_in_transaction = 0
+        self.has_regional = False  # whether a function or namespace of this node is regional
         self.faults: dict[str, str] = {}
         self.refused: deque[tuple[object, int, str]] = deque(maxlen=100)
         self._state = state
@@ -93,10 +98,32 @@ class Loads:
         """Whether a `with disabled()` lasts."""
         return self._state.disabled > 0
 
+    def lag_ms(self, source_lag: Seconds | Default) -> int:
+        """The ms of the `source_lag=` of a function or namespace. Raises `ConfigError`, the caller's fault."""
+        if isinstance(source_lag, Default):
+            return self.forms.source_lag_ms
+        lag_ms = checked_lag_ms(source_lag, self._state.backend.tuning)
+        self.forms.longest_lag_ms = max(self.forms.longest_lag_ms, lag_ms)
+        return lag_ms
+
+    def home(self, regional: object) -> str | None:
+        """The region that `regional=` keeps values in, or None. Raises `ConfigError`, the caller's fault."""
+        if not isinstance(regional, bool):
+            raise ConfigError(f"regional={regional!r}: True or False; the region is that of Node(region=...)")
+        if regional and len(self.forms.region.encode()) > _LONGEST_REGION:
+            raise ConfigError(f"regional=True needs a region= of at most {_LONGEST_REGION} bytes")
+        self.has_regional |= regional
+        return self.forms.region if regional else None
+
+    def is_guard(self, key: Any) -> bool:
+        """Whether `key` is known here as the plain key of regional values."""
+        return tagging.is_guard(self.reader.visible(key))
+
     def loaded_with(self, key: Any) -> tuple[Seconds | Default, list[str]]:
         """The time to live and the tags that a function has given to the entry of `key`."""
         entry = self.reader.visible(key)
-        tags = [mark[0].removeprefix(tagging.PREFIX) for mark in self.reader.marks_in(entry) if mark != tagging.VOID]
+        named = [mark[0] for mark in self.reader.marks_in(entry) if mark != tagging.VOID and tagging.is_tag(mark[0])]
+        tags = [str(each).removeprefix(tagging.PREFIX) for each in named]
         if entry is None or entry[AS_OF] == entry[STAMP] or not entry[EXPIRES]:
             return DEFAULT, tags
         span_ms = entry[EXPIRES] - stamp_ms(entry[TOUCH])
@@ -139,7 +166,7 @@ class Loads:
         value = self.reader.open(unwrap(stored)[0], key) if all(map(self._is_kept, invalid)) else MISSING
         return value, marks, value is not MISSING and not invalid
 
-    def _is_kept(self, mark: tuple[str, int, int]) -> bool:
+    def _is_kept(self, mark: tuple[Key, int, int]) -> bool:
         if mark == tagging.VOID:
             return True
         tag = self.reader.visible(mark[0])
@@ -149,6 +176,9 @@ class Loads:
         """As `delete`, but the value stays behind a void mark, for `value_with_marks`. Older nodes see a miss too."""
         own, *others = self.forms.as_keys(key)
         was_visible = key in self.mapping
+        if home_of(key) is not None or self.is_guard(key):
+            self._invalidate(others or [own], keep_stale=True)
+            return was_visible
         self._state.recall(own)
 
         def hide(reading: Reading) -> None:
@@ -168,13 +198,16 @@ class Loads:
     def invalidate_tags(self, tags: list[str], *, keep_stale: bool = False) -> None:
         """Give `tags` new versions, on every node."""
         keys = [own for key in tagging.tag_keys(tags) for own in self.forms.as_keys(key)]
+        self._invalidate(keys, keep_stale=keep_stale)
+
+    def _invalidate(self, keys: list[Key], *, keep_stale: bool) -> None:
         for key in keys:
             self._state.recall(key)
         if keys:
             state = self._state
             state.change(lambda reading: tagging.invalidate(state.backend, keys, reading, keep_stale=keep_stale), None)
 
-    def marks_now(self, tags: list[str]) -> Marks:
+    def marks_now(self, tags: Sequence[Key]) -> Marks:
         """The marks that the tags with these keys have now; a void one if no value can be stored with them."""
         if not tags:
             return ()
@@ -264,7 +297,7 @@ class Loads:
         `within_s`: how long the caller waits for another region; 0 to stay in the own one.
         """
         own, within_ms = self.forms.as_key(key), int(min(1_000 * within_s, NEVER))
-        if (overflow := self._state.overflow) is not None and overflow.bring(own):
+        if (overflow := self._state.overflow) is not None and overflow.bring(own, within_ms):
             return True
         if own not in self._state.table.entries and self._state.line is None:
             return False  # the usual miss, without waking the driver

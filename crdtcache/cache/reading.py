@@ -167,7 +167,7 @@ class Reader:
             self.unreadable += 1
             return MISSING
 
-    def accepts(self, tag: str, stamp: int, origin: int) -> bool:
+    def accepts(self, tag: Key, stamp: int, origin: int) -> bool:
         """Whether the tag under the key `tag` has not been invalidated since it had this version."""
         try:
             if self._state.line is not None and tag not in self._state.table.entries:
@@ -188,7 +188,9 @@ class Reader:
 
     def invalid_tag(self, entry: Entry | None) -> str | None:
         """The name of a tag that hides the value of `entry`, or None."""
-        return next((mark[0].removeprefix(PREFIX) for mark in self.marks_in(entry) if not self.accepts(*mark)), None)
+        return next(
+            (str(mark[0]).removeprefix(PREFIX) for mark in self.marks_in(entry) if not self.accepts(*mark)), None
+        )
 
     # ---- all keys -------------------------------------------------------------------------------------------------
 

@@ -49,7 +49,7 @@ _BEGIN_S: Final = 5.0  # the longest that a thread waits for another one that be
 class OverflowLookup(Protocol):
     """The evicted values on disk (`crdtcache.storage.overflow`)."""
 
-    def bring(self, key: Key) -> bool:
+    def bring(self, key: Key, within_ms: int) -> bool:
         """A caller wants the value of `key`. Returns whether the disk is asked for it."""
         ...
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from crdtcache.cache.tags import accepts
 from crdtcache.config.units import MISSING
-from crdtcache.core.entry import ORIGIN, STAMP, Entry, Packed, Value
+from crdtcache.core.entry import ORIGIN, STAMP, Entry, Key, Packed, Value
 from crdtcache.values.tagged import Marks, unwrap
 
 __all__ = ["TaggedHits"]
@@ -37,13 +37,13 @@ class TaggedHits:
 
     __slots__ = ("_bytes", "_entries", "_is_valid", "_max_drift_ms", "_most_bytes", "_names", "_refusals", "_valid")
 
-    def __init__(self, is_valid: Callable[[str, int, int], bool], max_drift_ms: int, max_bytes: int | None) -> None:
+    def __init__(self, is_valid: Callable[[Key, int, int], bool], max_drift_ms: int, max_bytes: int | None) -> None:
         self._is_valid = is_valid
         self._max_drift_ms = max_drift_ms
         self._most_bytes = min(_MOST_BYTES, max_bytes // _SHARE) if max_bytes is not None else _MOST_BYTES
         #: Envelope -> the value in it, a function that looks its tags up, what that function returned, and its bytes.
         self._valid: dict[Packed, tuple[Value, Callable[[Mapping[Any, Entry]], object], object, int]] = {}
-        self._names: dict[str, str] = {}  # records share the names of tags, which then stay in the processor's cache
+        self._names: dict[Key, Key] = {}  # records share the names of tags, which then stay in the processor's cache
         self._entries: dict[Entry, Entry] = {}  # and their entries
         self._bytes = self._refusals = 0
 

@@ -11,27 +11,59 @@ them back. An evicted entry keeps its version, so eviction alone changes nothing
 An invalidation with `keep_stale` writes a number into the entry: the time of the last invalidation without. The values
 that were marked since then are misses too, but a cached function may serve them if its source fails.
 
+A regional value has one more tag, its guard: the entry under its plain key. So any write, delete or clear of that key
+invalidates the values of all regions, even from a process that knows nothing of regions. No lookup shows a guard.
+
 The functions that take a backend run under the lock of the node.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final
+from contextlib import suppress
+from typing import Final, cast
 
 from crdtcache.cache.backend import Backend
 from crdtcache.cache.source_lag import SourceLag
 from crdtcache.config.units import MAX_MS
 from crdtcache.core.clock import Reading, stamp_ms
-from crdtcache.core.entry import AS_OF, EXPIRES, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Version, version_of
-from crdtcache.errors import KeyTypeError
-from crdtcache.values.tagged import Marks
+from crdtcache.core.entry import (
+    AS_OF,
+    EXPIRES,
+    LIVE,
+    ORIGIN,
+    STAMP,
+    STATE,
+    VALUE,
+    Entry,
+    Key,
+    Packed,
+    Value,
+    Version,
+    version_of,
+)
+from crdtcache.errors import EncodeError, KeyTypeError
+from crdtcache.values.tagged import Marks, is_tagged, unwrap, wrap
 
-__all__ = ["PREFIX", "VOID", "accepts", "invalidate", "is_kept", "keep_alive", "marks_of", "tag_keys"]
+__all__ = [
+    "PREFIX",
+    "VOID",
+    "accepts",
+    "invalidate",
+    "is_guard",
+    "is_kept",
+    "is_tag",
+    "keep_alive",
+    "marks_of",
+    "renew_guard",
+    "tag_keys",
+]
 
 PREFIX: Final = "__tag__:"
 VOID: Final = (PREFIX, 0, 0)
 """A mark that is never valid, because no tag has an empty name."""
+_HIDDEN: Final = (("", 0, 0),)  # the marks of a guard: never valid, and not those of a value that `keep_stale` has kept
+_HIDDEN_END: Final = cast("bytes", wrap(None, _HIDDEN))[3:]
 _SPARE_MS: Final = 3_600_000  # a tag outlives its values by at least so long, and a load may take so long
 
 
@@ -45,6 +77,21 @@ def tag_keys(tags: Iterable[str]) -> list[str]:
             raise KeyTypeError(f"tag {tag!r:.100}: a tag is text and not empty, such as 'team:7'")
         keys.append(PREFIX + str.__str__(tag))
     return list(dict.fromkeys(keys))
+
+
+def is_tag(key: Key) -> bool:
+    """Whether a mark with this key is that of a named tag, and not that of a guard."""
+    return isinstance(key, str) and key.startswith(PREFIX)
+
+
+def is_guard(entry: Entry | None) -> bool:
+    """Whether `entry` is known to be nothing but the guard of regional values."""
+    return entry is not None and is_tagged(value := entry[VALUE]) and len(value) < 24 and value.endswith(_HIDDEN_END)
+
+
+def _content(key: Key, kept_since: int | None = None) -> Value:
+    """The value of the entry of a tag or guard."""
+    return kept_since if is_tag(key) else wrap(kept_since, _HIDDEN)
 
 
 def accepts(tag: Entry, stamp: int, origin: int, max_drift_ms: int) -> bool:
@@ -67,10 +114,14 @@ def is_kept(tag: Entry, stamp: int) -> bool:
 
 
 def _kept_since(tag: Entry) -> int:
-    return tag[VALUE] if tag[STATE] == LIVE and type(tag[VALUE]) is int else 0
+    value = tag[VALUE] if tag[STATE] == LIVE else None
+    if is_guard(tag):
+        with suppress(EncodeError):
+            value = unwrap(cast("Packed", value))[0]
+    return value if type(value) is int else 0
 
 
-def marks_of(backend: Backend, tags: Mapping[str, Entry | None], reading: Reading, lag_ms: int) -> Marks | None:
+def marks_of(backend: Backend, tags: Mapping[Key, Entry | None], reading: Reading, lag_ms: int) -> Marks | None:
     """The marks of `tags`. A tag without an entry is created. None if the backend refuses that.
 
     `tags`: each key with the entry that the upstream has told, or None. `lag_ms`: a creation is ordered so much
@@ -83,7 +134,7 @@ def marks_of(backend: Backend, tags: Mapping[str, Entry | None], reading: Readin
             version: Version | None = version_of(entry)
         else:
             as_of = SourceLag(lag_ms, reading.wall_ms).as_of(backend, key, backend.began(key, reading))
-            version = backend.put_loaded(key, None, reading.wall_ms + _SPARE_MS, as_of, reading)
+            version = backend.put_loaded(key, _content(key), reading.wall_ms + _SPARE_MS, as_of, reading)
         if version is None:
             return None
         marks.append((key, *version))
@@ -92,11 +143,20 @@ def marks_of(backend: Backend, tags: Mapping[str, Entry | None], reading: Readin
 
 def keep_alive(backend: Backend, marks: Marks, expires_at: int, reading: Reading) -> None:
     """Let the tags live until `expires_at` (0: for ever), and longer, so that few writes have to renew them."""
-    later = min(expires_at + max(expires_at - reading.wall_ms, _SPARE_MS), MAX_MS) if expires_at else 0
     for key, _, _ in marks:
         entry = backend.entry(key, reading)
-        if entry is not None and entry[EXPIRES] and not 0 < expires_at <= entry[EXPIRES]:
-            backend.touch(key, later, reading)
+        ends_early = entry is not None and entry[EXPIRES] and not 0 < expires_at <= entry[EXPIRES]
+        if ends_early and (is_tag(key) or is_guard(entry)):  # an ordinary value under a plain key keeps its own expiry
+            backend.touch(key, _beyond(expires_at, reading), reading)
+
+
+def _beyond(expires_at: int, reading: Reading) -> int:
+    return min(expires_at + max(expires_at - reading.wall_ms, _SPARE_MS), MAX_MS) if expires_at else 0
+
+
+def renew_guard(backend: Backend, key: Key, expires_at: int, reading: Reading) -> None:
+    """Invalidate the regional values of `key` for a `set`. It is a plain write, so one of two concurrent sets loses."""
+    backend.put(key, _content(key), _beyond(expires_at, reading), reading)
 
 
 def invalidate(backend: Backend, keys: list[Key], reading: Reading, *, keep_stale: bool = False) -> None:
@@ -106,4 +166,5 @@ def invalidate(backend: Backend, keys: list[Key], reading: Reading, *, keep_stal
         if entry is None:
             backend.delete(key, reading)
         else:
-            backend.put(key, (_kept_since(entry) or entry[AS_OF]) if keep_stale else None, entry[EXPIRES], reading)
+            kept_since = (_kept_since(entry) or entry[AS_OF]) if keep_stale else None
+            backend.put(key, _content(key, kept_since), entry[EXPIRES], reading)

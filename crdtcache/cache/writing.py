@@ -37,6 +37,7 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.table.budget import weight
+from crdtcache.core.wire.regional import home_of
 from crdtcache.errors import ValueTooLarge
 from crdtcache.process.forks import notice, same_process
 from crdtcache.values.tagged import Marks, overhead, wrap
@@ -79,6 +80,8 @@ class Writer:
         """As `Node.set`."""
         state, forms = self._state, self._forms
         if key.__class__ is not str or len(key) > SHORT_KEY or not key.isascii():
+            if home_of(key) is not None:
+                return self._set_tagged(key, value, ttl, expires_at, (if_absent, if_present, keep_ttl), tags)
             key = forms.as_key(key)
         if tags:
             return self._set_tagged(key, value, ttl, expires_at, (if_absent, if_present, keep_ttl), tags)
@@ -137,7 +140,7 @@ class Writer:
         tags: Iterable[str],
     ) -> Version | None:
         """As `set`. `conditions`: `if_absent`, `if_present` and `keep_ttl`."""
-        own, keys = cast("Key", key), self._forms.tag_keys(tags)
+        own, keys = self._forms.as_key(key), self._forms.guards(key, tags)
         stored = self._forms.pack(value, self._forms.largest - overhead(keys), own)
         known, recalled = self.recall_tags(keys), self.recall_tagged(own) if any(conditions) else None
 
@@ -146,6 +149,8 @@ class Writer:
             if not _allowed(held is not None, *conditions):
                 return None
             expires = held[EXPIRES] if conditions[2] and held is not None else expires
+            if home_of(own) is not None:
+                tagging.renew_guard(self._state.backend, keys[-1], expires, reading)
             marks = tagging.marks_of(self._state.backend, known, reading, self._forms.longest_lag_ms)
             if marks is None:
                 self._state.backend.delete(own, reading)
@@ -209,10 +214,17 @@ class Writer:
         """As `Node.set_many`."""
         pairs = items.items() if isinstance(items, Mapping) else items
         checked: list[tuple[Key, Value]] = []
+        regional: list[tuple[Any, object]] = []  # each is written with its guard
         for key, value in pairs:
             own = self._forms.as_key(key)
-            checked.append((own, self._forms.pack(value, self._forms.largest, own)))
+            stored = self._forms.pack(value, self._forms.largest, own)
+            if own.__class__ is tuple and home_of(own) is not None:
+                regional.append((key, value))
+            else:
+                checked.append((own, stored))
         version = None
+        for key, value in regional:
+            version = self._set_tagged(key, value, ttl, None, (False, False, False), ())
         step = self._state.backend.tuning.step_entries
         for start in range(0, len(checked), step):  # the lock is held for one step
             version = self._state.change_now(partial(self._put_all, checked[start : start + step], ttl), None)
@@ -305,6 +317,8 @@ class Writer:
         """As `Node.incr`."""
         if delta.__class__ is not int:
             raise TypeError(f"incr({key!r}, {delta!r}): a whole number is needed")
+        if home_of(key) is not None:
+            raise TypeError("a counter adds up over all regions, so it cannot be regional; use an ordinary namespace")
         own = self._forms.as_key(key)
 
         def add(reading: Reading) -> int:
@@ -348,7 +362,7 @@ class Writer:
 
     # ---- tags -----------------------------------------------------------------------------------------------------
 
-    def recall_tags(self, keys: list[str]) -> dict[str, Entry | None]:
+    def recall_tags(self, keys: Iterable[Key]) -> dict[Key, Entry | None]:
         """As `State.recall`, for the entries of tags."""
         return {key: self._state.recall(key) for key in keys}
 

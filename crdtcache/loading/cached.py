@@ -27,7 +27,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, cast, overload
 
 from crdtcache.cache.loads import Loads
-from crdtcache.config.units import MISSING, Default, Seconds, milliseconds, span_ms
+from crdtcache.config.units import DEFAULT, MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ConfigError
 from crdtcache.loading.keys import KeyOf, Tags, TagsOf, key_maker, tag_maker
@@ -107,7 +107,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
             raise TypeError(
                 f"the class is missing: write {name}.__func__.key({name.rpartition('.')[0]}, ...), or the like"
             )
-        return self.key_of(self.args + args, kwargs)
+        return self.rule.stored_key(self.key_of(self.args + args, kwargs))
 
     def peek(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """The cached result of the call with these arguments, or MISSING; nothing is run or counted."""
@@ -170,7 +170,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
         For `key=function` it is not known which keys are its own: `currsize` is then that of the whole node.
         """
         try:
-            size = sum(map(self.key_of.owns, self._cache.reader.keys_below(self.key_of.below)))
+            size = sum(map(self.key_of.owns, self._loader.present_keys(self.key_of.below)))
         except TypeError:
             size = len(self._cache.mapping)
         hits = self._loader.hits + (self._native.hits if self._native is not None else 0)
@@ -244,8 +244,9 @@ def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Cal
 
     Both forms spell out `Loader.is_hit`, because a call would make a hit a fifth slower.
     """
+    stored_key, remembered = loader.rule.stored_key, _remembered(key_of)
     key_for, cache, renews, in_transaction, in_run = (
-        _remembered(key_of),
+        remembered if loader.rule.home is None else lambda *args, **kwargs: stored_key(remembered(*args, **kwargs)),
         loader.cache,
         loader.renews,
         entered.get,
@@ -258,7 +259,7 @@ def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Cal
         except TypeError:
             key = None
         if key is None:
-            key = key_of(args, kwargs)
+            key = stored_key(key_of(args, kwargs))
         value = cache.mapping.get(key, MISSING)
         if value is MISSING or (renews and loader.is_due(key)) or in_run() or (in_transaction() and is_changing()):
             tags = tags_of(args, kwargs) if tags_of else ()
@@ -272,7 +273,7 @@ def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Cal
         except TypeError:
             key = None
         if key is None:
-            key = key_of(args, kwargs)
+            key = stored_key(key_of(args, kwargs))
         value = cache.mapping.get(key, MISSING)
         if value is MISSING or (renews and loader.is_due(key)) or in_run() or (in_transaction() and is_changing()):
             tags = tags_of(args, kwargs) if tags_of else ()
@@ -287,7 +288,7 @@ def _native_caller(
     call: Callable[..., Any], loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Callable[..., Any]
 ) -> compiled.CachedCall | None:
     """`call`, with its usual hit in C. None without the extension, and if a hit needs more than a lookup."""
-    if extension is None or not key_of.by_arguments or loader.renews or is_async(function):
+    if extension is None or not key_of.by_arguments or loader.renews or loader.rule.home or is_async(function):
         return None
 
     def missed(key: tuple[Any, ...]) -> Any:
@@ -336,13 +337,15 @@ class Options(NamedTuple):
     tags: Tags
     single_flight: bool
     version: int
+    regional: bool = False
+    source_lag: Seconds | Default = DEFAULT
 
     @classmethod
     def of(cls, arguments: Mapping[str, Any]) -> Options:
         """The options among the `locals()` of a method."""
-        return cls(*[arguments[name] for name in cls._fields])
+        return cls(**{name: arguments[name] for name in cls._fields if name in arguments})
 
-    def rule(self, name: str) -> Rule:
+    def rule(self, cache: Loads, name: str) -> Rule:
         """The rule of the function `name`. Raises `ConfigError`, the caller's fault, for options that cannot hold."""
         check_times(ttl=self.ttl, negative_ttl=self.negative_ttl)
         stale_ms, share = span_ms(self.stale_ttl, "stale_ttl"), self.refresh_ahead
@@ -359,9 +362,10 @@ class Options(NamedTuple):
                 f"soft_timeout={self.soft_timeout!r} has no effect without stale_ttl=, the time to serve an old result"
             )
         errors = checked_errors(self.stale_on, stale_ms)
-        return Rule(
+        rule = Rule(
             name, self.ttl, stale_ms, self.negative_ttl, self.cache_if, self.single_flight, errors, share, soft_s
         )
+        return rule._replace(lag_ms=cache.lag_ms(self.source_lag), home=cache.home(self.regional))
 
 
 def make_cached(
@@ -370,7 +374,7 @@ def make_cached(
     """The cached `function`, for `Node.cached`. Raises `ConfigError`, the caller's fault, for what cannot be cached."""
     check_function(function, "cached")
     key_of = key_maker(function, options.key, options.ignore, options.version, names)
-    loader, tags_of = Loader(cache, flights, options.rule(key_of.name)), tag_maker(function, options.tags)
+    loader, tags_of = Loader(cache, flights, options.rule(cache, key_of.name)), tag_maker(function, options.tags)
     call = _caller(loader, key_of, tags_of, function)
     native = _native_caller(call, loader, key_of, tags_of, function)
     cached: Cached[P, Any] = AsyncCached(call) if is_async(function) else Cached(native or call)

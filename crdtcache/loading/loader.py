@@ -89,6 +89,13 @@ class Loader:
         await await_(call.steps([found]))
         return call.result()
 
+    def present_keys(self, below: str) -> list[Any]:
+        """As `Reader.keys_below`. Regional values are found by their guards, and named by the plain keys of these."""
+        reader, stored_key = self.cache.reader, self.rule.stored_key
+        if self.rule.home is None:
+            return reader.keys_below(below)
+        return [key for key in reader.known_keys(below) if stored_key(key) in self.cache.mapping]
+
     def known_keys(self, below: str = "") -> list[Any]:
         """All keys that are here or being loaded: if they are cleared now, what is being loaded is old by then.
 
@@ -181,7 +188,7 @@ class Call:
         if found is not MISSING or not cache.is_unknown(key):
             self._look(load, found)
         if transactions:
-            tags = [*cache.forms.tag_keys(load.tags), *(mark[0] for mark in load.marks or load.old_marks)]
+            tags = [*cache.forms.guards(key, load.tags), *(mark[0] for mark in load.marks or load.old_marks)]
             if has_changed(cache, (key, loader, *tags)):
                 load.value = load.old = MISSING
                 load.marks, load.is_stale, load.is_early = (), False, False
@@ -254,7 +261,9 @@ class Call:
         if flight is None or self._cache.latest(load.key) > flight.as_of:
             return False
         load.joined_s = load.joined_s or now()
-        return flight.marks is None or flight.marks == self._cache.marks_now(self._cache.forms.tag_keys(load.tags))
+        return flight.marks is None or flight.marks == self._cache.marks_now(
+            self._cache.forms.guards(load.key, load.tags)
+        )
 
     def _join(self, load: Load) -> Steps:
         """Wait for another caller. If `load` has no value afterwards, it takes another turn."""
@@ -302,7 +311,8 @@ class Call:
         cache, name, took_s = self._cache, self._loader.rule.name, self._loader.pace.took_s
         may_wait = self._may_wait() and not (self._plain and event_loop() is not None)
         loads = self._still_needed(loads)
-        if may_wait and (yield from other_nodes.fetch(cache, name, [load for load in loads if not load.is_private])):
+        shared = [load for load in loads if not load.is_private]
+        if may_wait and (yield from other_nodes.fetch(cache, name, shared, took_s)):
             loads = self._still_needed(loads)
         theirs: set[Load] = set()
         if loads and (took_s >= SLOW_S or self._is_detached):
@@ -320,7 +330,7 @@ class Call:
                 load.serve_old()
                 self._release(load)
         if self._error is None and (loads := [load for load in loads if load.value is MISSING]):
-            yield from other_nodes.await_loads(cache, name, loads)
+            yield from other_nodes.await_loads(cache, name, loads, took_s)
             if loads := self._still_needed(loads):
                 yield from self._run(loads)
 
@@ -375,7 +385,7 @@ class Call:
     def _begin(self, load: Load, run: Run, transactions: tuple[Transaction, ...]) -> None:
         """Note the state of the key and its tags, against which the result will be checked."""
         cache = self._cache
-        tags = cache.forms.tag_keys(load.tags) if load.tags else []
+        tags = cache.forms.guards(load.key, load.tags)
         if transactions and not load.is_private:
             load.is_private = self._is_private([load.key, *tags], transactions)
         load.as_of, load.marks = cache.began(load.key), cache.marks_now(tags) if tags else ()
@@ -402,7 +412,7 @@ class Call:
                     load.flight.shared = False
             else:
                 unseen.note(cache.mapping.delete, load.key)
-                store(cache, loader.rule, load)
+                store(cache, loader.rule, load, run.began[0])
                 if self._is_detached and loader.is_due(load.key):  # not stored, so each hit would start another run
                     loader.pace.outages.failed(load.key, cache.latest(load.key), cache.now_ms())
             self._release(load)

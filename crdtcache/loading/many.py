@@ -96,7 +96,7 @@ class _Batch(Call):
         loads, key_of, tags_of = [], function.key_of, function.tags_of
         for each in function.ids.of(args, kwargs):
             call = function.ids.replaced(args, kwargs, each)
-            key = self._keys[each] = key_of(*call)
+            key = self._keys[each] = function.rule.stored_key(key_of(*call))
             if key not in self._ids:
                 self._ids[key] = each
                 loads.append(Load(key, tags_of(*call) if tags_of else ()))
@@ -121,7 +121,7 @@ class _Batch(Call):
         for each in result.keys() - self._keys.keys():
             with suppress(Exception):  # nobody has asked for it
                 key = self._function.key_of(*self._function.ids.replaced(self._args, self._kwargs, each))
-                by_key.setdefault(key, result[each])
+                by_key.setdefault(self._function.rule.stored_key(key), result[each])
         return [by_key.get(load.key) for load in loads]
 
     def result(self) -> dict[Any, Any]:
@@ -205,6 +205,6 @@ def make_cached_many(cache: Loads, flights: Flights, function: Callable[P, R], o
 
     caller = functools.wraps(function)(acall if is_async(function) else call)
     many: CachedMany[P, R] = CachedMany(caller)
-    many._stand_for(function, caller, Loader(cache, flights, options.rule(key_of.name)), key_of, tags_of)  # noqa: SLF001
+    many._stand_for(function, caller, Loader(cache, flights, options.rule(cache, key_of.name)), key_of, tags_of)  # noqa: SLF001
     many.ids, many.is_async, many._declared = ids, is_async(function), many  # noqa: SLF001
     return many

@@ -43,7 +43,7 @@ from crdtcache.loading.single_flight import Flights
 from crdtcache.process.loops import refuse_loop, sleeper
 from crdtcache.values.subclasses import plain_key
 
-__all__ = ["Namespace"]
+__all__ = ["Namespace", "RegionalNamespace"]
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
@@ -226,7 +226,7 @@ class Namespace(MutableMapping[K, V]):
         return self.key(cast("K", key)) in self._cache.mapping
 
     def __iter__(self) -> Iterator[K]:
-        return (key for _, key in self._own(self._cache.reader.keys_below(self._prefix)))
+        return (key for _, key in self._own(self._loading.present_keys(self._prefix)))
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
@@ -267,3 +267,21 @@ class Namespace(MutableMapping[K, V]):
 
     def __repr__(self) -> str:
         return f"<Namespace {self.name} {len(self)} keys of {self._cache.mapping!r}>"
+
+
+class RegionalNamespace(Namespace[K, V]):
+    """The result of `Node.namespace(regional=True)`. The node's own keys below its name hold only guards (`tags`)."""
+
+    __slots__ = ()
+
+    def key(self, key: K) -> Any:
+        """The key of the node under which this region keeps the value of `key`."""
+        return self._loading.rule.stored_key(super().key(key))
+
+    def set(self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **conditions: Any) -> Version | None:
+        """As `Namespace.set`. It invalidates the key in all other regions."""
+        return super().set(key, value, ttl, **{"tags": (), **conditions})  # the native `set` writes no guard
+
+    def setdefault(self, key: K, default: Any = None) -> Any:
+        """As `Namespace.setdefault`. It counts as a load, so it invalidates nothing."""
+        return self._loading.get(self.key(key), lambda: default)

@@ -4,13 +4,16 @@ A value that this node has evicted, or a large one that is on its way, is fetche
 announced (rule A4). If two nodes do that at once, the earlier one loads. So a node first waits for the acks of the
 others, for a short time at most. A load inside another one waits for no other load: that might wait for this one.
 
+Another region is awaited no longer than the function takes here (L7). After that, one node of this region takes the
+announcement over, and the others wait for it.
+
 An announcement cannot stand where a value is. So the renewal of a stale or invalidated value is announced under a key
 of its own (`Loads.announcement_key`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Hashable
 from typing import Final
 
 from crdtcache.cache.loads import Loads
@@ -18,12 +21,14 @@ from crdtcache.config.units import MISSING
 from crdtcache.loading.outages import Outages
 from crdtcache.loading.results import Load
 from crdtcache.loading.steps import Step, Steps, Until
+from crdtcache.process.wait import now
 
 __all__ = ["SLOW_S", "Pace", "announce", "await_loads", "fetch", "is_loaded_elsewhere", "withdraw"]
 
 SLOW_S: Final = 0.01  # a function that takes as long is announced to other nodes
 _LONGEST_MS: Final = 10_000  # for so long other nodes wait
 _PAUSE_S: Final = 0.25  # the longest pause before a load, in which an earlier one may be heard of
+_TAKEOVER_SHARE: Final = 0.1  # of the wait for another region, in which this one agrees on its own loader
 
 
 class Pace:
@@ -40,11 +45,11 @@ class Pace:
         self.took_s = min(took_s, 2 * self.took_s)
 
 
-def fetch(cache: Loads, name: str, loads: list[Load]) -> Generator[Step, None, bool]:
-    """Wait for those values that the disk or another node has. Returns whether any was asked for."""
-    asked = [load.key for load in loads if load.old is MISSING and cache.begin_fetch(load.key)]
+def fetch(cache: Loads, name: str, loads: list[Load], far_s: float) -> Generator[Step, None, bool]:
+    """Wait for the values that the disk or another node has, `far_s` for other regions. Whether any was asked for."""
+    asked = [load.key for load in loads if load.old is MISSING and cache.begin_fetch(load.key, far_s)]
     if asked:
-        yield Until(name, lambda: not any(map(cache.is_fetching, asked)), _LONGEST_MS / 1_000)
+        yield Until(name, lambda: not any(cache.is_fetching(key, far_s) for key in asked), _LONGEST_MS / 1_000)
     return bool(asked)
 
 
@@ -53,7 +58,11 @@ def announce(cache: Loads, name: str, loads: list[Load], pause_s: float) -> Step
     for load in loads:
         load.announced = cache.announcement_key(load.key)
     keys = [load.announced for load in loads]
-    sent = [key for key in keys if not cache.loads_elsewhere(key) and cache.announce(key, _LONGEST_MS)]
+    yield from _announce(cache, name, [key for key in keys if not cache.loads_elsewhere(key)], pause_s)
+
+
+def _announce(cache: Loads, name: str, keys: list[Hashable], pause_s: float) -> Steps:
+    sent = [key for key in keys if cache.announce(key, _LONGEST_MS)]
 
     def is_settled() -> bool:
         while sent and (cache.loads_elsewhere(sent[-1]) or cache.is_announced(sent[-1])):
@@ -69,10 +78,14 @@ def is_loaded_elsewhere(cache: Loads, load: Load) -> bool:
     return load.announced is not None and cache.loads_elsewhere(load.announced)
 
 
-def await_loads(cache: Loads, name: str, loads: list[Load]) -> Steps:
-    """Wait until the other processes have ended `loads`."""
-    yield Until(name, lambda: not any(is_loaded_elsewhere(cache, load) for load in loads), _LONGEST_MS / 1_000)
-    yield from fetch(cache, name, loads)  # a large value follows its write
+def await_loads(cache: Loads, name: str, loads: list[Load], far_s: float) -> Steps:
+    """Wait until the other processes have ended `loads`; for those of other regions, at most `far_s`."""
+    keys = [load.announced for load in loads if load.announced is not None]
+    end_s, most_s = now() + far_s, _LONGEST_MS / 1_000
+    yield Until(name, lambda: not any(map(cache.loads_elsewhere, keys)), min(far_s * (1 - _TAKEOVER_SHARE), most_s))
+    yield from _announce(cache, name, list(filter(cache.loads_far, keys)), far_s * _TAKEOVER_SHARE)
+    yield Until(name, lambda: not any(cache.loads_elsewhere(key) and not cache.loads_far(key) for key in keys), most_s)
+    yield from fetch(cache, name, loads, max(0.0, end_s - now()))  # a large value follows its write
 
 
 def withdraw(cache: Loads, load: Load) -> None:

@@ -44,8 +44,9 @@ class Readers:
         return function
 
     def add_namespace(self, name: str, rule: Rule) -> None:
-        """Note a namespace, if it has a time to live or a stale time of its own."""
-        if (rule.stale_ms or not isinstance(rule.ttl, Default)) and len(self._namespaces) < _MOST_NAMESPACES:
+        """Note a namespace, if it is regional, or has a time to live or a stale time of its own."""
+        has_times = rule.stale_ms or not isinstance(rule.ttl, Default)
+        if rule.home is not None or (has_times and len(self._namespaces) < _MOST_NAMESPACES):
             self._namespaces[name] = rule
 
     def of(self, key: Hashable, writer: KeyOf, call: Call) -> list[Terms]:

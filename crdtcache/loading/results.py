@@ -13,7 +13,10 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
 from crdtcache.cache.loads import Loads
+from crdtcache.cache.source_lag import SourceLag
+from crdtcache.cache.tags import is_tag
 from crdtcache.config.units import MISSING, Default, Seconds, milliseconds
+from crdtcache.core.wire.regional import home_of, regional_key
 from crdtcache.errors import ConfigError, EncodeError, NotSaved, ValueTooLarge
 from crdtcache.loading.outages import Errors
 from crdtcache.loading.single_flight import Flight
@@ -21,6 +24,8 @@ from crdtcache.loading.transactions import at_end, current
 from crdtcache.values.tagged import Marks
 
 __all__ = ["Load", "Rule", "Ttl", "awaited", "forgiven", "invalidate", "plainly", "remove", "source", "store"]
+
+_NOT_REGIONAL = "it uses a regional result, so it needs regional=True as well"
 
 Ttl: TypeAlias = "Seconds | Default | Callable[[Any], Seconds | None] | None"
 """The time to live of a result, or a function of the result that returns it; 0 or less: the result is not stored."""
@@ -46,6 +51,14 @@ class Rule(NamedTuple):
     refresh_ahead: float | None = None
     #: For how long a caller with a stale value waits for a renewal in the background. None: it renews by itself.
     soft_timeout_s: float | None = None
+    #: How long after a change the source may still show the former state.
+    lag_ms: int = 0
+    #: The region that the results must not leave. None: they are replicated to all.
+    home: str | None = None
+
+    def stored_key(self, key: Hashable) -> Hashable:
+        """The key under which this node keeps the result for `key`."""
+        return key if self.home is None else regional_key(self.home, key)
 
     def ttl_of(self, result: Any) -> Seconds | Default | None:
         """The time to live of `result`."""
@@ -99,7 +112,7 @@ class Load:
         self.value, self.marks = self.old, self.old_marks
 
 
-def store(cache: Loads, rule: Rule, load: Load) -> None:
+def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
     """Store the value of `load` unless it is outdated, and prepare copies for the callers that wait.
 
     If it is not to be stored, a stale value stays. Any other former value is deleted, as after `refresh`.
@@ -110,6 +123,10 @@ def store(cache: Loads, rule: Rule, load: Load) -> None:
     except Exception as error:  # noqa: BLE001 - the function has succeeded, and its caller gets the result
         wanted, ttl = False, None
         _refuse(cache, rule, load, ConfigError(f"its ttl= or cache_if= failed: {error!r}"))
+    if wanted and load.marks and home_of(key) is None and not all(is_tag(mark[0]) for mark in load.marks):
+        wanted = False
+        cache.not_stored(rule.name, key, ConfigError(_NOT_REGIONAL))
+        cache.note_result(rule.name, _NOT_REGIONAL)
     try:
         stored = cache.forms.encoded(result, key=key, marks=load.marks)
     except (EncodeError, ValueTooLarge) as error:
@@ -124,7 +141,8 @@ def store(cache: Loads, rule: Rule, load: Load) -> None:
                 flight.shared = False
     try:
         if wanted:
-            cache.put_loaded(key, stored, ttl, load.as_of, rule.stale_ms, marks=load.marks)
+            lag = SourceLag(rule.lag_ms, began_ms) if rule.lag_ms else None
+            cache.put_loaded(key, stored, ttl, load.as_of, rule.stale_ms, marks=load.marks, lag=lag)
             if result is not None:
                 cache.note_result(rule.name, "")
         elif load.old is MISSING and key in cache.mapping and cache.latest(key) < load.as_of:

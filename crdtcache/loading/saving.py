@@ -8,6 +8,7 @@ from collections.abc import Hashable
 from crdtcache.cache.loads import Loads
 from crdtcache.config.units import Default, Seconds
 from crdtcache.core.entry import Value
+from crdtcache.core.wire.regional import home_of
 from crdtcache.loading.rechecks import later
 from crdtcache.loading.transactions import Transaction, at_end
 from crdtcache.values.tagged import Marks
@@ -21,7 +22,8 @@ class Saving:
     __slots__ = ("_as_of", "_cache", "key", "marks", "name")
 
     def __init__(self, cache: Loads, name: str, key: Hashable, marks: Marks | None) -> None:
-        self._cache, self.name, self.key, self.marks = cache, name, key, marks
+        # Saves of a regional key in two regions write two entries, so nothing could order them.
+        self._cache, self.name, self.key, self.marks = cache, name, key, marks if home_of(key) is None else None
         self._as_of = cache.began(key, writes=True)
 
     def finish(

@@ -5,6 +5,7 @@
 - The result cannot be stored.
 - It is None: most functions that save something return nothing, and None in the cache would say that there is nothing.
 - The key was changed while the function ran: of two saves that overlap, nothing says which one the database has kept.
+- Its reader is regional.
 - The function raised: part of its changes may have been made. So `invalidates` deletes then, too.
 
 A value is stored as the function that reads its key would store it, with its time to live and its tags (`readers`).
@@ -125,7 +126,9 @@ def _begin_at(
     """Begin the save of the key `at`. `tags_of` and `ttl` are those of the writer, which go before its readers'."""
     replaced = _as_replaced(cache, at)  # it also has the tags that its function learned while it ran
     found = readers.of(at, key_of, call) or [replaced]
-    if tags_of is not None:
+    if cache.is_guard(at) or any(each.rule.home is not None for each in found):
+        marks = None  # a value under the plain key would cross to all regions
+    elif tags_of is not None:
         marks = cache.writer.marks(tags_of(*call))
     elif any(each.tags is None for each in found):
         marks = None  # without the tags of its reader, the value would outlive their invalidation

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias, TypeGuard
 
 import msgpack
 
-from crdtcache.core.entry import Packed, Value
+from crdtcache.core.entry import Key, Packed, Value, is_key, key_bytes
 from crdtcache.errors import EncodeError
 from crdtcache.values.format import cause_of
 
@@ -21,7 +21,7 @@ __all__ = ["TAGGED", "Marks", "is_tagged", "overhead", "unwrap", "wrap"]
 
 TAGGED: Final = 3
 
-Marks: TypeAlias = tuple[tuple[str, int, int], ...]
+Marks: TypeAlias = tuple[tuple[Key, int, int], ...]
 """For each tag, the key and the version of its entry."""
 
 
@@ -30,9 +30,9 @@ def is_tagged(value: object) -> TypeGuard[Packed]:
     return value.__class__ is Packed and value[:1] == b"\x03"
 
 
-def overhead(keys: Iterable[str]) -> int:
+def overhead(keys: Iterable[Key]) -> int:
     """The most bytes that an envelope with these tags adds to a value."""
-    return 16 + sum(len(key.encode()) + 24 for key in keys)
+    return 16 + sum(len(key_bytes(key)) + 24 for key in keys)
 
 
 def wrap(stored: Value, marks: Marks) -> Value:
@@ -49,7 +49,7 @@ def unwrap(envelope: Packed) -> tuple[Value, Marks]:
         stored, is_packed, marks = msgpack.unpackb(envelope[1:], use_list=False)
         is_valid = stored.__class__ is bytes if is_packed else stored.__class__ in _SCALARS
         for key, stamp, origin in marks:
-            is_valid = is_valid and key.__class__ is str and stamp.__class__ is origin.__class__ is int
+            is_valid = is_valid and is_key(key) and stamp.__class__ is origin.__class__ is int
     except (ValueError, TypeError) as error:
         raise EncodeError(f"a value with tags of {len(envelope)} bytes cannot be decoded: {cause_of(error)}") from error
     if not is_valid or (is_packed and stored[:1] == b"\x03"):

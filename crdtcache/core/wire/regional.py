@@ -21,7 +21,7 @@ from typing import Any, Final, cast
 from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key
 from crdtcache.core.wire.messages import ItemColumns, Message, Part, Push, Slice
 
-__all__ = ["ABSENT", "exported", "home_of", "is_foreign", "regional_key", "restricted"]
+__all__ = ["ABSENT", "exported", "home_of", "is_foreign", "plain_key_of", "regional_key", "restricted"]
 
 ABSENT: Final = 255
 """The kind of a PART that says: the value is not here."""
@@ -32,6 +32,11 @@ _MARK: Final = b"@region"
 def regional_key(region: str, key: Any) -> Key:
     """The key under which `region` keeps its own value of `key`."""
     return (_MARK, region, key)
+
+
+def plain_key_of(key: Any) -> Any:
+    """The reverse of `regional_key`."""
+    return key[2]
 
 
 def home_of(key: object) -> str | None:
