@@ -207,6 +207,7 @@ class MemoryCluster(LocalCluster):
             if self.clock.current_time() >= end_s:
                 return False
             self.advance(_POLL_S)
+        self.advance()  # `condition` may have let the clock move
         return True
 
     def converged(self, timeout: Seconds = LIMIT_S) -> bool:

@@ -28,7 +28,7 @@ from crdtcache.config.xdist import WORKER
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
-from crdtcache.network import transport as discovery
+from crdtcache.network import transport
 from crdtcache.network.admission import Admission, Greeted
 from crdtcache.network.conditions import Conditions
 from crdtcache.network.handshake import check_hello
@@ -36,7 +36,7 @@ from crdtcache.network.neighbours import await_neighbours
 from crdtcache.network.quotas import Stranger
 from crdtcache.network.reach import learn_own_address
 from crdtcache.network.tls import NONE, CredentialSource
-from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken, Seeds, SeedSource, Transport
+from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken, Seeds, SeedSource
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.forks import rng
 from crdtcache.process.system import close_here
@@ -74,7 +74,6 @@ class Doors:
         exposed: str = "",
         compress: bool = True,
         parent: str = "",
-        transport: Transport = discovery,
     ) -> None:
         self.address = ""  # the "host:port" where it listens, once open
         self.conditions = Conditions()
@@ -89,7 +88,6 @@ class Doors:
         self._compress = compress
         self._parent = parent
         self._tuning = tuning
-        self._transport = transport
         self._given = str(parse(replica.profile.advertise, "advertise=")) if replica.profile.advertise else ""
         if self._given and parse(self._given, "advertise=").wildcard:
             raise ConfigError(f"advertise={replica.profile.advertise!r} is a place to listen, not one to call")
@@ -116,7 +114,7 @@ class Doors:
         )
 
     async def _connect(self, address: str) -> trio.abc.Stream | str:
-        return await self._transport.call(address, self._admission.dial_s(address), self._limiter)
+        return await transport.call(address, self._admission.dial_s(address), self._limiter)
 
     async def open(self) -> None:
         """Listen as `listen` says. Raises `ConfigError`, with nothing left open."""
@@ -130,7 +128,7 @@ class Doors:
             await trio.to_thread.run_sync(self._credentials)  # deriving keys from a secret takes 0.1 s, once
         if self._listen is not None:
             # After a failure, take the same port again, even if any port was asked for. Other nodes know this one.
-            same = discovery.inherit(former.hosts, former.address) if former is not None and former.hosts else ()
+            same = transport.inherit(former.hosts, former.address) if former is not None and former.hosts else ()
             listening = former._replace(listeners=same) if former is not None and same else None
             listening = self._listening = listening or await self._bind(self._listen)
             self.address = str(listening.address)
@@ -156,7 +154,7 @@ class Doors:
         ours, last = None, False
         while True:
             try:
-                return await self._transport.bind(listen, local=local, exposed=exposed, share=bool(self._parent))
+                return await transport.bind(listen, local=local, exposed=exposed, share=bool(self._parent))
             except PortTaken as taken:
                 if last:
                     if ours is None:
@@ -168,7 +166,7 @@ class Doors:
                     break
                 last = trio.current_time() > asked_until  # one more attempt: the owner may have ended during the probe
             await trio.sleep(_ENDING_S / 10)  # the former worker may be closing the port
-        return await self._transport.bind(listen, local=local, exposed=exposed, share=True)
+        return await transport.bind(listen, local=local, exposed=exposed, share=True)
 
     async def _is_ours(self, address: Address | str) -> bool | None:
         """Whether a node of this cluster listens there: another worker of this service. None without an answer."""
@@ -215,7 +213,7 @@ class Doors:
         heirs: Sequence[trio.abc.Listener[trio.abc.Stream]] = ()
         while not heirs:
             await trio.sleep(_INHERIT_S * rng.uniform(0.8, 1.2))
-            heirs = discovery.inherit(listening.hosts, taken)
+            heirs = transport.inherit(listening.hosts, taken)
         self._listening = listening._replace(listeners=[*listening.listeners, *heirs])
         for listener in heirs:
             nursery.start_soon(self._accept, nursery, listener)
@@ -321,7 +319,7 @@ class Doors:
                 await trio.sleep(0.1)  # until another file is closed
                 continue
             self.conditions.end("full", "new links are accepted again")
-            nursery.start_soon(self._answer, stream, self._admission.strangers.enter(discovery.remote(stream)))
+            nursery.start_soon(self._answer, stream, self._admission.strangers.enter(transport.remote(stream)))
 
     @trio.lowlevel.enable_ki_protection
     async def _answer(self, stream: trio.abc.Stream, stranger: Stranger) -> None:
@@ -340,7 +338,7 @@ class Doors:
                 self._admission.agrees(address, "does not answer any more")
             else:
                 greeted = await self._admission.call(
-                    stream, address, lambda: discovery.advice(self._listening, address)
+                    stream, address, lambda: transport.advice(self._listening, address)
                 )
         finally:
             if isinstance(greeted, str):

@@ -9,7 +9,6 @@ Decision: no connection is refused before it has spoken, because a node may shar
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 
 import trio
@@ -84,7 +83,7 @@ class Strangers:
 
     async def hold(self) -> None:
         """After a failed greeting: wait if there were many, so that a caller costs little if it tries again at once."""
-        now = time.monotonic()
+        now = trio.current_time()
         self._failures = max(0.0, self._failures - _AT_ONCE * (now - self._failed_s)) + 1
         self._failed_s = now
         if self._failures > _AT_ONCE:

@@ -208,7 +208,7 @@ class PortTaken(ConfigError):
 
 
 class Transport(Protocol):
-    """Makes streams: this module's `bind` and `call`, or a replacement without sockets."""
+    """A replacement for this module's `bind` and `call` that needs no sockets."""
 
     async def bind(self, listen: str, *, local: bool, exposed: str, share: bool = False) -> Listening:
         """Listen as `listen` says. If the port is taken, use another one if `share` allows it. Raises `ConfigError`."""

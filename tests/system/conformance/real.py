@@ -23,7 +23,7 @@ from trio.testing import MemoryReceiveStream, MemorySendStream, MockClock
 
 from crdtcache.core.outcome import Anew, Change
 from crdtcache.network.driver import Driver
-from crdtcache.network.transport import Listening, parse
+from crdtcache.network.transport import REPLACEMENT, Listening, parse
 from sim.checks.base import Check, Violation
 from sim.checks.ending import ENDING
 from sim.checks.safety import SAFETY
@@ -123,11 +123,11 @@ class RealNode(SimNode):
             partial(self._deliver, self.process),
             listen=address_of(self.index),
             peers=[address_of(i) for i in self.machine.seeds] or None,
-            transport=self._door,
         )
-        self._nursery.start_soon(self._live, self._driver, self._life)
+        self._nursery.start_soon(self._live, self._driver, self._door, self._life)
 
-    async def _live(self, driver: Driver, life: trio.CancelScope) -> None:
+    async def _live(self, driver: Driver, door: Door, life: trio.CancelScope) -> None:
+        REPLACEMENT.set(door)
         with life:
             await driver.run()
 
