@@ -4,7 +4,7 @@
 |---|---|
 | `regions`, `script` | the regions with their delays; the timetable |
 | `analysis`, `traffic` | the work that the services cache; their requests and writes |
-| `overload`, `crawl` | the traffic that overloads a link; the traffic that overfills the cache |
+| `overload` | the traffic that overloads a link |
 | `lines`, `relay` | how the processes talk to the conductor; the network between them, with its faults |
 | `ledger`, `witness` | the data that every process must show; the events that one process saw |
 | `service` | one process with a `Node` in it |

@@ -27,14 +27,13 @@ from typing import Any
 import trio
 
 from crdtcache.demo.board import Board, BoardData
-from crdtcache.demo.crawl import MAXSIZE, PAGES, SESSIONS
 from crdtcache.demo.crew import Child, ChildGone, Crew
 from crdtcache.demo.figures import Latencies, ServiceFigures
 from crdtcache.demo.ledger import Ledger, stamp_ms
 from crdtcache.demo.overload import BACKLOG_S, LINK_BITS
 from crdtcache.demo.regions import Geography
 from crdtcache.demo.script import patience, slots
-from crdtcache.demo.traffic import plan_writes, review_pools
+from crdtcache.demo.traffic import MAXSIZE, PAGES, SESSIONS, plan_writes, review_pools
 from crdtcache.demo.verdict import Arrivals, Facts
 
 __all__ = ["Conductor"]

@@ -1,4 +1,4 @@
-"""The traffic of the services: Zipf-distributed requests, and reviews that they write and delete.
+"""The traffic of the services: Zipf-distributed requests, reviews that they write and delete, and a crawler.
 
 Decision: the seed ranks the modules, and all services use the same ranking. So popular modules are popular everywhere,
 and each service can use the results of the others. Keys that the script writes and deletes have pools of their own.
@@ -8,11 +8,25 @@ So background traffic never rewrites a key whose deletion the verdict checks.
 from __future__ import annotations
 
 import random
+import time
 from bisect import bisect_left
 from itertools import accumulate, pairwise
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-__all__ = ["Pools", "Zipf", "plan_writes", "review_pools"]
+import trio
+
+from crdtcache import Node
+
+__all__ = ["MAXSIZE", "MAX_BYTES", "PAGE", "PAGES", "SESSIONS", "Crawl", "Pools", "Zipf", "plan_writes", "review_pools"]
+MAXSIZE, MAX_BYTES = 1_200, 2_400_000
+"""The limits of each service. All keys of the phases before "fill" fit into them."""
+PAGES = 5_000
+"""About so many pages fill the values and the index, so that the first round of forgetting begins."""
+PAGE = "page:"
+SESSIONS = [f"session:{number}" for number in range(100)]
+
+_BATCH = 50  # pages between two reads of the sessions
+_POLL_EVERY = 0.01  # seconds
 
 
 class Zipf:
@@ -67,3 +81,40 @@ def plan_writes(pools: Pools, *, cut_off: bool, rng: random.Random) -> list[tupl
     steps += [("delete", key) for key in (*(pools.near if cut_off else pools.far), *mine)]
     rng.shuffle(steps)
     return steps
+
+
+class Crawl:
+    """Overfills the cache of the process `name`: a crawler asks for ever new pages, while users read their sessions.
+
+    Decision: sessions are written once and read with `get`, which never asks another process. So each miss is a value
+    that eviction or the deploy has lost. The limits are small, so that the keys of evicted pages overflow in seconds.
+    """
+
+    def __init__(self, cache: Node[str, Any], name: str) -> None:
+        self.counts = {"pages": 0, "session_reads": 0, "session_misses": 0}
+        self._cache = cache
+        self._name = name
+
+    async def log_in(self, *, writes: bool) -> float:
+        """Write the sessions or wait for them, and read them once. Returns when that was, monotonic s."""
+        if writes:
+            self._cache.update(dict.fromkeys(SESSIONS, self._name))
+        while not all(key in self._cache for key in SESSIONS):  # noqa: ASYNC110 - other processes write them
+            await trio.sleep(_POLL_EVERY)
+        self.read()
+        return time.monotonic()
+
+    def read(self) -> None:
+        """Read each session."""
+        self.counts["session_reads"] += len(SESSIONS)
+        self.counts["session_misses"] += sum(self._cache.get(key) is None for key in SESSIONS)
+
+    async def run(self, rate: float) -> None:
+        """Write at most `rate` new pages per second, and read the sessions in between, until cancelled."""
+        while True:
+            due, first = trio.current_time() + _BATCH / rate, self.counts["pages"]
+            self._cache.update({f"{PAGE}{self._name}:{number}": "x" * 100 for number in range(first, first + _BATCH)})
+            self.counts["pages"] += _BATCH
+            self.read()
+            await self._cache.areplicated(to="all", timeout=1)  # a slow machine gets fewer pages
+            await trio.sleep_until(due)

@@ -18,7 +18,7 @@ from __future__ import annotations
 import copy
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import TypeAlias
 
 import trio
@@ -32,7 +32,7 @@ from crdtcache.network import transport
 from crdtcache.network.admission import Admission, Greeted
 from crdtcache.network.conditions import Conditions
 from crdtcache.network.handshake import check_hello
-from crdtcache.network.neighbours import await_neighbours
+from crdtcache.network.local_nodes import nodes
 from crdtcache.network.quotas import Stranger
 from crdtcache.network.reach import learn_own_address
 from crdtcache.network.tls import NONE, CredentialSource
@@ -293,7 +293,7 @@ class Doors:
         """If this node is about to found a cluster, first look for other nodes on this machine."""
         if self._unasked and self._replica.joining.only_doubts and self._nursery is not None:
             self._unasked = False
-            self._nursery.start_soon(await_neighbours, self._replica, self._lock, self._on_change)
+            self._nursery.start_soon(_await_neighbours, self._replica, self._lock, self._on_change)
 
     def count(self, links: int) -> None:
         """Note the number of links. If it has fallen, look up the addresses of the seeds again."""
@@ -397,3 +397,25 @@ class Doors:
                 await self._fewer.wait()
                 wait_ms = self._tuning.redial_ms
                 await trio.sleep(wait_ms / 1_000)  # if many members are lost at once, look up only once
+
+
+@trio.lowlevel.enable_ki_protection
+async def _await_neighbours(replica: Replica, lock: AbstractContextManager[object], wake: Callable[[], None]) -> None:
+    """Keep `replica` from founding a cluster until the other nodes of this machine have connected, or had the time to.
+
+    With `peers=["localhost"]`, the owner of the port is the only seed. When it ends, the next process to start gets the
+    port, and its seed is itself. It is empty, and the other workers have the entries.
+    """
+    names: set[str] = set()
+    with suppress(OSError, ValueError, RuntimeError):  # the folder may belong to another user; no more threads
+        if transport.REPLACEMENT.get() is None:  # otherwise no other process can call
+            found = await trio.to_thread.run_sync(nodes, replica.profile.cluster, abandon_on_cancel=True)
+            names = {node["name"] for _, node in found if not node.get("follows")} - {replica.name}
+    with trio.move_on_after(2 * replica.tuning.redial_ms / 1_000):
+        while names and not replica.joining.ready:
+            await trio.sleep(0.01)
+            with lock:
+                names -= {peer.name for peer in replica.report.peers() if peer.connected}
+    with lock:
+        replica.joining.doubt("neighbours", holds=False)
+    wake()

@@ -10,6 +10,7 @@ with the entries, a read would wait for each `fsync` of theirs.
 from __future__ import annotations
 
 import contextlib
+import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -24,8 +25,8 @@ from crdtcache.core.replica import Replica
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import wait_until
+from crdtcache.storage.database import ENTRIES
 from crdtcache.storage.records import portions
-from crdtcache.storage.room import Room
 from crdtcache.storage.sqlite_file import is_damage
 from crdtcache.storage.value_file import ValueFile, remove_values
 
@@ -36,6 +37,7 @@ _RETRY_S = 5.0
 _ROOM_S = 5.0  # the entries wait so long for room
 _WAITING_BYTES = 32_000_000  # evicted values that wait for the disk; beyond it, more are not kept
 _SWEEPS = 3_600  # each value is looked at once in so many rounds, that is in half an hour
+_SPARE_BYTES = 256_000  # for the context, and the first pages of a journal
 
 
 class _InTheWay(Exception):
@@ -72,7 +74,7 @@ class Overflow:
         self._within_ms: dict[Key, int] = {}  # how long the callers of these keys wait for another region
         self._wake = threading.Event()
         self._open = False
-        self.room = Room(folder)
+        self.room = _Room(folder)
         self._room_wanted = False  # the entries wait for room
         self._files = threading.Lock()  # held by the thread that uses the files of the values
         self._forgets = True  # whether keys were forgotten with the last values that were dropped
@@ -292,3 +294,43 @@ class Overflow:
         """The entry that the map holds, unless it is dead."""
         entry = self._replica.table.entries.get(key)
         return entry if entry is not None and entry[STATE] != DEAD else None
+
+
+class _Room:
+    """The bytes that the entries in `folder` need of their disk. On a small disk they come before evicted values.
+
+    The thread that saves the entries announces each row before it writes it. If the disk is short of room, that thread
+    waits until the thread of the evicted values has dropped enough of them.
+
+    Writing the log anew takes its size once more, because the journal gets the new rows, and zeroes for the old ones.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._file, self._journal = folder / ENTRIES, folder / f"{ENTRIES}-wal"
+        self._log_bytes = self._journal_bytes = 0
+
+    def begin(self, log_bytes: int) -> None:
+        """Before and after a transaction: the log has so many bytes."""
+        self._log_bytes, self._journal_bytes = log_bytes, _size(self._journal)
+
+    def expect(self, size: int) -> None:
+        """The transaction that is under way adds so many bytes."""
+        self._log_bytes += size
+
+    def left(self) -> int:
+        """The free bytes that the entries do not need; negative if they lack some."""
+        file_grows = max(0, self._log_bytes - _size(self._file))
+        journal_grows = max(0, self._journal_bytes + self._log_bytes - _size(self._journal))
+        try:
+            free = shutil.disk_usage(self._folder).free
+        except OSError:  # such as a removed folder, which the save itself notices
+            return 0
+        return free - (file_grows + journal_grows) * 11 // 10 - _SPARE_BYTES  # pages are not filled to their end
+
+
+def _size(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0

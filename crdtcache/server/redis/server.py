@@ -19,8 +19,7 @@ from crdtcache.core.entry import Key
 from crdtcache.server.redis.conversion import name_of
 from crdtcache.server.redis.databases import locate
 from crdtcache.server.redis.keyspace import Keyspace
-from crdtcache.server.redis.lua.runner import LuaRunner
-from crdtcache.server.redis.lua.scripts import Scripts
+from crdtcache.server.redis.lua.runner import LuaRunner, Scripts
 from crdtcache.server.redis.replies import bulk, push
 from crdtcache.server.redis.tracking import Recipient, TrackedKeys
 

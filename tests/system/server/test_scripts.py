@@ -99,7 +99,7 @@ class TestUse:
         assert caplog.text.count("crdtcache[redis]") == 1
 
     def test_the_cache_of_scripts_drops_the_least_recently_used(self, client, monkeypatch):
-        monkeypatch.setattr("crdtcache.server.redis.lua.scripts.CACHE_BYTES", 1_000)
+        monkeypatch.setattr("crdtcache.server.redis.lua.runner.CACHE_BYTES", 1_000)
         first, second = (client.ask("SCRIPT", "LOAD", f"return {number}") for number in (1, 2))
         for number in range(3, 20):
             client.ask("EVAL", f"return {number}", 0)

@@ -22,10 +22,10 @@ import msgpack
 import trio
 
 from crdtcache.process.system import POSIX, apart_from_terminal, ask_with_gil, close_here
-from crdtcache.server.redis.lua.limits import MEMORY_BYTES, TIME_S
+from crdtcache.server.redis.lua.limits import CACHE_BYTES, MEMORY_BYTES, TIME_S
 from crdtcache.server.redis.replies import CommandError
 
-__all__ = ["LuaRunner"]
+__all__ = ["Scripts", "LuaRunner"]
 
 T = TypeVar("T")
 
@@ -42,6 +42,7 @@ _NO_LUPA: Final = "scripts need the package lupa in the Python of this node: pip
 _WRITES_STAY: Final = "; its writes until then stay"
 
 _log = logging.getLogger("crdtcache")
+_ENTRY_BYTES: Final = 200  # of a script in the cache, beside its text
 
 
 class LuaRunner:
@@ -216,3 +217,34 @@ def _python() -> str:
     if Path(sys.executable or "").name.lower().startswith(("python", "pypy")):
         return sys.executable
     return str(Path(sys.base_exec_prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}"))
+
+
+class Scripts:
+    """The texts of scripts by their SHA-1, as an LRU cache. Clients send a script again if they get NOSCRIPT."""
+
+    def __init__(self) -> None:
+        self._sources: dict[bytes, bytes] = {}
+        self._bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._sources)
+
+    def get(self, digest: bytes) -> bytes | None:
+        """The text of a script, or None."""
+        source = self._sources.pop(digest, None)
+        if source is not None:
+            self._sources[digest] = source
+        return source
+
+    def add(self, digest: bytes, source: bytes) -> None:
+        """Keep a script that compiles."""
+        if self.get(digest) is None:
+            self._sources[digest] = source
+            self._bytes += len(source) + _ENTRY_BYTES
+        while self._bytes > CACHE_BYTES:
+            self._bytes -= len(self._sources.pop(next(iter(self._sources)))) + _ENTRY_BYTES
+
+    def clear(self) -> None:
+        """Forget all scripts."""
+        self._sources.clear()
+        self._bytes = 0
