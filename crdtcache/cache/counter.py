@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from typing import Any
 
 from crdtcache.cache.front import Front
 from crdtcache.config.units import Default, Seconds
+from crdtcache.process.forks import free, in_children
 
 __all__ = ["Counter"]
 
 _taking = threading.RLock()  # two threads must not both take one count
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_taking._at_fork_reinit)  # type: ignore[attr-defined]  # noqa: SLF001
+in_children(lambda: free(_taking))
 
 
 class Counter:

@@ -9,7 +9,6 @@ to arrive, and deletes the key if its latest change is from that span.
 from __future__ import annotations
 
 import logging
-import os
 import threading
 import time
 from collections import deque
@@ -17,6 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from crdtcache.process.forks import in_children
 from crdtcache.process.wait import now
 
 __all__ = ["later"]
@@ -62,8 +62,7 @@ class _Rechecks:
 
 
 _rechecks: Final = _Rechecks()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_rechecks.renew)
+in_children(_rechecks.renew)
 
 later: Final = _rechecks.add
 """Make a call in `DELAY_S`, in another thread."""

@@ -28,7 +28,17 @@ from typing import Any, Final, Protocol
 
 from crdtcache.process.system import close_here
 
-__all__ = ["abandon", "close_in_children", "free", "notice", "rng", "same_process", "unforked", "watch_forks"]
+__all__ = [
+    "abandon",
+    "close_in_children",
+    "free",
+    "in_children",
+    "notice",
+    "rng",
+    "same_process",
+    "unforked",
+    "watch_forks",
+]
 
 
 class Forked(Protocol):
@@ -73,6 +83,7 @@ may use a node in the middle of such a call. So do not take it while holding the
 
 _nodes: weakref.WeakSet[Any] = weakref.WeakSet()
 _sockets: weakref.WeakSet[Any] = weakref.WeakSet()
+_hooks: list[Callable[[], object]] = []
 _held: list[list[Any]] = []  # the locks of each fork under way; more than one if a signal handler forks during a fork
 _registered: list[Callable[..., None]] = []
 _noticing = threading.RLock()
@@ -91,6 +102,14 @@ def watch_forks(node: Forked) -> None:
             _hook_into(sys.modules["uwsgi"])
 
 
+def in_children(hook: Callable[[], object]) -> None:
+    """Call `hook` in each child of a process that has made a node, before the nodes are renewed.
+
+    Use this in place of `os.register_at_fork`, which misses the children that are forked in C.
+    """
+    _hooks.append(hook)
+
+
 def close_in_children(sock: Any) -> None:
     """Close this socket in each child. Otherwise the other side would not hear when this process closes it or ends."""
     _sockets.add(sock)
@@ -106,6 +125,8 @@ def notice() -> None:
         free(unforked)
         for sock in list(_sockets):
             close_here(sock)
+        for hook in _hooks:
+            hook()
         for node in list(_nodes):
             node.after_fork()
         same_process[0] = 1
