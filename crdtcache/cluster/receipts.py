@@ -47,6 +47,10 @@ class Replicated(NamedTuple):
     elapsed: float
     why: str = ""
 
+    def __bool__(self) -> bool:
+        """As `ok`. A plain tuple would be true after a timeout, too."""
+        return self.ok
+
 
 Stalled = dict[int, list[Version]]
 """The members and followers that have let a wait time out, each with the writes that it owes a receipt for."""

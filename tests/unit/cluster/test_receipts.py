@@ -92,6 +92,7 @@ def test_who_is_alone_has_told_all_and_who_has_met_nobody_of_its_peers_has_not()
     alone["k"] = 1
     assert alone.wait_replicated(to="all", timeout=0).ok
     assert not alone.wait_replicated(to="one", timeout=0).ok
+    assert [bool(alone.wait_replicated(to=to, timeout=0)) for to in ("all", "one")] == [True, False]
     lonely = Node("127.0.0.1:9")
     lonely["k"] = 1
     assert not lonely.wait_replicated(to="all", timeout=0).ok
