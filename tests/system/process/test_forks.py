@@ -880,3 +880,20 @@ def test_tasks_are_woken_in_a_forked_child():
         assert os.waitpid(child, 0)[1] == 0
     """
     assert subprocess.run([sys.executable, "-W", "ignore", "-c", code], timeout=30, check=False).returncode == 0
+
+
+@pytest.mark.parametrize("way", ["os.fork", "fork_in_c"])
+def test_a_hook_of_the_registry_runs_once_in_each_child(way):
+    told = run(f"""
+        from crdtcache.process.forks import in_children
+        node, calls = Node(), []
+        in_children(lambda: calls.append(os.getpid()))
+
+        def use():
+            node["a"] = node["b"] = [1]
+            say(calls=calls == [os.getpid()])
+
+        assert joined(fork(use, {way})) == 0
+        say(calls=calls)
+    """)
+    assert told == [{"calls": True}, {"calls": []}]
