@@ -611,7 +611,7 @@ def test_a_with_block_inside_another_one_does_not_close_the_node(run):
                 with node:
                     node["b"] = 2
                 assert (node.running, node.status()["mode"]) == (True, mode)
-                await aeventually(lambda: other.get("b") == 2, trio.sleep if run is trio.run else asyncio.sleep)
+                await aeventually(lambda: other.get("b") == 2)
             assert not node.running
 
         run(main)
@@ -1126,7 +1126,7 @@ def test_repair_in_an_event_loop(run):
         async with make() as one, make([address(one)]) as two:
             assert await two.aready()
             two["a"] = 1
-            await aeventually(lambda: "a" in one, trio.sleep if run is trio.run else asyncio.sleep)
+            await aeventually(lambda: "a" in one)
             with pytest.raises(WouldBlock, match="arepair"):
                 one.repair()
             return (await one.arepair(timeout=10)).ok
