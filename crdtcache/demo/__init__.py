@@ -3,7 +3,7 @@
 | in reading order | contains |
 |---|---|
 | `regions`, `script` | the regions with their delays; the timetable |
-| `analysis`, `traffic` | the work that the services cache; their requests and writes, and a crawler that overfills the cache |
+| `analysis`, `traffic` | the work that the services cache; their requests and writes, and a crawler |
 | `overload` | the traffic that overloads a link |
 | `lines`, `relay` | how the processes talk to the conductor; the network between them, with its faults |
 | `ledger`, `witness` | the data that every process must show; the events that one process saw |
