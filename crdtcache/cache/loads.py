@@ -13,10 +13,9 @@ from crdtcache.cache import tags as tagging
 from crdtcache.cache.forms import Forms
 from crdtcache.cache.front import Front
 from crdtcache.cache.reading import Reader
-from crdtcache.cache.source_lag import SourceLag, checked_lag_ms
 from crdtcache.cache.state import State
 from crdtcache.cache.writing import Writer
-from crdtcache.config.units import DEFAULT, MAX_MS, MISSING, Default, Seconds
+from crdtcache.config.units import DEFAULT, MAX_MS, MISSING, Default, Seconds, source_lag_ms
 from crdtcache.core.clock import NEVER, Reading, stamp_ms
 from crdtcache.core.entry import (
     AS_OF,
@@ -33,6 +32,7 @@ from crdtcache.core.entry import (
     Version,
     key_bytes,
 )
+from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.core.wire.regional import home_of
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.format import size
@@ -102,7 +102,7 @@ class Loads:
         """The ms of the `source_lag=` of a function or namespace. Raises `ConfigError`, the caller's fault."""
         if isinstance(source_lag, Default):
             return self.forms.source_lag_ms
-        lag_ms = checked_lag_ms(source_lag, self._state.backend.tuning)
+        lag_ms = source_lag_ms(source_lag, self._state.backend.tuning.load_ms())
         self.forms.longest_lag_ms = max(self.forms.longest_lag_ms, lag_ms)
         return lag_ms
 
@@ -342,7 +342,8 @@ class Loads:
                 expires += extra_ms - (self.forms.jitter_ms(expires - reading.wall_ms) if ttl is not DEFAULT else 0)
             backend, ordered = self._state.backend, as_of
             if lag is not None:
-                ordered, expires = lag.as_of(backend, own, as_of), lag.expiry(backend, own, marks, expires)
+                ordered = lag.as_of(backend, own, as_of)
+                expires = lag.expiry(backend, [own, *(mark[0] for mark in marks)], expires)
                 if 0 < expires <= reading.wall_ms:
                     return None
             tagging.keep_alive(backend, marks, expires, reading)

@@ -24,7 +24,6 @@ from contextlib import suppress
 from typing import Final, cast
 
 from crdtcache.cache.backend import Backend
-from crdtcache.cache.source_lag import SourceLag
 from crdtcache.config.units import MAX_MS
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import (
@@ -42,6 +41,7 @@ from crdtcache.core.entry import (
     Version,
     version_of,
 )
+from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.tagged import Marks, is_tagged, unwrap, wrap
 

@@ -17,6 +17,8 @@ from enum import Enum
 from numbers import Real
 from typing import Final, TypeAlias
 
+from crdtcache.errors import ConfigError
+
 __all__ = [
     "DEFAULT",
     "MISSING",
@@ -29,6 +31,7 @@ __all__ = [
     "moment",
     "moment_ms",
     "seconds",
+    "source_lag_ms",
     "span_ms",
 ]
 
@@ -139,6 +142,17 @@ def span_ms(time: object, name: str) -> int:
     if ms < 0:
         raise ValueError(f"{name}={time!r}: must not be negative")
     return ms
+
+
+def source_lag_ms(lag: object, most_ms: int) -> int:
+    """The ms of a `source_lag=`, up to `Tuning.load_ms`. Raises `ConfigError`, the caller's fault."""
+    lag_ms = span_ms(lag, "source_lag")
+    if lag_ms > most_ms:
+        raise ConfigError(
+            f"source_lag={lag!r}: the limit is {most_ms / 1_000:g} s, because deletes are not remembered much longer; "
+            f"for more, give all nodes tuning=Tuning(min_dead_age_ms={2 * lag_ms})"
+        )
+    return lag_ms
 
 
 def _parse_time(text: str, name: str) -> int:

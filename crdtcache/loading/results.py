@@ -13,9 +13,9 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
 from crdtcache.cache.loads import Loads
-from crdtcache.cache.source_lag import SourceLag
 from crdtcache.cache.tags import is_tag
 from crdtcache.config.units import MISSING, Default, Seconds, milliseconds
+from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.core.wire.regional import home_of, regional_key
 from crdtcache.errors import ConfigError, EncodeError, NotSaved, ValueTooLarge
 from crdtcache.loading.outages import Errors

@@ -11,6 +11,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, DEAD, STATE, Entry, Key, Version
 from crdtcache.core.exchange.rounds import is_note
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.wire.regional import home_of
 
 __all__ = ["FILLER", "forgotten", "is_unrecorded", "watch"]
 
@@ -19,8 +20,8 @@ FILLER = "page:"
 
 
 def is_unrecorded(key: Key) -> bool:
-    """Whether the oracle knows no write of `key`: it fills the cache, or belongs to a round."""
-    return key.startswith(FILLER) if key.__class__ is str else is_note(key)
+    """Whether the oracle knows no write of `key`: it fills the cache, belongs to a round, or is regional."""
+    return key.startswith(FILLER) if key.__class__ is str else is_note(key) or home_of(key) is not None
 
 
 def forgotten(held: LWWMap) -> dict[tuple[int, int], int]:

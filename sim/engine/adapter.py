@@ -19,6 +19,7 @@ from crdtcache.core import replica as core
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import EXPIRES, GHOST, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Order, Version
 from crdtcache.core.map.keys import counter_of, space_key
+from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.core.members.correction import Correction, line_of
 from crdtcache.core.outcome import Anew, Change, Dial, LinkBroken, PeerGone
 from crdtcache.core.replica import Replica
@@ -26,6 +27,7 @@ from crdtcache.core.table.reference import PythonTable
 from crdtcache.core.table.table import NewTable
 from crdtcache.core.wire.frames import decode
 from crdtcache.core.wire.messages import Hello
+from crdtcache.core.wire.regional import regional_key
 from crdtcache.tuning import Tuning
 from sim.checks import losses
 from sim.checks.history import EVICTED, Call
@@ -557,8 +559,8 @@ class SimNode:
         elif kind == "begin":
             self._loads[key] = replica.origin, replica.operations.began(key, reading), self.engine.now
             self._claim(replica, key, reading.wall_ms + LONGEST_LOAD_MS, reading)
-        elif kind == "load":
-            self._loaded(replica, key, value, expires, reading)
+        elif kind in ("load", "lagged"):
+            self._loaded(replica, key, value, ttl_ms, reading, is_lagged=kind == "lagged")
         elif kind in ("delete", "confirm"):
             self._delete(replica, key, reading, waits=kind == "confirm")
         elif kind == "incr":
@@ -571,8 +573,10 @@ class SimNode:
             self._observer.wrote(
                 self, "delete", space_key(str(key)), replica.operations.clear_space(str(key), reading), 0, None
             )
-        elif kind == "fill":
-            replica.operations.put(key, value, expires, reading)
+        elif kind in ("fill", "regional"):
+            own = key if kind == "fill" else regional_key(self.machine.region_name, key)
+            if kind == "fill" or isinstance(replica, Replica):  # an earlier release has no regional values
+                replica.operations.put(own, value, expires, reading)
         elif kind in ("clear_local", "evict", "fetch", "use"):
             self._hold(replica, kind, key, reading)
         else:
@@ -589,7 +593,7 @@ class SimNode:
             result = found is not None
         elif kind in ("get", "use", "final"):
             result = None if found is None else EVICTED if found[STATE] == GHOST else found[VALUE]
-        elif kind in ("load", "evict", "clear_local", "fetch"):
+        elif kind in ("load", "lagged", "regional", "evict", "clear_local", "fetch"):
             return
         now_ms, kind = self.engine.now / MS, {"fill": "put", "confirm": "delete"}.get(kind, kind)
         self.calls.append(Call((self.index, process), kind, str(key), now_ms, now_ms, result, ttl_ms))
@@ -619,12 +623,18 @@ class SimNode:
             if saved is None or not replica.persistence.take_back(key, saved, reading):
                 replica.operations.bring(key, reading)
 
-    def _loaded(self, replica: Replica, key: Key, value: str, expires: int, reading: Reading) -> None:
+    def _loaded(self, replica: Replica, key: Key, value: str, ms: int, reading: Reading, *, is_lagged: bool) -> None:
+        """End a load. `ms` is its time to live, or, if it `is_lagged`, the lag of its source."""
         origin, as_of, began = self._loads.pop(key, (0, 0, 0))
         if origin != replica.origin:
             return  # the load began in an earlier process
-        seen = _held(replica, key)
-        version = replica.operations.put_loaded(key, value, expires, as_of, reading)
+        seen, operations = _held(replica, key), replica.operations
+        expires = reading.wall_ms + ms if ms else 0
+        if is_lagged:
+            lag = SourceLag(ms, reading.wall_ms - (self.engine.now - began) // MS)
+            as_of, expires = lag.as_of(operations, key, as_of), lag.expiry(operations, [key], 0)
+        is_over = 0 < expires <= reading.wall_ms
+        version = None if is_over else operations.put_loaded(key, value, expires, as_of, reading)
         if version is None:
             self._claim(replica, key, reading.wall_ms, reading)  # other nodes need not wait any more
         else:

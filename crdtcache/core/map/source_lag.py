@@ -7,23 +7,27 @@
 Decision: the load counts as begun `lag_ms` earlier, because that is the state which the source shows. So a change that
 is still on its way beats the result, and a result within the lag is as of the change itself. The time of the change
 thus survives any number of reloads without a field of its own, and no load looks like a change to the next one.
-
-The methods run under the lock of the node.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Iterable
+from typing import NamedTuple, Protocol
 
-from crdtcache.cache.backend import Backend
-from crdtcache.config.units import Seconds, span_ms
 from crdtcache.core.clock import COUNTER_BITS, STEP, stamp_ms
 from crdtcache.core.entry import Key
-from crdtcache.errors import ConfigError
 from crdtcache.tuning import Tuning
-from crdtcache.values.tagged import Marks
 
-__all__ = ["SourceLag", "checked_lag_ms"]
+__all__ = ["SourceLag"]
+
+
+class Changes(Protocol):
+    """The operations of a replica, or a follower."""
+
+    tuning: Tuning
+
+    def latest(self, key: Key) -> int:
+        """The stamp of the latest change of `key` that is known here."""
 
 
 class SourceLag(NamedTuple):
@@ -34,28 +38,17 @@ class SourceLag(NamedTuple):
     #: When the load began, in Unix ms.
     began_ms: int
 
-    def as_of(self, backend: Backend, key: Key, as_of: int) -> int:
+    def as_of(self, changes: Changes, key: Key, as_of: int) -> int:
         """The time by which the result is ordered, in the place of `as_of`. It stays above all known changes."""
         if not self.lag_ms:
             return as_of
-        shown = max(0, self.began_ms - self.lag_ms - backend.tuning.max_drift_ms) << COUNTER_BITS
-        return min(as_of, max(shown, backend.latest(key)) | (STEP - 1))
+        shown = max(0, self.began_ms - self.lag_ms - changes.tuning.max_drift_ms) << COUNTER_BITS
+        return min(as_of, max(shown, changes.latest(key)) | (STEP - 1))
 
-    def expiry(self, backend: Backend, key: Key, marks: Marks, expires_at: int) -> int:
-        """When the result expires, in the place of `expires_at` (0: never)."""
-        changed = max(map(backend.latest, (key, *(mark[0] for mark in marks))))
+    def expiry(self, changes: Changes, keys: Iterable[Key], expires_at: int) -> int:
+        """When the result expires, in the place of `expires_at` (0: never). `keys`: its own, and those of its tags."""
+        changed = max(map(changes.latest, keys))
         trusted_ms = stamp_ms(changed) + self.lag_ms
         if not self.lag_ms or self.began_ms >= trusted_ms:
             return expires_at
         return min(expires_at or trusted_ms, trusted_ms)
-
-
-def checked_lag_ms(lag: Seconds, tuning: Tuning) -> int:
-    """The ms of a `source_lag=`. Raises `ConfigError`, the caller's fault."""
-    lag_ms = span_ms(lag, "source_lag")
-    if lag_ms > tuning.load_ms():
-        raise ConfigError(
-            f"source_lag={lag!r}: the limit is {tuning.load_ms() / 1_000:g} s, because deletes are forgotten later on. "
-            f"For more, give all nodes tuning=Tuning(min_dead_age_ms={2 * lag_ms})"
-        )
-    return lag_ms

@@ -1,0 +1,24 @@
+"""Each rule about regions has a scenario, in which its check finds a planted bug."""
+
+import pytest
+
+from sim.bugs import BUGS, planted
+from sim.checks.regions import REGIONS
+from sim.engine.runs import run
+from sim.scenarios import find
+
+
+@pytest.mark.parametrize(
+    ("bug", "rule"),
+    [
+        ("sessions-export-regional-values", "H1"),
+        ("lag-ignores-late-changes", "A5"),
+        ("detour-waits-for-a-pull", "W6"),
+        ("regions-asked-in-turn", "L7"),
+    ],
+)
+def test_a_planted_bug_is_found_in_its_scenario(bug, rule):
+    plans = (find(BUGS[bug].scenarios[0]).draw(seed, None) for seed in range(20))
+    with planted(bug):
+        failed = next(result for plan in plans if (result := run(plan, REGIONS)).violation is not None)
+    assert failed.violation.invariant == rule
