@@ -33,13 +33,14 @@ from crdtcache.errors import ConfigError
 from crdtcache.loading.keys import KeyOf, Tags, TagsOf, key_maker, tag_maker
 from crdtcache.loading.loader import Call, Loader
 from crdtcache.loading.names import Names, function_name
+from crdtcache.loading.native_hits import awaiting, native_call
 from crdtcache.loading.outages import Errors, checked_errors
 from crdtcache.loading.results import Load, Rule, Ttl, invalidate, remove
 from crdtcache.loading.saving import Saving
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.steps import await_, block, inside
 from crdtcache.loading.transactions import at_end, current, entered, is_changing, unseen
-from crdtcache.native import compiled, extension
+from crdtcache.native import compiled
 from crdtcache.values.registry import register_result
 
 __all__ = ["AsyncCached", "CacheInfo", "Cached", "Options", "check_function", "check_times", "is_async", "make_cached"]
@@ -284,22 +285,6 @@ def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Cal
     return functools.wraps(function)(acall if is_async(function) else call)
 
 
-def _native_caller(
-    call: Callable[..., Any], loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Callable[..., Any]
-) -> compiled.CachedCall | None:
-    """`call`, with its usual hit in C. None without the extension, and if a hit needs more than a lookup."""
-    if extension is None or not key_of.by_arguments or loader.renews or loader.rule.home or is_async(function):
-        return None
-
-    def missed(key: tuple[Any, ...]) -> Any:
-        args = key[1:]
-        return loader.load(key, functools.partial(function, *args), MISSING, tags_of(args, {}) if tags_of else ())
-
-    native = compiled.CachedCall(call, missed, loader.cache.mapping, MISSING, entered, inside)  # type: ignore[call-arg]
-    key_of.tell_usual = native.use_keys
-    return native
-
-
 def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
     """`key_of`, called as the function is, and remembered for short text and whole numbers.
 
@@ -376,7 +361,9 @@ def make_cached(
     key_of = key_maker(function, options.key, options.ignore, options.version, names)
     loader, tags_of = Loader(cache, flights, options.rule(cache, key_of.name)), tag_maker(function, options.tags)
     call = _caller(loader, key_of, tags_of, function)
-    native = _native_caller(call, loader, key_of, tags_of, function)
+    native = native_call(call, function, loader, key_of, tags_of, is_async=is_async(function))
+    if native is not None and is_async(function):
+        call = awaiting(native, function)
     cached: Cached[P, Any] = AsyncCached(call) if is_async(function) else Cached(native or call)
     cached._stand_for(function, call, loader, key_of, tags_of)  # noqa: SLF001 - it is being made here
     cached._native = native  # noqa: SLF001

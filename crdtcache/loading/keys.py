@@ -25,7 +25,7 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from types import CellType
-from typing import Any, Final, NoReturn, TypeAlias, cast
+from typing import Any, Final, NamedTuple, NoReturn, TypeAlias, cast
 from uuid import UUID
 
 import msgpack
@@ -43,6 +43,7 @@ __all__ = [
     "KeyOf",
     "Tags",
     "TagsOf",
+    "UsualKey",
     "Variants",
     "by_name",
     "explicit_key",
@@ -70,18 +71,31 @@ Variants: TypeAlias = "tuple[str, Callable[[Any], bool]]"
 TagsOf: TypeAlias = "Callable[[tuple[Any, ...], Mapping[str, Any]], list[str]]"
 
 
+class UsualKey(NamedTuple):
+    """The form of a function's keys if each argument in them is short ASCII text or a whole number."""
+
+    #: The text around the fields of a template. For a tuple, only its first item.
+    literals: tuple[str, ...]
+    #: For each field or further item, the number of its parameter.
+    places: bytes
+    #: A field must have none of these characters. None if the key is a tuple.
+    separators: bytes | None
+    #: The most characters in the items of a tuple.
+    room: int = 0
+
+
 class KeyOf:
     """The key of a call of one function, made in one of the three ways of `key=`.
 
     `repeats`: equal arguments always give the same key, so that it can be remembered. `by_arguments`: the key names the
-    function and its arguments. `later`: once one of these variables is assigned, all keys are others. `tell_usual`
-    is called once `quick` makes tuples: with their head, the number of parameters, and the most characters in these.
+    function and its arguments. `later`: once one of these variables is assigned, all keys are others.
+    `has_usual_keys`: `on_usual` may be answered.
     """
 
     repeats = True
     by_arguments = False
     later: Sequence[CellType] = ()
-    tell_usual: Callable[[str, int, int], None] | None = None
+    has_usual_keys = False
 
     def __init__(self, function: Callable[..., object], ignore: Collection[str] = (), version: int = 0) -> None:
         self.name = plain_name(function) + (f"@{version}" if version else "")
@@ -100,6 +114,11 @@ class KeyOf:
         self.plain = all(
             p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD) for p in self.signature.parameters.values()
         )
+        self._is_variadic = any(p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in self.signature.parameters.values())
+
+    def on_usual(self, notify: Callable[[UsualKey], None]) -> None:
+        """Call `notify` with the usual form of the keys, once that is final."""
+        raise NotImplementedError
 
     def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
         """The key of the call `f(*args, **kwargs)`. Raises TypeError if the call or an argument does not fit."""
@@ -159,6 +178,11 @@ class _ByArguments(KeyOf):
         self._first, self.later = self._add(needed=False)
         self._head: tuple[str, ...] = ()  # of the keys that `quick` makes; empty until the name is final
         self._room = 0  # for the characters of their arguments
+        self._notify: Callable[[UsualKey], None] | None = None
+        self.has_usual_keys = not self._is_variadic
+
+    def on_usual(self, notify: Callable[[UsualKey], None]) -> None:
+        self._notify = notify
 
     @property
     def first(self) -> str:
@@ -169,11 +193,12 @@ class _ByArguments(KeyOf):
 
     def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
         parts: list[Key] = [self.first]
-        if not (self._head or self.later or self.ignored) and self.plain and self.first.isascii():
-            self._room = _LONGEST - len(self.first) - _MOST_OVERHEAD * (len(self.names) + 1)
-            self._head = (self.first,)
-            if self.tell_usual is not None:
-                self.tell_usual(self.first, len(self.names), self._room)
+        if not (self._room or self.later) and self.first.isascii():
+            places = [place for place, name in enumerate(self.names) if name not in self.ignored]
+            self._room = _LONGEST - len(self.first) - _MOST_OVERHEAD * (len(places) + 1)
+            self._head = (self.first,) if self.plain and not self.ignored else ()
+            if self._notify is not None:
+                self._notify(UsualKey((self.first,), bytes(places), None, self._room))
         for name, argument in self.bound(args, kwargs).items():
             if name in self.ignored:
                 continue
@@ -323,15 +348,21 @@ class _ByTemplate(KeyOf):
             self.after.append("")
         pattern = re.escape(self.begin) + "".join(".*" + re.escape(literal) for literal in self.after)
         self.pattern = re.compile(f"{pattern}({_MARK}[0-9,-]*)?{re.escape(self.suffix)}", re.DOTALL)
-        self._format = self._positional()
-        #: Finds a character that may make a key ambiguous: the mark, or the beginning of a separator.
-        self._unclear = re.compile(f"[{re.escape(_MARK + ''.join(each[:1] for each in self.after[:-1]))}]").search
-
-    def _positional(self) -> Callable[..., str] | None:
-        """The template as a function of all arguments, if its fields are bare names and no number is ambiguous."""
+        #: The characters that may make a key ambiguous: the mark, and the beginning of each separator.
+        self._separators = _MARK + "".join(each[:1] for each in self.after[:-1])
+        self._unclear = re.compile(f"[{re.escape(self._separators)}]").search
         bare = all(field in self.names and not spec and not conversion for field, spec, conversion in self.fields)
-        if not (self.plain and bare) or any(each[:1] in "-0123456789" for each in self.after[:-1]):
-            return None
+        ambiguous = any(each[:1] in "-0123456789" for each in self.after[:-1])
+        self.has_usual_keys = bare and not ambiguous and not self._is_variadic
+        self._format = self._positional() if self.has_usual_keys and self.plain else None
+
+    def on_usual(self, notify: Callable[[UsualKey], None]) -> None:
+        *literals, last = self.begin, *self.after
+        places = bytes(self.names.index(field) for field, _, _ in self.fields)
+        notify(UsualKey((*literals, last + self.suffix), places, self._separators.encode(errors="ignore")))
+
+    def _positional(self) -> Callable[..., str]:
+        """The template as a function of all arguments."""
         begin, *after = (each.replace("{", "{{").replace("}", "}}") for each in (self.begin, *self.after))
         places = (f"{{{self.names.index(field)}}}" for field, _, _ in self.fields)
         return (begin + "".join(map(str.__add__, places, after)) + self.suffix).format

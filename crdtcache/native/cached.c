@@ -1,33 +1,138 @@
-/* The type `CachedCall`: the hit of a cached function whose key is its name and its arguments (`loading.keys`).
+/* The type `CachedCall`: the hit of a cached function. `crdtcache.loading.native_hits` describes its arguments.
  *
- * Each other call goes to the Python function that it stands for.
+ * A call whose arguments do not make a usual key goes to the Python function that this object stands for.
  */
 #include "front.h"
 
-enum { FUNCTION, MISSED, MAPPING, ABSENT, TRANSACTIONS, RUNS, GET_NAME, HEAD, PARTS };
+#define MOST_PARAMETERS 16
+#define LONGEST_TEXT 512 /* of a key that a template makes */
+#define LONGEST_FIELD 200
+
+enum { FUNCTION, MISSED, IS_DUE, MAPPING, FRONT, ABSENT, TRANSACTIONS, RUNS, NAMES_OF, DEFAULTS, UUID_TYPE,
+       GET_NAME, LITERALS, PLACES, SEPARATORS, PARTS };
 
 typedef struct {
     PyObject_HEAD
     vectorcallfunc call;
-    PyObject *parts[PARTS]; /* HEAD is NULL until the name of the function is final */
-    Py_ssize_t parameters, room, hits;
+    PyObject *parts[PARTS]; /* the last three are the `UsualKey`; they are NULL until that is known */
+    Py_ssize_t positional, room, hits;
+    long long stale_ms;
+    double share;
 } CachedCall;
 
-/* As `KeyOf.quick`. NULL without an exception for other arguments. */
-static PyObject *usual_key(const CachedCall *cached, PyObject *const *arguments, Py_ssize_t count)
+static bool is_same_name(PyObject *name, PyObject *given)
 {
-    Py_ssize_t room = cached->room;
+    return name == given || (name != Py_None && PyUnicode_CheckExact(given) && PyUnicode_Compare(name, given) == 0);
+}
+
+/* Give each parameter its argument or default. False for a call that does not fit. */
+static bool bind_arguments(const CachedCall *cached, PyObject *const *arguments, Py_ssize_t count, PyObject *keywords,
+                           PyObject *bound[MOST_PARAMETERS])
+{
+    PyObject *names = cached->parts[NAMES_OF];
+    Py_ssize_t named = keywords != NULL ? PyTuple_GET_SIZE(keywords) : 0, unused = named;
+    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(names); i++) {
+        bound[i] = i < count ? arguments[i] : PyTuple_GET_ITEM(cached->parts[DEFAULTS], i);
+        for (Py_ssize_t k = 0; i >= count && k < named; k++) {
+            if (is_same_name(PyTuple_GET_ITEM(names, i), PyTuple_GET_ITEM(keywords, k))) {
+                bound[i] = arguments[count + k];
+                unused--;
+                break;
+            }
+        }
+        if (bound[i] == cached->parts[ABSENT])
+            return false;
+    }
+    return count <= cached->positional && unused == 0;
+}
+
+/* The argument of the field with this number. */
+static PyObject *field_of(const CachedCall *cached, PyObject *const *bound, Py_ssize_t number)
+{
+    return bound[(unsigned char)PyBytes_AS_STRING(cached->parts[PLACES])[number]];
+}
+
+static bool is_small_int(PyObject *value, long long *number)
+{
+    int overflow = 1;
+    *number = PyLong_CheckExact(value) ? PyLong_AsLongLongAndOverflow(value, &overflow) : 0;
+    return !overflow && *number != INT64_MIN;
+}
+
+/* (name of the function, argument, ...) */
+static PyObject *tuple_key(const CachedCall *cached, PyObject *const *bound)
+{
+    Py_ssize_t room = cached->room, count = PyBytes_GET_SIZE(cached->parts[PLACES]);
+    long long number;
     for (Py_ssize_t i = 0; i < count; i++) {
-        int overflow;
-        if (PyUnicode_CheckExact(arguments[i]) && PyUnicode_IS_ASCII(arguments[i]))
-            room -= PyUnicode_GET_LENGTH(arguments[i]);
-        else if (!PyLong_CheckExact(arguments[i]) || PyLong_AsLongLongAndOverflow(arguments[i], &overflow) == INT64_MIN
-                 || overflow)
+        PyObject *field = field_of(cached, bound, i);
+        if (PyUnicode_CheckExact(field) && PyUnicode_IS_ASCII(field))
+            room -= PyUnicode_GET_LENGTH(field);
+        else if (!is_small_int(field, &number))
             return NULL;
     }
-    PyObject *key = room >= 0 ? PyTuple_New(count + 1) : NULL;
+    PyObject *key = room >= 0 ? PyTuple_New(count + 1) : NULL, *head = PyTuple_GET_ITEM(cached->parts[LITERALS], 0);
     for (Py_ssize_t i = 0; key != NULL && i <= count; i++)
-        PyTuple_SET_ITEM(key, i, Py_NewRef(i == 0 ? cached->parts[HEAD] : arguments[i - 1]));
+        PyTuple_SET_ITEM(key, i, Py_NewRef(i == 0 ? head : field_of(cached, bound, i - 1)));
+    return key;
+}
+
+typedef struct { char bytes[LONGEST_TEXT]; Py_ssize_t size; } Text;
+
+static bool append(Text *text, const void *bytes, Py_ssize_t size)
+{
+    if (size > LONGEST_TEXT - text->size)
+        return false;
+    memcpy(text->bytes + text->size, bytes, size);
+    text->size += size;
+    return true;
+}
+
+static bool append_ascii(Text *text, PyObject *part)
+{
+    return PyUnicode_IS_ASCII(part) && append(text, PyUnicode_DATA(part), PyUnicode_GET_LENGTH(part));
+}
+
+static bool append_number(Text *text, long long number)
+{
+    char digits[20], *end = digits + sizeof digits, *first = end;
+    for (unsigned long long rest = llabs(number); rest > 0 || first == end; rest /= 10)
+        *--first = (char)('0' + rest % 10);
+    if (number < 0)
+        *--first = '-';
+    return append(text, first, end - first);
+}
+
+/* False for a field that could make the key ambiguous. */
+static bool append_field(const CachedCall *cached, Text *text, PyObject *field)
+{
+    long long number;
+    if (is_small_int(field, &number))
+        return append_number(text, number);
+    PyObject *part = PyUnicode_CheckExact(field)                               ? Py_NewRef(field)
+                     : (PyObject *)Py_TYPE(field) == cached->parts[UUID_TYPE] ? PyObject_Str(field)
+                                                                               : NULL;
+    Py_ssize_t start = text->size;
+    bool is_clear = part != NULL && PyUnicode_GET_LENGTH(part) <= LONGEST_FIELD && append_ascii(text, part);
+    Py_XDECREF(part);
+    for (Py_ssize_t i = 0; is_clear && i < PyBytes_GET_SIZE(cached->parts[SEPARATORS]); i++)
+        is_clear = !memchr(text->bytes + start, PyBytes_AS_STRING(cached->parts[SEPARATORS])[i], text->size - start);
+    return is_clear;
+}
+
+/* The literals of a template, with the fields between them. */
+static PyObject *text_key(const CachedCall *cached, PyObject *const *bound)
+{
+    Text text;
+    text.size = 0;
+    PyObject *literals = cached->parts[LITERALS];
+    bool fits = append_ascii(&text, PyTuple_GET_ITEM(literals, 0));
+    for (Py_ssize_t i = 1; fits && i < PyTuple_GET_SIZE(literals); i++)
+        fits = append_field(cached, &text, field_of(cached, bound, i - 1))
+               && append_ascii(&text, PyTuple_GET_ITEM(literals, i));
+    PyObject *key = fits ? PyUnicode_New(text.size, 127) : NULL;
+    if (key != NULL && text.size > 0)
+        memcpy(PyUnicode_DATA(key), text.bytes, text.size);
     return key;
 }
 
@@ -40,21 +145,53 @@ static int is_empty(PyObject *variable)
     return empty;
 }
 
-static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t flags, PyObject *names)
+/* Whether the value of `key` should be renewed; -1 with an exception. */
+static int is_due(const CachedCall *cached, PyObject *key)
+{
+    Front *front = (Front *)cached->parts[FRONT];
+    if (cached->parts[IS_DUE] == Py_None || front_is_fresh(front, key, cached->stale_ms, cached->share))
+        return 0;
+    PyObject *answer = PyErr_Occurred() ? NULL : PyObject_CallOneArg(cached->parts[IS_DUE], key);
+    int due = answer != NULL ? PyObject_IsTrue(answer) : -1;
+    Py_XDECREF(answer);
+    return due;
+}
+
+/* missed(key, found, args, kwargs) */
+static PyObject *call_missed(const CachedCall *cached, PyObject *key, PyObject *found, PyObject *const *arguments,
+                             Py_ssize_t count, PyObject *keywords)
+{
+    PyObject *args = PyTuple_New(count);
+    for (Py_ssize_t i = 0; args != NULL && i < count; i++)
+        PyTuple_SET_ITEM(args, i, Py_NewRef(arguments[i]));
+    PyObject *kwargs = args != NULL ? PyDict_New() : NULL;
+    for (Py_ssize_t i = 0; kwargs != NULL && keywords != NULL && i < PyTuple_GET_SIZE(keywords); i++)
+        if (PyDict_SetItem(kwargs, PyTuple_GET_ITEM(keywords, i), arguments[count + i]) < 0)
+            Py_CLEAR(kwargs);
+    PyObject *value = kwargs ? PyObject_CallFunctionObjArgs(cached->parts[MISSED], key, found, args, kwargs, NULL) : NULL;
+    Py_XDECREF(args);
+    Py_XDECREF(kwargs);
+    return value;
+}
+
+static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t flags, PyObject *keywords)
 {
     CachedCall *cached = (CachedCall *)self;
-    PyObject **parts = cached->parts, *key = NULL;
+    PyObject **parts = cached->parts, *bound[MOST_PARAMETERS], *key = NULL;
     Py_ssize_t count = PyVectorcall_NARGS(flags);
-    if (parts[HEAD] != NULL && names == NULL && count == cached->parameters
-        && is_empty(parts[TRANSACTIONS]) && is_empty(parts[RUNS]))
-        key = usual_key(cached, arguments, count);
+    if (parts[LITERALS] != NULL && bind_arguments(cached, arguments, count, keywords, bound) && is_empty(parts[TRANSACTIONS])
+        && is_empty(parts[RUNS]))
+        key = parts[SEPARATORS] == Py_None ? tuple_key(cached, bound) : text_key(cached, bound);
     if (key == NULL)
-        return PyErr_Occurred() ? NULL : PyObject_Vectorcall(parts[FUNCTION], arguments, flags, names);
+        return PyErr_Occurred() ? NULL : PyObject_Vectorcall(parts[FUNCTION], arguments, flags, keywords);
     PyObject *lookup[] = {parts[MAPPING], key, parts[ABSENT]};
     PyObject *value = PyObject_VectorcallMethod(parts[GET_NAME], lookup, Py_ARRAY_LENGTH(lookup), NULL);
-    if (value == parts[ABSENT])
-        Py_SETREF(value, PyObject_CallOneArg(parts[MISSED], key));
-    else if (value != NULL)
+    int must_load = value == NULL ? -1 : value == parts[ABSENT] ? 1 : is_due(cached, key);
+    if (must_load > 0)
+        Py_SETREF(value, call_missed(cached, key, value, arguments, count, keywords));
+    else if (must_load < 0)
+        Py_CLEAR(value);
+    else
         cached->hits++;
     Py_DECREF(key);
     return value;
@@ -62,18 +199,24 @@ static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t 
 
 static PyObject *cached_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
+    static char *names[] = {"function", "missed", "is_due", "mapping", "front", "missing", "transactions", "runs",
+                            "names", "defaults", "uuid", "positional", "stale_ms", "share", NULL};
     PyObject *given[GET_NAME];
-    if (!PyArg_ParseTuple(arguments, "OOOOO!O!:CachedCall", &given[FUNCTION], &given[MISSED], &given[MAPPING],
-                          &given[ABSENT], &PyContextVar_Type, &given[TRANSACTIONS], &PyContextVar_Type, &given[RUNS]))
-        return NULL;
     CachedCall *cached = (CachedCall *)type->tp_alloc(type, 0);
-    if (cached == NULL)
-        return NULL;
-    cached->call = cached_call;
-    for (int i = 0; i < GET_NAME; i++)
+    bool is_made = cached != NULL && PyArg_ParseTupleAndKeywords(
+        arguments, keywords, "OOOOO!OO!O!O!O!OnLd:CachedCall", names, &given[FUNCTION], &given[MISSED], &given[IS_DUE],
+        &given[MAPPING], &FrontType, &given[FRONT], &given[ABSENT], &PyContextVar_Type, &given[TRANSACTIONS],
+        &PyContextVar_Type, &given[RUNS], &PyTuple_Type, &given[NAMES_OF], &PyTuple_Type, &given[DEFAULTS],
+        &given[UUID_TYPE], &cached->positional, &cached->stale_ms, &cached->share);
+    for (int i = 0; is_made && i < GET_NAME; i++)
         cached->parts[i] = Py_NewRef(given[i]);
-    if ((cached->parts[GET_NAME] = PyUnicode_InternFromString("get")) == NULL)
+    if (is_made && (PyTuple_GET_SIZE(given[NAMES_OF]) > MOST_PARAMETERS
+                    || PyTuple_GET_SIZE(given[NAMES_OF]) != PyTuple_GET_SIZE(given[DEFAULTS])))
+        is_made = PyErr_BadArgument();
+    if (!is_made || (cached->parts[GET_NAME] = PyUnicode_InternFromString("get")) == NULL)
         Py_CLEAR(cached);
+    else
+        cached->call = cached_call;
     return (PyObject *)cached;
 }
 
@@ -92,19 +235,34 @@ static void cached_free(CachedCall *cached)
     Py_TYPE(cached)->tp_free(cached);
 }
 
-static PyObject *use_keys(CachedCall *cached, PyObject *arguments)
+/* Take a `UsualKey`. It never changes, so only the first one counts. */
+static PyObject *use_keys(CachedCall *cached, PyObject *usual)
 {
-    PyObject *head;
-    if (!PyArg_ParseTuple(arguments, "Unn:use_keys", &head, &cached->parameters, &cached->room))
+    PyObject *literals, *places, *separators;
+    Py_ssize_t room;
+    if (!PyArg_Parse(usual, "(O!SOn):use_keys", &PyTuple_Type, &literals, &places, &separators, &room))
         return NULL;
-    Py_XSETREF(cached->parts[HEAD], Py_NewRef(head));
+    bool fits = PyTuple_GET_SIZE(literals) == 1 + (separators == Py_None ? 0 : PyBytes_GET_SIZE(places))
+                && (separators == Py_None || PyBytes_Check(separators));
+    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(literals); i++)
+        fits = fits && PyUnicode_CheckExact(PyTuple_GET_ITEM(literals, i));
+    for (Py_ssize_t i = 0; i < PyBytes_GET_SIZE(places); i++)
+        fits = fits && (unsigned char)PyBytes_AS_STRING(places)[i] < PyTuple_GET_SIZE(cached->parts[NAMES_OF]);
+    if (!fits)
+        return PyErr_Format(PyExc_ValueError, "this form of key does not fit the function");
+    if (cached->parts[LITERALS] == NULL) {
+        cached->room = room;
+        cached->parts[LITERALS] = Py_NewRef(literals);
+        cached->parts[PLACES] = Py_NewRef(places);
+        cached->parts[SEPARATORS] = Py_NewRef(separators);
+    }
     Py_RETURN_NONE;
 }
 
 PyTypeObject CachedCallType = {
     PyVarObject_HEAD_INIT(NULL, 0)
     .tp_name = "crdtcache.native.CachedCall",
-    .tp_doc = "CachedCall(function, missed, mapping, missing, transactions, runs): `missed` gets the key of a miss.",
+    .tp_doc = "The hits of one cached function.",
     .tp_basicsize = sizeof(CachedCall),
     .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_HAVE_VECTORCALL,
     .tp_new = cached_new,
@@ -113,5 +271,5 @@ PyTypeObject CachedCallType = {
     .tp_call = PyVectorcall_Call,
     .tp_vectorcall_offset = offsetof(CachedCall, call),
     .tp_members = (PyMemberDef[]){{"hits", T_PYSSIZET, offsetof(CachedCall, hits)}, {NULL}},
-    .tp_methods = (PyMethodDef[]){{"use_keys", METHOD(use_keys), METH_VARARGS}, {NULL}},
+    .tp_methods = (PyMethodDef[]){{"use_keys", METHOD(use_keys), METH_O}, {NULL}},
 };

@@ -86,6 +86,7 @@ bool front_takes_key(const Front *front, PyObject *key);
 
 /* lookups.c */
 PyObject *front_get(Front *front, PyObject *key); /* MISSING for a miss */
+bool front_is_fresh(Front *front, PyObject *key, int64_t stale_ms, double share); /* false if it is not certain */
 PyObject *front_contains(Front *front, PyObject *key);
 
 /* writes.c */

@@ -37,16 +37,37 @@ static PyObject *find_value(Front *front, PyObject *key, bool is_use)
     return value;
 }
 
-/* Whether `key` shows an entry of exactly this version. That counts as a use. */
-static bool shows_version(void *front, PyObject *key, uint64_t stamp, uint64_t origin)
+/* The numbers of the value that `key` shows, even if it has expired. False if there is none, or that is not certain. */
+static bool find_version(Front *front, PyObject *key, bool is_use, Entry *entry)
 {
     Table *table = table_of(front);
     Record *record;
-    if (table == NULL || table_find(table, key, &record) < 0 || record == NULL || record->group == HIDDEN
-        || !is_certain(front, record) || record->state != LIVE || record->stamp != stamp || record->origin != origin)
+    if (table == NULL || table_find(table, key, &record) < 0 || !is_certain(front, record))
         return false;
-    table_use(table, record);
+    if (record == NULL || record->group == HIDDEN || record->state != LIVE)
+        return false;
+    if (is_use)
+        table_use(table, record);
+    record_read(record, entry);
     return true;
+}
+
+/* `Loads.is_fresh`, if that is certainly true. */
+bool front_is_fresh(Front *front, PyObject *key, int64_t stale_ms, double share)
+{
+    int64_t now_ms;
+    Entry entry;
+    if (!front_now(front, &now_ms) || !find_version(front, key, false, &entry))
+        return false;
+    int64_t written_ms = entry.stamp >> COUNTER_BITS, fresh_ms = (int64_t)entry.expires - written_ms - stale_ms;
+    return !entry.expires || ((uint64_t)now_ms < entry.expires && (fresh_ms <= 0 || now_ms - written_ms < fresh_ms * share));
+}
+
+/* Whether `key` shows an entry of exactly this version. That counts as a use. */
+static bool shows_version(void *front, PyObject *key, uint64_t stamp, uint64_t origin)
+{
+    Entry entry;
+    return find_version(front, key, true, &entry) && entry.stamp == stamp && entry.origin == origin;
 }
 
 static unsigned char format_of(PyObject *packed) { return PyBytes_AS_STRING(packed)[0]; }

@@ -16,6 +16,8 @@
 
 enum { LIVE, GHOST, DEAD, LOADING, COUNT, STATES }; /* of an entry, as in `crdtcache.core.entry` */
 
+#define COUNTER_BITS 16 /* of a stamp, below its Unix ms */
+
 /* The fields of the tuple `Entry`. `value` is borrowed. */
 typedef struct {
     uint64_t stamp, origin, touch, toucher, expires, as_of, state;

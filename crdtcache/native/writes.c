@@ -81,6 +81,8 @@ static PyObject *stored_form(Front *front, PyObject *value)
 static bool is_special(const Front *front, PyObject *key)
 {
     PyObject *special = front->objects[SPECIAL], *watched = front->objects[WATCHED], *heard = front->objects[HEARD];
+    if (PyTuple_CheckExact(key) && PyTuple_GET_SIZE(key) == 3 && PyBytes_CheckExact(PyTuple_GET_ITEM(key, 0)))
+        return true; /* perhaps a regional key, which has a guard */
     for (Py_ssize_t i = 0; PyUnicode_CheckExact(key) && i < PyTuple_GET_SIZE(heard); i++)
         if (PyUnicode_Tailmatch(key, PyTuple_GET_ITEM(heard, i), 0, PY_SSIZE_T_MAX, -1))
             return true;

@@ -1,0 +1,82 @@
+"""Hits of cached functions in C (`crdtcache/native/cached.c`), where the extension runs.
+
+The C code binds the arguments, makes the key if it has the usual form (`keys.UsualKey`), looks it up, and checks that
+the value is fresh. For other arguments, in a transaction, and inside another load, it calls the Python function.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from crdtcache.config.units import MISSING
+from crdtcache.loading.keys import KeyOf, TagsOf
+from crdtcache.loading.loader import Loader
+from crdtcache.loading.steps import inside
+from crdtcache.loading.transactions import entered
+from crdtcache.native import compiled
+
+__all__ = ["awaiting", "native_call"]
+
+_MOST_PARAMETERS: Final = 16
+
+
+class _Pending(NamedTuple):
+    """What the C code returns for a coroutine function, unless it has a hit."""
+
+    result: Awaitable[Any]
+
+
+def native_call(
+    call: Callable[..., Any],
+    function: Callable[..., Any],
+    loader: Loader,
+    key_of: KeyOf,
+    tags_of: TagsOf | None,
+    *,
+    is_async: bool,
+) -> compiled.CachedCall | None:
+    """`call`, the cached `function`, with its usual hit in C. None if no call of it can take that way.
+
+    For a coroutine function, call the result through `awaiting`.
+    """
+    front = loader.cache._state.front  # noqa: SLF001
+    rule, parameters = loader.rule, key_of.signature.parameters.values()
+    if front is None or rule.home is not None or not key_of.has_usual_keys or len(parameters) > _MOST_PARAMETERS:
+        return None
+
+    def missed(key: Any, found: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        produce, tags = functools.partial(function, *args, **kwargs), tags_of(args, kwargs) if tags_of else ()
+        return _Pending(loader.aload(key, produce, found, tags)) if is_async else loader.load(key, produce, found, tags)
+
+    native = compiled.CachedCall(
+        function=(lambda *args, **kwargs: _Pending(call(*args, **kwargs))) if is_async else call,
+        missed=missed,  # for a miss, and for a value that is due
+        is_due=loader.is_due if loader.renews else None,  # asked unless the value is certainly fresh
+        stale_ms=rule.stale_ms,
+        share=rule.refresh_ahead or 1.0,
+        mapping=loader.cache.mapping,
+        front=front,
+        missing=MISSING,
+        transactions=entered,
+        runs=inside,
+        names=tuple(None if each.kind is each.POSITIONAL_ONLY else each.name for each in parameters),
+        defaults=tuple(MISSING if each.default is each.empty else each.default for each in parameters),
+        positional=sum(each.kind is not each.KEYWORD_ONLY for each in parameters),
+        uuid=UUID,
+    )
+    key_of.on_usual(native.use_keys)
+    return native
+
+
+def awaiting(native: compiled.CachedCall, function: Callable[..., Any]) -> Callable[..., Any]:
+    """The coroutine function around `native`. It looks the key up when it is awaited, not when it is called."""
+
+    @functools.wraps(function)
+    async def acall(*args: Any, **kwargs: Any) -> Any:
+        found = native(*args, **kwargs)
+        return await found.result if type(found) is _Pending else found
+
+    return acall

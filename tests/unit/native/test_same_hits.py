@@ -1,0 +1,117 @@
+"""The hit of a cached function in C must use the key that the Python code makes, and must not call Python code."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from contextlib import suppress
+from random import Random
+from uuid import UUID
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.testing import FakeClock
+from tests.unit.native import needs_extension
+
+pytestmark = needs_extension
+
+ARGUMENTS = [0, 1, -7, 10, 2**63 - 1, -(2**63), 2**70, True, None, 1.0, b"a", UUID(int=5), "", "1", "None", "a", "é"]
+ARGUMENTS += ["a:b", "a-b", "\x1f", "x" * 150, "x" * 201]
+OPTIONS = [
+    {},
+    {"ignore": ["b"]},
+    {"version": 2},
+    *(
+        {"key": key}
+        for key in ("user:{a}", "{a}:{b}:{c}", "{c}-{a}", "{a}{b}", "{b}/{b}", "é{a}", "{a!r}", "{{{a}}}", "")
+    ),
+    {"key": "{a}:{b}", "version": 3},
+]
+FUNCTIONS = [
+    lambda a, b, c: "loaded",
+    lambda a, b=5, c="x": "loaded",
+    lambda a, /, b=None, *, c=1: "loaded",
+    lambda a, b=1, *rest, c=2, **more: "loaded",
+]
+
+
+def outcome(call, args, kwargs):
+    try:
+        return call(*args, **kwargs)
+    except TypeError:
+        return TypeError
+
+
+@pytest.mark.parametrize("function", FUNCTIONS)
+@pytest.mark.parametrize("options", OPTIONS, ids=repr)
+def test_a_call_finds_what_lies_under_its_key(options, function):
+    rng, node = Random(1), Node()
+    cached = node.cached(**options)(function)
+    for number in range(150):
+        args = rng.choices(ARGUMENTS, k=rng.choice([0, 1, 1, 1, 2, 2, 3, 3, 4]))
+        kwargs = {name: rng.choice(ARGUMENTS) for name in "abcd"[len(args) - (number % 9 == 0) :] if rng.random() < 0.3}
+        key = outcome(cached.key, args, kwargs)
+        if key is not TypeError:
+            node[key] = number
+        assert outcome(cached, args, kwargs) == (TypeError if key is TypeError else number), (args, kwargs)
+
+
+def python_calls(call):
+    """The fewest of some attempts: now and then a lookup asks Python for the time, or takes a sample."""
+
+    def attempt():
+        calls = []
+        gc.disable()
+        sys.setprofile(lambda frame, event, _: event == "call" and calls.append(frame.f_code.co_name))
+        try:
+            call()
+        finally:
+            sys.setprofile(None)
+            gc.enable()
+        return calls[1:]
+
+    return min((attempt() for _ in range(5)), key=len)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"key": "user:{user_id}:{language}"},
+        {"stale_ttl": "1h"},
+        {"refresh_ahead": 0.5},
+        {"tags": ["user:{user_id}"]},
+    ],
+    ids=repr,
+)
+def test_the_hits_of_usual_recipes_run_in_c(options):
+    node = Node()
+
+    @node.cached(ttl="1h", **options)
+    def load(user_id, *, language="en"):
+        return {"id": user_id}
+
+    @node.cached(ttl="1h", **options)
+    async def aload(user_id, *, language="en"):
+        return {"id": user_id}
+
+    def run(coroutine):
+        with suppress(StopIteration):
+            coroutine.send(None)
+
+    assert load(42) == {"id": 42}
+    aload.put({"id": 42}, 42)
+    assert python_calls(lambda: load(42)) == python_calls(lambda: load(language="en", user_id=42)) == []
+    assert [name for name in python_calls(lambda: run(aload(42))) if not name.startswith("__")] == ["run", "acall"]
+    assert (load.cache_info()[:2], aload.cache_info()[:2]) == ((10, 1), (5, 0))
+
+
+def test_a_stale_value_is_no_hit():
+    clock, loads = FakeClock(1_800_000_000), []
+    load = Node(clock=clock).cached(ttl=10, stale_ttl=60, key="k:{n}")(lambda n: loads.append(n) or len(loads))
+    assert load(1) == 1
+    clock.tick(9.999)
+    assert load(1) == 1
+    clock.tick(0.001)
+    assert load(1) == 2
