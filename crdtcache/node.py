@@ -1,8 +1,9 @@
 """Node: the cache as its users see it. Signatures, promises and examples; the work is in the folders.
 
 The constructor opens nothing and starts nothing. A node that was never started is a cache of this process alone. After
-`start()` it is one replica of many, and local calls still never wait for the network. A call that can wait exists
-twice: the plain name is for threads, the name with an `a` in front for event loops.
+`start()` it is one replica of many, and local calls still never wait for the network. Only a follower waits, for a key
+that it has not cached. A call that waits for other nodes exists twice: the plain name is for threads, the name with an
+`a` in front for event loops.
 
 Decision: one class for trio, asyncio and threads. With two classes, each library on top would have to choose one, and
 each local call would be an `await` that never waits.
@@ -79,7 +80,6 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.loops import aside, in_thread, refuse_loop
 from crdtcache.process.reloads import close_in_supervisor
 from crdtcache.process.wait import await_until, wait_until
-from crdtcache.process.wake import Waiter
 from crdtcache.tuning import Tuning
 from crdtcache.values.custom_codec import Codec
 from crdtcache.values.format import PLAIN
@@ -203,7 +203,7 @@ class Node(MutableMapping[K, V]):
         path: str | os.PathLike[str] | None = None,
         durability: Literal["fast", "safe"] = "fast",
         max_disk_bytes: int | str | None = "1GB",
-        one_copy_per_host: bool = False,
+        one_copy_per_host: bool | Literal["process"] = False,
         follow: bool = False,
         maxsize: int | None = 100_000,
         max_bytes: int | str | None = "256MB",
@@ -709,12 +709,8 @@ class Node(MutableMapping[K, V]):
         >>> node.close()
         """
         began = self._life.driver is None
-        if began and self._parts.later is not None:
-            self._parts.later = None
-            self._state.attach(None)
         self._flights.background.is_open = True
         self._life.start(seconds(timeout))
-        self._parts.refusal = ""
         if began:  # a thread watches it: one for each start, not for each call
             close_in_supervisor(self._life)
         return self
@@ -771,8 +767,7 @@ class Node(MutableMapping[K, V]):
         finally:  # a thread that still iterates would keep the process from ending
             self._state.subscriptions.end()
             self._state.subscriptions.thread.close(max(0.0, end - time.monotonic()))
-            if isinstance(self._state.driver, Waiter):  # a forked child that was closed is not to start any more
-                self._state.attach(None)
+            self._life.cancel_first_use()
 
     def __enter__(self) -> Self:
         self._life.begin_block()
@@ -1567,19 +1562,19 @@ class Node(MutableMapping[K, V]):
         """
         self._state.use()
         driver, roles = self._life.driver, self._parts.roles
-        replica, line = roles.replica, roles.line
+        replica, line, host = roles.replica, roles.line, roles.replica_status()
         return portrait(
             name=self.name,
             origin=self._state.backend.origin,
             generation=replica.profile.generation if replica else line.attachment.identity.generation if line else 0,
-            state=self._phase(),
+            state=self._life.phase,
             mode=self._life.mode,
             host=roles.host_status(),
             address=driver.address if driver is not None else "",
-            resp=driver.clients.address("resp") if driver is not None else "",
-            http=driver.clients.address("http") if driver is not None else "",
+            resp=host["resp"],
+            http=host["http"],
             advertise=replica.profile.advertise if replica is not None else "",
-            disk=disk.state if (disk := self._life.disk) is not None else None,
+            disk=host["disk"],
             conditions=self._conditions(),
             clock=self._state.backend.correction,
             settings=self._parts.settings.shown(),
@@ -1591,14 +1586,6 @@ class Node(MutableMapping[K, V]):
             partial=line is not None,
         )
 
-    def _phase(self) -> str:
-        if self.running:
-            return "running"
-        if self._life.driver is not None:
-            return "restarting"
-        forked = isinstance(self._state.driver, Waiter) and self._parts.later is None
-        return "forked" if forked else "closed" if self._life.began else "new"
-
     def _conditions(self) -> list[str]:
         driver, handlers = (
             self._life.driver,
@@ -1607,13 +1594,15 @@ class Node(MutableMapping[K, V]):
         faults = [(name, fault) for name, fault in list(self._loads.faults.items()) if fault]
         handlers += [f"results of {name} are never cached: {fault}; the log says more" for name, fault in faults]
         handlers += [*self._parts.roles.cluster.conditions(), *filter(None, [self._parts.roles.apart])]
+        if (line := self._parts.roles.line) is not None:
+            handlers += line.attachment.host.get("conditions", ())
         if (disk := self._life.disk) is not None:
             handlers += disk.conditions.texts()
         if driver is None:
             alone = (
                 self._life.began or not self._parts.settings.peers
             )  # it has been closed, or is for this process only
-            reason = self._parts.refusal or ("" if alone else "not started: call start(), or use `with`")
+            reason = self._life.refusal or ("" if alone else "not started: call start(), or use `with`")
             return [*handlers, reason] if reason else handlers
         itself = driver.names_only_itself and not any(peer.connected for peer in self._members())
         alone_so_far = "peers= names only this node: working alone until another one calls"
@@ -1630,7 +1619,7 @@ class Node(MutableMapping[K, V]):
             self.name,
             settings.cluster,
             settings.region,
-            self._phase(),
+            self._life.phase,
             self._members(),
             self._state.backend.table.budget.live,
         )

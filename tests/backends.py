@@ -14,7 +14,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache import Node, Tuning
-from crdtcache.roles import line
+from crdtcache.roles import connection
 
 __all__ = ["backend", "checked", "pytest_generate_tests", "storing"]
 
@@ -71,5 +71,5 @@ def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
         if kind == "follower":
             monkeypatch.setattr(request.module, "Node", Follower)
             for patience in "_THREAD_NS", "_LOOP_NS":  # on a busy machine, a late answer would be a miss
-                monkeypatch.setattr(line, patience, _PATIENCE_NS)
+                monkeypatch.setattr(connection, patience, _PATIENCE_NS)
         yield kind

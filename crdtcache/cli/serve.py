@@ -14,6 +14,7 @@ from crdtcache import Node
 from crdtcache.cli.named_socket import answering_at
 from crdtcache.cli.output import harmless
 from crdtcache.config.settings import ARGUMENTS
+from crdtcache.node import parts_of
 
 __all__ = ["serve"]
 
@@ -35,6 +36,8 @@ def serve(options: argparse.Namespace) -> int:
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     given = {name: value for name, value in vars(options).items() if name in ARGUMENTS and value is not None}
     node: Node = Node.from_env(**given)
+    if parts_of(node).settings.one_copy_per_host == "process":  # this is that process
+        node = Node.from_env(**{**given, "one_copy_per_host": True})
     trio.run(_serving, node, options.socket)
     return 0
 

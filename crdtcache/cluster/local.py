@@ -57,8 +57,11 @@ class Local:
         self.upstream: Upstream | None = None
         self.former: Served | None = None
         self.readiness = readiness
+        #: Whether the replica is a process of its own. A worker then waits as a replica inside that worker would.
+        self.is_process = False
         self.can_serve, self.is_filling = readiness.can_serve, readiness.is_filling
         self.is_behind, self.is_settled = readiness.thaw.is_behind, readiness.is_settled
+        self.is_authoritative = readiness.is_authoritative
         self._replica, self._lock, self._clock, self._driver, self._change = replica, lock, clock, driver, change
         self._stalled: Stalled = {}
 
@@ -169,6 +172,7 @@ class Local:
     ) -> Receipts:
         showing = self.upstream.showing if self.upstream is not None else None
         followed = caller is not None or (self.upstream is not None and bool(self.upstream.served))
+        siblings = len(self.upstream.served) > 1 if self.is_process and self.upstream is not None else followed
         return Receipts(
             self._replica,
             self._lock,
@@ -176,7 +180,7 @@ class Local:
             self._driver,
             versions,
             to,
-            alone_is_enough=followed or self.readiness.alone,
+            alone_is_enough=siblings or self.readiness.alone,
             stalled=self._stalled if skips else None,
             asks_for=asks_for,
             showing=showing,
@@ -200,6 +204,8 @@ class Local:
     def _elect(
         self, caller: Served | None, change: Changer, key: Key, value: Any, expires_at: int, counter: bool, pin: bool
     ) -> Wait[bool]:
+        if not self.is_authoritative():  # the entry of a lock that is held may still be on its way here
+            return Done(False)
         replica = self._replica
 
         def write(reading: Reading) -> Bid | None:
@@ -234,6 +240,7 @@ class Local:
             "repair": lambda _, peer: self.repair(peer if peer != replica.name else None, 0),
             "replicated": self._replicated_for,
             "elect": self._elect_for,
+            "authoritative": lambda _: Done(self.is_authoritative()),
             "admits_pin": self._admits_pin_for,
         }
 

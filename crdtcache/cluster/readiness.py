@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager
 from crdtcache.cluster.thaw import Thaw
 from crdtcache.core.replica import Replica
 from crdtcache.errors import JoinRefused
-from crdtcache.network.lifecycle import Life
+from crdtcache.network.run import Run
 from crdtcache.process.clocks import TimeSource
 
 __all__ = ["Readiness"]
@@ -30,21 +30,21 @@ class Readiness:
         self,
         replica: Replica,
         lock: AbstractContextManager[object],
-        life: Life,
+        run: Run,
         clock: TimeSource,
         *,
         has_seeds: bool,
     ) -> None:
         self._replica = replica
         self._lock = lock
-        self._life = life
+        self._run = run
         self._has_seeds = has_seeds
         self.siblings: Callable[[], Sized] = list
         self._former: str | None = None
         self._takes_over = False
-        self.thaw = Thaw(replica.joining.pauses, clock, lambda: life.running)
-        self._was_ready = False
-        self._started = time.monotonic()
+        self.thaw = Thaw(replica.joining.pauses, clock, lambda: run.running)
+        self._was_ready = self._begun = False
+        self._clock, self._started = clock, time.monotonic()
 
     def restart(self) -> None:
         """Forget that the node was ready: it starts again."""
@@ -54,7 +54,7 @@ class Readiness:
                 self._replica.joining.begin_again(self._former)
             else:
                 self._replica.joining.begin(seeded=self._has_seeds)
-            self._former = None
+            self._former, self._begun = None, True
 
     def take_over(self, former: str, *, was_ready: bool) -> None:
         """The node was a follower, and is to be filled. `was_ready`: its upstream was, so it knows the members.
@@ -67,12 +67,12 @@ class Readiness:
     @property
     def alone(self) -> bool:
         """Whether the node has no peer to look for: it was given none, or only its own address."""
-        driver = self._life.driver
+        driver = self._run.driver
         return not self._has_seeds or (driver is not None and driver.names_only_itself)
 
     def is_ready(self, min_peers: int | None = None, coverage: float = 1.0) -> bool:
         """Whether the node has joined, enough peers are connected, and the share `coverage` of their data is here."""
-        driver = self._life.driver
+        driver = self._run.driver
         if self._former is not None or (driver is not None and not driver.running):
             return False  # it failed and is started again: nothing arrives here
         behind = self.thaw.is_behind()
@@ -97,14 +97,27 @@ class Readiness:
 
         Under steady writes some are always on their way, so `is_ready` changes many times a second.
         """
-        driver = self._life.driver
+        driver = self._run.driver
         return self.is_ready() or (self._was_ready and driver is not None and driver.running)
 
     def is_settled(self) -> bool:
         """Whether a key that is not here is missing. After a takeover, that is so only once the node is filled."""
-        if self._takes_over and (not self._life.running or not self.is_filling()):
+        if self._takes_over and (not self._run.running or not self.is_filling()):
             self._takes_over = self._former is not None
         return not self._takes_over
+
+    def is_authoritative(self) -> bool:
+        """As `Cluster.is_authoritative`. A node that cannot reach any member is so, as each side of a split is."""
+        if self._run.driver is None:
+            return True
+        if not self._begun or self.thaw.is_behind():
+            return False
+        replica = self._replica
+        if replica.joining.ready:
+            return True
+        with self._lock:
+            searches = self._takes_over or replica.handover.expects(self._clock.reading())
+            return not (replica.joining.has_source() or (searches and time.monotonic() - self._started < _FILL_S))
 
     def is_filling(self) -> bool:
         """Whether the node cannot serve yet, and clients should wait. It ends after 10 s in any case."""
@@ -126,5 +139,5 @@ class Readiness:
         return False
 
     def _refusal(self) -> str:
-        driver = self._life.driver
+        driver = self._run.driver
         return driver.refusal if driver is not None else ""

@@ -111,3 +111,10 @@ class Cluster(Protocol):
     def is_settled(self) -> bool:
         """Whether a key that was not found is missing. While the replica of a host changes, it may only be unknown."""
         ...
+
+    def is_authoritative(self) -> bool:
+        """Whether a lock or a session may rely on what lookups find: the replica answers, and is not being filled.
+
+        Unlike `is_settled`, it does not turn true because time has passed without an answer.
+        """
+        ...

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, Protocol, TypeVar, cast
+from math import inf
+from typing import Any, Final, Protocol, TypeAlias, TypeVar, cast
 
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.state import State
@@ -16,7 +17,6 @@ from crdtcache.config.units import MISSING, Default, Seconds, seconds
 from crdtcache.core.entry import Version
 from crdtcache.core.table.budget import weight
 from crdtcache.follow.waits import Done, Wait
-from crdtcache.network.lifecycle import Life
 from crdtcache.process.loops import event_loop, in_thread
 from crdtcache.process.spans import span
 from crdtcache.process.wait import Waiters, await_until, now, wait_until
@@ -26,11 +26,25 @@ __all__ = ["Waiting", "as_version"]
 T = TypeVar("T")
 D = TypeVar("D")
 
+_Steps: TypeAlias = Generator[tuple[Callable[[], bool], float], None, object]
+"""Work that a thread or a task can do. It yields a condition to wait for, with the most seconds."""
+
+_QUIET_S: Final = 5.0  # a call that comes so long after the last one without an answer begins a new outage
+
 
 class Viewer(Protocol):
     """Has the view of the current role (`roles.roles`)."""
 
     cluster: Cluster
+
+
+class Network(Protocol):
+    """Where the driver runs. The members are documented in `roles.lifecycle.Lifecycle`."""
+
+    @property
+    def inside(self) -> bool: ...
+    @property
+    def mode(self) -> str | None: ...
 
 
 def as_version(version: Version | str) -> Version:
@@ -41,9 +55,10 @@ def as_version(version: Version | str) -> Version:
 class Waiting:
     """The waits of one node."""
 
-    def __init__(self, state: State, loads: Loads, life: Life, viewer: Viewer, waiters: Waiters) -> None:
+    def __init__(self, state: State, loads: Loads, life: Network, viewer: Viewer, waiters: Waiters) -> None:
         self._state, self._loads, self._forms, self._mapping = state, loads, loads.forms, loads.mapping
         self._life, self._viewer, self._waiters = life, viewer, waiters
+        self._outage_s = self._doubted_s = -inf  # when calls first and last lacked the replica's word
 
     def wait(self, wait: Wait[T], timeout: Seconds | None) -> T:
         """The result of `wait`, after at most `timeout`."""
@@ -57,9 +72,8 @@ class Waiting:
 
     def can_wait(self) -> bool:
         """Whether the network goes on while this thread sleeps."""
-        return not (
-            self._life.inside or (self._life.mode == "trio" and event_loop() == "trio") or self._state.interrupts()
-        )
+        in_its_loop = self._life.mode == "trio" and self._state.line is None and event_loop() == "trio"
+        return not (self._life.inside or in_its_loop or self._state.interrupts())
 
     def receipts(
         self, version: Version | str | None, to: Reach, timeout: Seconds | None, *, skip_stalled: bool
@@ -108,7 +122,13 @@ class Waiting:
         pin: bool = True,
     ) -> bool:
         """As `add`, confirmed unless `patience_s` is None. It blocks an event loop, as a sync Redis client does."""
-        patience_s = patience_s if self.can_wait() else None
+        if patience_s is not None and not self.can_wait():
+            if self._state.line is not None or not self._viewer.cluster.is_authoritative():
+                self._state.refuse_interrupt("add()")
+                return False
+            patience_s = None
+        if patience_s is not None and not self._has_word():
+            wait_until(lambda: self._has_word() or self._outage() >= patience_s, patience_s)
         begin = partial(self.begin_add, key, value, ttl, patience_s, counter=counter, pin=pin)
         try:
             return self.wait(self._waiters.hold(begin), patience_s or 0)
@@ -155,6 +175,8 @@ class Waiting:
         pin: bool = True,
     ) -> bool:
         """As `elect`, in trio or asyncio."""
+        if patience_s is not None and not self._has_word():
+            await await_until(lambda: self._has_word() or self._outage() >= patience_s, patience_s)
         begin = partial(self.begin_add, key, value, ttl, patience_s, counter=counter, pin=pin)
         may_block = self._state.saved is not None or self._state.line is not None
         return await self.await_(await in_thread(begin) if may_block else begin(), patience_s or 0)
@@ -182,46 +204,94 @@ class Waiting:
         await await_until(lambda: not self.is_behind(), seconds(timeout))
         return max(0.0, end - now())
 
-    def fetch_missing(self, key: Any, default: object, timeout: Seconds) -> object:
-        """The rest of `fetch`, after `get` has found nothing."""
-        began = now()
-        value = self._fetch(key, timeout)
-        if value is MISSING and (left_s := self._left_to_repeat(began, timeout)) > 0:
-            value = self._fetch(key, left_s)
-        return default if value is MISSING else value
+    def _has_word(self) -> bool:
+        """As `Cluster.is_authoritative`."""
+        self._state.use()
+        return self._is_sure(strict=True)
 
-    async def afetch_missing(self, key: Any, default: object, timeout: Seconds) -> object:  # noqa: ASYNC109
+    def _is_sure(self, *, strict: bool) -> bool:
+        """Whether a lookup now tells a missing key from an unknown one. If not, an outage begins or goes on."""
+        cluster, line = self._viewer.cluster, self._state.line
+        if strict:
+            sure = cluster.is_authoritative()
+        else:
+            sure = self.is_settled() and not (line is not None and line.running and line.is_stalled())
+        if sure and strict:
+            self._doubted_s = -inf
+        elif not sure:
+            at_s = now()
+            self._outage_s, self._doubted_s = at_s if at_s - self._doubted_s > _QUIET_S else self._outage_s, at_s
+        return sure
+
+    def _outage(self) -> float:
+        """For how many seconds calls have lacked the replica's word. Each gives up when that exceeds its timeout.
+
+        So an outage delays the requests of its first seconds, not each one.
+        """
+        return now() - self._outage_s
+
+    def _has_entry(self, key: Any) -> bool:
+        """Whether this process has the state of `key`. A follower has it once the upstream has answered."""
+        state = self._state
+        with state.lock:
+            line = state.line
+            if line is None or not line.running or state.disabled:
+                return True
+            return line.follower.holds(self._forms.as_key(key), state.wall_ms())
+
+    def fetch_missing(self, key: Any, default: object, timeout: Seconds, *, strict: bool = False) -> object:
+        """The rest of `fetch`, after `get` has found nothing.
+
+        `strict`: the whole lookup of a session, for which no answer is no miss. It raises TimeoutError then.
+        """
+        steps = self._fetch(key, default, seconds(timeout), strict=strict)
+        try:
+            while True:
+                wait_until(*next(steps))
+        except StopIteration as done:
+            return done.value
+        finally:
+            steps.close()
+
+    async def afetch_missing(self, key: Any, default: object, timeout: Seconds, *, strict: bool = False) -> object:  # noqa: ASYNC109
         """As `fetch_missing`, in trio or asyncio."""
-        began = now()
-        value = await self._afetch(key, timeout)
-        if value is MISSING and (left_s := self._left_to_repeat(began, timeout)) > 0:
-            value = await self._afetch(key, left_s)
-        return default if value is MISSING else value
+        steps = self._fetch(key, default, seconds(timeout), strict=strict)
+        try:
+            while True:
+                await await_until(*next(steps))
+        except StopIteration as done:
+            return done.value
+        finally:
+            steps.close()
 
-    def _left_to_repeat(self, began: float, timeout: Seconds) -> float:
-        """The seconds for a second attempt, if the upstream was lost during the first one; else 0."""
-        return 0.0 if self.is_settled() else began + seconds(timeout) - now()
+    def _fetch(self, key: Any, default: object, timeout_s: float, *, strict: bool) -> _Steps:
+        end_s, is_sure, looks = now() + timeout_s, partial(self._is_sure, strict=strict), strict
 
-    def _fetch(self, key: Any, timeout: Seconds) -> object:
-        value: object = MISSING
-        if not self.is_settled():
-            wait_until(self.is_settled, seconds(timeout))
-            value = self._mapping.get(key, MISSING)
-        if value is MISSING:
+        def gives_up() -> bool:
+            return now() >= end_s or (not is_sure() and self._outage() >= timeout_s and (strict or self.is_settled()))
+
+        while True:
+            if not is_sure():
+                yield lambda: is_sure() or gives_up(), end_s - now()
+                if strict and not is_sure():
+                    break
+                looks = True
+            if looks and (value := self._mapping.get(key, MISSING)) is not MISSING:
+                return value
             if self._loads.begin_fetch(key):
                 with span("fetch"):
-                    wait_until(lambda: not self._loads.is_fetching(key), seconds(timeout))
-            value = self._mapping.peek(key, MISSING)  # also if it came by itself a moment ago
-        return value
-
-    async def _afetch(self, key: Any, timeout: Seconds) -> object:  # noqa: ASYNC109
-        value: object = MISSING
-        if not self.is_settled():
-            await await_until(self.is_settled, seconds(timeout))
-            value = self._mapping.get(key, MISSING)
-        if value is MISSING:
-            if self._loads.begin_fetch(key):
-                with span("fetch"):
-                    await await_until(lambda: not self._loads.is_fetching(key), seconds(timeout))
-            value = self._mapping.peek(key, MISSING)  # also if it came by itself a moment ago
-        return value
+                    yield lambda: not self._loads.is_fetching(key) or gives_up(), end_s - now()
+            known = is_sure() and self._has_entry(key) and not self._loads.is_fetching(key)
+            if (value := self._mapping.peek(key, MISSING)) is not MISSING:  # also if it came by itself a moment ago
+                return value
+            if known and is_sure() and self._has_entry(key):
+                return default
+            if gives_up():
+                break
+            looks = False
+            yield bool, 0.001
+        if strict:
+            raise TimeoutError(
+                f"the replica of this node is silent or still being filled; waited up to {timeout_s:g} s"
+            )
+        return default

@@ -168,6 +168,21 @@ def flag(value: object, name: str) -> bool:
     return value
 
 
+def sharing(value: object, name: str) -> bool | str:
+    """True, False or "process"."""
+    if not (isinstance(value, bool) or value == "process"):
+        raise ConfigError(f'{name}={value!r}: True or False, or "process" for a replica in a process of its own')
+    return value if isinstance(value, bool) else "process"
+
+
+def sharing_text(text: str) -> bool | str:
+    """As `true_or_false`, or "process"."""
+    try:
+        return "process" if word(text) == "process" else true_or_false(text)
+    except ValueError as error:
+        raise ValueError(f"{error}, or process") from None
+
+
 def maxsize(value: object, name: str) -> int:
     """A positive number of values."""
     if isinstance(value, int) and not isinstance(value, bool) and value > 0:

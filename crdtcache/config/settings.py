@@ -112,7 +112,7 @@ class Settings:
     path: str | None = argument(checks.folder, read=checks.unless_off, none=None)
     durability: str = argument(checks.durability, read=checks.word)
     max_disk_bytes: int = argument(checks.disk_bytes, none=1 << 62)
-    one_copy_per_host: bool = argument(checks.flag, read=checks.true_or_false)
+    one_copy_per_host: bool | str = argument(checks.sharing, read=checks.sharing_text)
     follow: bool = argument(checks.flag, read=checks.true_or_false)
     maxsize: int | None = argument(checks.maxsize, read=checks.whole_number, none=None)
     max_bytes: int | None = argument(byte_count, none=None)
@@ -149,7 +149,7 @@ class Settings:
             raise ConfigError('durability="safe" needs a path=, the folder in which the entries are kept')
         if given.durability == "safe" and (given.one_copy_per_host or given.follow):
             raise ConfigError(
-                f'durability="safe" contradicts {"follow" if given.follow else "one_copy_per_host"}=True: a process '
+                f'durability="safe" contradicts {"follow" if given.follow else "one_copy_per_host"}=: a process '
                 "that follows another one cannot tell when a change is on disk"
             )
         if given.follow and not given.peers:

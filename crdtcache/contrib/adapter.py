@@ -73,6 +73,14 @@ class Adapter:
         with self._signing():
             return await self._first_use.afetch(key, default)
 
+    def _get_session(self, key: str, default: Any) -> Any:
+        with self._signing():
+            return self._first_use.fetch_session(key, default)
+
+    async def _aget_session(self, key: str, default: Any) -> Any:
+        with self._signing():
+            return await self._first_use.afetch_session(key, default)
+
     def _set(self, key: str, value: Any, ttl: float | None, *, if_present: bool = False) -> bool:
         """Store `value`, and return whether that was done. If it cannot be kept, the former value is deleted."""
         node = self._first_use.node()

@@ -36,7 +36,7 @@ from crdtcache.config.units import MISSING, seconds
 from crdtcache.contrib.adapter import WAIT_S, pickles_of, time_to_live, wait_of
 from crdtcache.contrib.django_redis_methods import DjangoRedisMethods
 from crdtcache.contrib.django_responses import plain_response
-from crdtcache.contrib.django_settings import is_session, node_of, node_options, secret_keys
+from crdtcache.contrib.django_settings import is_session, node_of, node_options, secret_keys, unknown_session
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.middleware import Writes
 from crdtcache.values.pickled import in_use
@@ -88,6 +88,11 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         """The value, or `default`. An evicted value is read from the disk, or another node is asked for it."""
         own = self.make_and_validate_key(key, version)
+        if is_session(key):
+            try:
+                return self._get_session(own, default)
+            except TimeoutError as error:
+                return unknown_session(error)
         before = in_use.set(self._pickles)  # as `_get`, without its call
         try:
             return self._first_use.fetch(own, default)
@@ -96,7 +101,13 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
 
     async def aget(self, key: str, default: Any = None, version: int | None = None) -> Any:
         """As `get`, in an event loop."""
-        return await self._aget(self.make_and_validate_key(key, version), default)
+        own = self.make_and_validate_key(key, version)
+        if not is_session(key):
+            return await self._aget(own, default)
+        try:
+            return await self._aget_session(own, default)
+        except TimeoutError as error:
+            return unknown_session(error)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         """As `get` for each key. All evicted values are requested at once, not one after the other."""

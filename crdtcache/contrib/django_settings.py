@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import inspect
 import sys
+import traceback
 from collections.abc import Mapping
 from functools import cache
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
+from django.utils.functional import SimpleLazyObject
 from django.utils.module_loading import import_string
 
 from crdtcache.config.settings import ARGUMENTS
@@ -16,7 +19,7 @@ from crdtcache.contrib.adapter import Adapter, may_pickle
 from crdtcache.contrib.first_use import FirstUse, shared
 from crdtcache.contrib.locations import PRIVATE, Location
 
-__all__ = ["is_session", "node_of", "node_options", "secret_keys"]
+__all__ = ["is_session", "node_of", "node_options", "secret_keys", "unknown_session"]
 
 _OWN_NAMES: Final = {"MAX_ENTRIES": "maxsize"}  # Django's name of an option -> ours
 _NOT_FOR_THE_NODE: Final = ("PICKLE", "WAIT", "CULL_FREQUENCY")  # eviction is exact here
@@ -80,3 +83,20 @@ def is_session(key: object) -> bool:
         engine = None
     own = getattr(getattr(engine, "SessionStore", None), "cache_key_prefix", None)
     return isinstance(key, str) and key.startswith((_SESSIONS, own) if own and isinstance(own, str) else _SESSIONS)
+
+
+def unknown_session(error: TimeoutError) -> Any:
+    """Raise `error` for a lookup of a session that got no answer; or return data that raises it at its first use.
+
+    Django's engine for caches takes any exception in `load` for a missing session, and the user's cookie is deleted.
+    """
+
+    def fail() -> NoReturn:
+        raise error
+
+    callers = {
+        (frame.f_globals.get("__name__"), frame.f_code.co_name)
+        for frame, _ in traceback.walk_stack(inspect.currentframe())
+    }
+    engine = "django.contrib.sessions.backends.cache"
+    return SimpleLazyObject(fail) if callers & {(engine, "load"), (engine, "aload")} else fail()

@@ -26,6 +26,7 @@ from crdtcache.values.pickled import sealed
 __all__ = ["FirstUse", "adapted_nodes", "shared"]
 
 _FETCH_S = 3.0  # the longest that a request waits for an evicted value, or for the next replica of the host
+_SESSION_S = 20.0  # the same for a session; below the 30 s after which gunicorn kills a worker
 
 _adapted: WeakValueDictionary[int, Node[str, Any]] = WeakValueDictionary()
 
@@ -44,6 +45,7 @@ class FirstUse:
         self._node = node
         self._is_behind = parts_of(node).waiting.is_behind
         _adapted[id(node)] = node
+        parts_of(node).roles.adapted = True
         self._timeout = timeout
         self._end: float | None = None  # monotonic s
         self._begun = self._over = False
@@ -67,7 +69,7 @@ class FirstUse:
         """
         if self._begun or self._node.running:
             return self.node()
-        parts_of(self._node).start_later(self.node)
+        parts_of(self._node).life.start_later(self.node)
         return self._node
 
     async def aready(self) -> None:
@@ -100,6 +102,16 @@ class FirstUse:
         if value is not MISSING:
             return value
         return parts_of(node).waiting.fetch_missing(key, default, _FETCH_S) if event_loop() is None else default
+
+    def fetch_session(self, key: str, default: object) -> Any:
+        """As `fetch`, for a key whose miss logs a user out. Raises TimeoutError if the replica does not answer."""
+        waiting = parts_of(self.node()).waiting
+        return waiting.fetch_missing(key, default, _SESSION_S if waiting.can_wait() else 0, strict=True)
+
+    async def afetch_session(self, key: str, default: object) -> Any:
+        """As `fetch_session`, in an event loop."""
+        await self.aready()
+        return await parts_of(self._node).waiting.afetch_missing(key, default, _SESSION_S, strict=True)
 
     def request(self, keys: Iterable[str]) -> None:
         """Begin to fetch the evicted values of `keys`, so that a `fetch` of each waits for one answer in all."""
@@ -145,5 +157,7 @@ def shared(url: str | None, options: Mapping[str, Any], timeout: float, beside: 
     if name not in _shared:
         arguments = {**options, **moved((url, options), beside)}
         made = Node.from_url(url, **arguments) if url else Node.from_env(**arguments)
-        _shared.setdefault(name, FirstUse(made, timeout))
+        first_use = FirstUse(made, timeout)
+        parts_of(made).roles.adapted = arguments.get("one_copy_per_host") is not False
+        _shared.setdefault(name, first_use)
     return _shared[name]

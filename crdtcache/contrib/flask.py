@@ -111,9 +111,13 @@ class CrdtCache(Adapter, BaseCache):
             return value
         return self._first_storable(key, buffered(value, self._largest), plain_response)
 
+    def _is_session(self, key: Any) -> bool:
+        """Whether Flask-Session has made `key`."""
+        return isinstance(key, str) and key.startswith(self._config.get("SESSION_KEY_PREFIX") or "session:")
+
     def get(self, key: Any) -> Any:
         """The value, or None. An evicted value is read from the disk, or another node is asked for it."""
-        return self._get(self._key(key), None)
+        return (self._get_session if self._is_session(key) else self._get)(self._key(key), None)
 
     def get_many(self, *keys: Any) -> list[Any]:
         """As `get` for each key. All evicted values are requested at once, not one after the other."""
@@ -133,8 +137,7 @@ class CrdtCache(Adapter, BaseCache):
             # new value it would win over a `delete_memoized` of another node that is still on its way.
             return node.expire(own, ttl)
         stored = self._set(own, value, ttl)
-        is_session = isinstance(key, str) and key.startswith(self._config.get("SESSION_KEY_PREFIX") or "session:")
-        if is_version or is_session or (ttl is not None and ttl <= 0):  # a new version deletes the results
+        if is_version or self._is_session(key) or (ttl is not None and ttl <= 0):  # a new version deletes the results
             self._wait()
         return stored
 

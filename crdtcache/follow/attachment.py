@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from itertools import islice, takewhile
 from typing import Any, Final
@@ -37,6 +38,8 @@ class Attachment:
         self.follower = follower
         self.identity = identity
         self.peers: list[Peer] = []
+        self.host: dict[str, Any] = {}  # of the last HOST notice on this connection
+        self.log_records: deque[tuple[int, str]] = deque(maxlen=1_000)  # of the upstream, to be logged here
         self.may_succeed = False  # F10: this process becomes a replica when its last upstream leaves
         self.retired: set[int] = set()  # the origins of upstreams that were about to leave
         self.welcomed = self.ready = self.was_ready = self.retiring = self.dismissed = False
@@ -67,7 +70,7 @@ class Attachment:
             follower.calls.expect(reading)
             follower.renew()
         follower.lease_ms, follower.attached = NEVER, False
-        self._requests, self.welcomed, self.ready = None, False, False
+        self._requests, self.welcomed, self.ready, self.host = None, False, False, {}
 
     @property
     def upstream_name(self) -> str:
@@ -223,6 +226,9 @@ class Attachment:
                 follower.far = {peer.origin for peer in self.peers if peer.region != self.identity.region}
             case messages.MEMBER:
                 follower.events.append(_member_event(*notice[1:6]))
+            case messages.HOST:
+                self.host = dict(notice[1])
+                self.log_records += notice[2]
             case messages.RETIRE:
                 self._retire()
             case messages.DISMISS:

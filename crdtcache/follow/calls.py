@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -35,6 +35,7 @@ class Call:
     done: bool = False
     result: Any = None
     error: str = ""
+    undo: Callable[[], object] | None = None  # its caller has given up; called if the result is True after all
 
     def request(self, now_ns: int) -> Sequence[object]:
         """As it is sent."""
@@ -93,6 +94,8 @@ class Calls:
         call = self.open.pop(number, None)
         if call is not None:
             call.result, call.error, call.done = result, error, True
+            if call.undo is not None and result is True:
+                call.undo()
         return call
 
     def limit(self, most: int) -> None:

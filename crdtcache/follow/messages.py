@@ -46,6 +46,7 @@ CHANGE: Final = 6  # the fields of `core.outcome.Change`
 MEMBER: Final = 7  # "up", "down" or "gone", origin, name, region, reason
 RETIRE: Final = 8  # the upstream is about to leave, and serves on meanwhile
 DISMISS: Final = 9  # it reads to the end of the stream, and says nothing more
+HOST: Final = 10  # of a replica in a process of its own: a map with its status and this worker's duties, log records
 
 FRAME_BYTES: Final = 262_144  # a frame ends with the first entry that takes it beyond this size
 

@@ -103,7 +103,7 @@ class Upstream:
         self._retiring = True
         for served in self.served.values():
             if served.identity is not None:
-                self._say(served, (messages.DISMISS if dismiss else messages.RETIRE,))
+                self.notify(served, (messages.DISMISS if dismiss else messages.RETIRE,))
 
     def succession(self, heir: str) -> str:
         """After `retire`: "awaited", "filling" or "ready" for the replica that is to serve next; "none" if none is.
@@ -250,12 +250,12 @@ class Upstream:
         served.origin = origin if lender == served.upstream else fresh
         last = self._replica.map.context.frontier.get(served.origin, 0)
         profile = self._replica.profile
-        self._say(served, (messages.WELCOME, served.origin, last, profile.limits.value_bytes, profile.region))
+        self.notify(served, (messages.WELCOME, served.origin, last, profile.limits.value_bytes, profile.region))
         self.showing.arrived(identity.number)
         if not (served.beside and self._tell_peers(reading)):
-            self._say(served, (messages.PEERS, self.peers(reading.mono_ns)))
+            self.notify(served, (messages.PEERS, self.peers(reading.mono_ns)))
         if self._retiring:
-            self._say(served, (messages.RETIRE,))
+            self.notify(served, (messages.RETIRE,))
 
     # ---- calls ----------------------------------------------------------------------------------------------------
 
@@ -263,14 +263,14 @@ class Upstream:
         number, name, most_ms, arguments = request[1:5]
         check_numbers(number, most_ms)
         if name not in self._services:
-            self._say(served, (messages.REPLY, number, None, f"its upstream does not know {name!r:.40}"))
+            self.notify(served, (messages.REPLY, number, None, f"its upstream does not know {name!r:.40}"))
         elif len(served.calls) >= _MOST_CALLS:
-            self._say(served, (messages.REPLY, number, None, ""))
+            self.notify(served, (messages.REPLY, number, None, ""))
         else:
             try:
                 wait = self._services[name](served, *arguments)
             except ValueError as error:
-                self._say(served, (messages.REPLY, number, None, str(error)))
+                self.notify(served, (messages.REPLY, number, None, str(error)))
             else:
                 served.calls[number] = Pending(wait, reading.mono_ns + most_ms * _MS)
 
@@ -306,14 +306,15 @@ class Upstream:
                 for served in listeners:
                     if not (own and served is writer):
                         entries = [portable(each, event.key, served.home) for each in (event.entry, event.previous)]
-                        self._say(served, (messages.CHANGE, event.kind, event.key, *entries, served is not writer))
+                        self.notify(served, (messages.CHANGE, event.kind, event.key, *entries, served is not writer))
             elif isinstance(event, PeerUp | PeerDown | PeerGone):
                 self._look_ns = 0
                 for served in self.served.values():
                     if served.identity is not None:
-                        self._say(served, (messages.MEMBER, *_member_notice(event)))
+                        self.notify(served, (messages.MEMBER, *_member_notice(event)))
 
-    def _say(self, served: Served, notice: Sequence[Any]) -> None:
+    def notify(self, served: Served, notice: Sequence[Any]) -> None:
+        """Send a notice with the next report."""
         served.notices.append(notice)
         self._make_due(served)
 
@@ -341,7 +342,7 @@ class Upstream:
             for number, (wait, until_ns) in list(served.calls.items()) if served.calls else ():
                 if wait.step() or now >= until_ns:
                     del served.calls[number]
-                    self._say(served, (messages.REPLY, number, wait.result(), ""))
+                    self.notify(served, (messages.REPLY, number, wait.result(), ""))
             if served.identity is not None and (served.told[2] != self.ready or (ahead and served.told[0] < clock)):
                 self.due[served] = None
         if now < self._look_ns:
@@ -364,7 +365,7 @@ class Upstream:
         self._roster = roster
         for served in self.served.values():
             if served.identity is not None:
-                self._say(served, (messages.PEERS, peers))
+                self.notify(served, (messages.PEERS, peers))
         return True
 
     def poll(self, number: int, reading: Reading) -> list[bytes]:

@@ -13,19 +13,31 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from math import inf
+from typing import Protocol
 
 import trio
 
 from crdtcache.errors import ConfigError
-from crdtcache.network.conditions import PASSING_S, leaves
-from crdtcache.network.stages import Runner
+from crdtcache.network.conditions import PASSING_S, Conditions, leaves
 from crdtcache.process.forks import rng
 
-__all__ = ["Supervisor"]
+__all__ = ["Runner", "Supervisor"]
 
 _FIRST_S = 0.05  # the pause after a first failure; each further one doubles it
 _LONGEST_S = 30.0
 _STEADY_S = 60.0  # after so long without a failure, the next pause is the first one again
+
+
+class Runner(Protocol):
+    """What is kept running. The members are documented in `network.driver.Driver`."""
+
+    stopping: bool
+
+    @property
+    def conditions(self) -> Conditions: ...  # noqa: D102
+    async def run(self, *, task_status: trio.TaskStatus[None] = ...) -> None: ...  # noqa: D102
+    async def stop(self, seconds: float = ...) -> None: ...  # noqa: D102
+    def abandon(self) -> None: ...  # noqa: D102
 
 
 class Supervisor:

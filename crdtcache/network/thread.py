@@ -20,8 +20,7 @@ import trio
 
 from crdtcache.errors import ConfigError
 from crdtcache.network.goodbye import GOODBYE_S
-from crdtcache.network.stages import Runner
-from crdtcache.network.supervisor import Supervisor
+from crdtcache.network.supervisor import Runner, Supervisor
 from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
 
 __all__ = ["NetworkThread", "running"]

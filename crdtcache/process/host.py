@@ -8,15 +8,24 @@ import sys
 from crdtcache.errors import ConfigError
 from crdtcache.process.system import missing_poller
 
-__all__ = ["check_host"]
+__all__ = ["check_host", "is_green"]
 
-_WAY_OUT = "Run it beside the application, `crdtcache serve`, or use it without start(), for this process alone"
+_WAY_OUT = (
+    'Give it one_copy_per_host="process" (CRDTCACHE_ONE_COPY_PER_HOST=process), or follow=True without resp= and '
+    "http= and run `crdtcache serve` beside the application, or use it without start(), for this process alone"
+)
 
 
-def check_host() -> None:
+def is_green() -> bool:
+    """Whether gevent has patched this process, or will patch its workers. Trio cannot run there."""
+    return bool(missing_poller()) or "gunicorn.workers.ggevent" in sys.modules
+
+
+def check_host(*, needs_trio: bool = True) -> None:
     """Raises `ConfigError` if a node cannot run in this process, and names the way out."""
-    _check_select()
-    _check_gunicorn()
+    if needs_trio:
+        _check_select()
+        _check_gunicorn()
     _check_forks()
 
 
@@ -24,7 +33,7 @@ def _check_select() -> None:
     """Raises `ConfigError` if another library has removed the system's way to wait for sockets."""
     if name := missing_poller():
         raise ConfigError(
-            f"select.{name} is gone, as after gevent.monkey.patch_all(): a node cannot wait for sockets in this "
+            f"select.{name} is gone, as after gevent.monkey.patch_all(): a replica cannot wait for sockets in this "
             f"process. {_WAY_OUT}"
         )
 
@@ -35,7 +44,9 @@ def _check_gunicorn() -> None:
     It patches them after the fork. So a node that the master has started could not go on in any of them.
     """
     if "gunicorn.workers.ggevent" in sys.modules:
-        raise ConfigError(f"a node cannot run in the workers of `gunicorn -k gevent`. {_WAY_OUT}, or choose -k gthread")
+        raise ConfigError(
+            f"a replica cannot run in the workers of `gunicorn -k gevent`. {_WAY_OUT}, or choose -k gthread"
+        )
 
 
 def _check_forks() -> None:

@@ -11,16 +11,21 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
-import ssl
-from typing import Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
 
-import trio
-
-from crdtcache.network.link import HEADER, FrameTooLong, Splitter, joined
-from crdtcache.network.tls import TlsStream
+from crdtcache.network.framing import HEADER, FrameTooLong, Splitter, joined
 from crdtcache.process.forks import close_in_children
 
-__all__ = ["Channel"]
+if TYPE_CHECKING:
+    import trio
+
+    from crdtcache.network.tls import TlsStream
+
+__all__ = ["ANY_LENGTH", "Channel", "await_readable"]
+
+ANY_LENGTH: Final = (1 << 32) - 1
+"""The limit for the frames of an upstream, which is trusted as a member is."""
 
 _READ_BYTES: Final = 262_144
 _READS: Final = 16  # in one turn of the lock
@@ -45,6 +50,10 @@ class Channel:
     @classmethod
     def after_greeting(cls, stream: trio.abc.Stream, limit: int) -> Channel:
         """Take over a stream on which nothing follows the HELLOs yet."""
+        import trio
+
+        from crdtcache.network.tls import TlsStream
+
         tls = stream if isinstance(stream, TlsStream) else None
         plain = tls.stream if tls is not None else stream
         if not isinstance(plain, trio.SocketStream):
@@ -81,10 +90,10 @@ class Channel:
                 data = self.socket.recv(_READ_BYTES)
                 if not data:
                     raise ConnectionResetError("closed by the other side")
-                frames += self._splitter.feed(self._tls.decrypted(data) if self._tls is not None else data)
+                frames += self._splitter.feed(data if self._tls is None else _decrypted(self._tls, data))
             except BlockingIOError:
                 break
-            except (OSError, FrameTooLong, ssl.SSLError, trio.BrokenResourceError) as error:
+            except (OSError, FrameTooLong) as error:
                 if frames:
                     self.end()
                     break
@@ -109,3 +118,23 @@ class Channel:
         """End the stream in both directions. That wakes whoever waits for the socket, and who then closes it."""
         with contextlib.suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)
+
+
+def _decrypted(tls: TlsStream, data: bytes) -> bytes:
+    try:
+        return tls.decrypted(data)
+    except Exception as error:
+        if not tls.alert:  # not of TLS
+            raise
+        raise ConnectionResetError(str(error)) from None
+
+
+def await_readable(sockets: Sequence[socket.socket | None], seconds: float) -> list[socket.socket]:
+    """Sleep until one of `sockets` can be read, and return those that can."""
+    by_number = {each.fileno(): each for each in sockets if each is not None}
+    if not hasattr(select, "poll"):
+        return select.select([*by_number.values()], [], [], seconds)[0]
+    poll = select.poll()
+    for number in by_number:
+        poll.register(number, select.POLLIN)
+    return [by_number[number] for number, _ in poll.poll(1_000 * seconds)]

@@ -1,28 +1,41 @@
-"""Builds the driver of each role from the settings. Importing this module imports the network, and trio."""
+"""Builds the driver of each role from the settings. A driver imports only what it needs: a worker needs no trio."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
 
 from crdtcache.config.settings import Settings
-from crdtcache.core.links import WIRE_MAX, WIRE_MIN
 from crdtcache.core.replica import Replica
-from crdtcache.core.wire.messages import Hello
-from crdtcache.errors import ConfigError
-from crdtcache.network.admission import Greeted
-from crdtcache.network.driver import Driver
-from crdtcache.network.handshake import check_hello
-from crdtcache.network.transport import Seeds
-from crdtcache.roles.following import Following, Source
-from crdtcache.roles.line import Line
+from crdtcache.follow.role import RoleMachine
+from crdtcache.roles.connection import Connection
+from crdtcache.roles.follower_driver import FollowerDriver
+from crdtcache.roles.host_lock import HostLock
 from crdtcache.roles.parts import Parts
-from crdtcache.roles.place import Place
-from crdtcache.roles.sources import HostSource, PeerSource, Wanted
+from crdtcache.roles.sources import HostSource, Source
 
-__all__ = ["driver", "following"]
+if TYPE_CHECKING:  # these import trio
+    from crdtcache.network.admission import Greeted
+    from crdtcache.network.driver import Driver
+    from crdtcache.network.tls import CredentialSource
+
+__all__ = ["credentials_of", "follower_driver", "replica_driver", "wake_handlers"]
 
 
-def driver(
+def credentials_of(settings: Settings) -> CredentialSource | None:
+    """The source of a node's certificates; None without `secret=` and `tls=`."""
+    if not settings.secret and settings.tls is None:
+        return None
+    from crdtcache.network import certificates  # takes 65 ms, for `cryptography`
+
+    if settings.tls is not None:
+        return certificates.FromFiles(settings.tls)
+    return partial(certificates.from_secrets, settings.secret, settings.cluster)
+
+
+def replica_driver(
     replica: Replica,
     settings: Settings,
     parts: Parts,
@@ -31,6 +44,7 @@ def driver(
     take_follower: Callable[[Greeted], None],
 ) -> Driver:
     """The driver of a replica. Raises `ConfigError` for errors that show without the network."""
+    from crdtcache.network.driver import Driver
 
     def both_ticks() -> None:
         parts.tick()
@@ -39,17 +53,17 @@ def driver(
     replica.profile.advertise = settings.advertise  # not where it was before, nor where the parent of a fork is
     return Driver(
         replica,
-        parts.lock,
-        parts.clock,
-        lambda _: parts.handle(),
+        parts.state.lock,
+        parts.state.clock,
+        lambda _: wake_handlers(parts),
         listen=settings.listen,
         peers=settings.peers,
-        credentials=parts.credentials(),
+        credentials=credentials_of(settings),
         exposed=settings.exposed,
         compress=settings.compress,
         tuning=settings.tuning,
         parent=parent,
-        control=parts.control(),
+        control=parts.control(replica.origin),
         clients=parts.clients(),
         tick=both_ticks,
         waiters=parts.waiters,
@@ -58,26 +72,25 @@ def driver(
     )
 
 
-def following(line: Line, settings: Settings, parts: Parts, place: Place | None, larger: str | None) -> Following:
-    """The driver of a follower: of the replica at `place`, of a `larger` one, or of the nearest. Raises as `driver`."""
+def wake_handlers(parts: Parts) -> None:
+    """Events may have come."""
+    if (thread := parts.state.subscriptions.thread).asleep:
+        thread.wake()
 
-    def hello() -> Hello:
-        who, wall_ms = line.attachment.identity, parts.clock.reading().wall_ms
-        names = (who.name, who.region, who.zone)
-        return Hello(
-            WIRE_MIN, WIRE_MAX, settings.cluster, 0, *names, 0, who.generation, "", wall_ms, False, follows=True
-        )
 
-    check_hello(hello())
-    if place is not None:
-        source: Source = HostSource(place, settings.name, line.attachment)
+def follower_driver(
+    connection: Connection, settings: Settings, parts: Parts, role: RoleMachine, host_lock: HostLock | None
+) -> FollowerDriver:
+    """The driver of a follower: of the replica with `host_lock`, else of the nearest. Raises as `replica_driver`."""
+    if host_lock is None:
+        from crdtcache.roles.discovery import PeerSource
+
+        source: Source = PeerSource(connection, settings, credentials_of(settings), role.larger)
+    elif settings.one_copy_per_host == "process":
+        from crdtcache.roles.spawn import ProcessSource
+
+        source = ProcessSource(connection, host_lock, settings, sys.modules["crdtcache"].__version__)
     else:
-        credentials = parts.credentials()
-        if credentials is not None:
-            if settings.exposed and not all(seed.loopback for seed in Seeds(settings.peers).given):
-                raise ConfigError(f"peers= are on other machines, and {settings.exposed}")
-            credentials()  # it takes 0.1 s once, and raises for files that cannot be read
-        wanted = Wanted(larger, 2 * (settings.max_bytes or 0)) if larger is not None else None
-        source = PeerSource(settings.peers, hello, credentials, line.attachment, parts.clock, settings.tuning, wanted)
-    control, clients = parts.control(), parts.clients()
-    return Following(line, source, parts.lock, parts.clock, parts.waiters, control, clients, parts.tick)
+        source = HostSource(connection, host_lock)
+    control = parts.control(connection.attachment.identity.number)  # its siblings and its replica know it by that
+    return FollowerDriver(connection, source, role, parts.waiters, control, parts.tick)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
 from functools import cache
 from typing import Any, Final, Generic, TypeVar
 
@@ -19,34 +18,29 @@ from crdtcache.core.report import Peer
 from crdtcache.errors import JoinRefused
 from crdtcache.follow.messages import portable_value
 from crdtcache.follow.waits import Done, Until, Wait
-from crdtcache.process.clocks import TimeSource
+from crdtcache.network.run import Run
 from crdtcache.process.wait import now
-from crdtcache.roles.line import Line
+from crdtcache.roles.connection import Connection
 
 __all__ = ["Followed"]
 
 T = TypeVar("T")
 
-_YEAR_S: Final = 31e6
 _TAKEOVER_S: Final = 3.0  # by then, another replica has the place of one that has ended
+_UNDO_NS: Final = 60_000_000_000  # for so long a late reply to an `add` is expected
 _FILL_S: Final = 10.0  # the longest that lookups wait for that one to be filled
 
 
 class Followed:
     """`successor` is set when this process has become a replica. Waits that have begun here then go on there."""
 
-    def __init__(
-        self,
-        line: Line,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
-        change: Changer,
-        refusal: Callable[[], str],
-    ) -> None:
+    def __init__(self, line: Connection, run: Run, change: Changer) -> None:
         self.successor: Cluster | None = None
         self.was_ready = False
-        self.line, self.lock, self.clock = line, lock, clock
-        self._change, self._refusal = change, refusal
+        #: Whether the upstream is the replica process of this host.
+        self.follows_process = False
+        self.line, self.lock, self.clock = line, line.lock, line.clock
+        self._run, self._change = run, change
         self._unsure_s: float | None = None  # since when it has found itself without a current, ready upstream
         self._began_s = now()
 
@@ -61,8 +55,11 @@ class Followed:
         return [peer._replace(connected=False, lag_ms=None, send_lag_ms=None) for peer in others]
 
     def voters(self) -> list[int]:
-        """A follower leaves such handlers to the replicas, as long as it has one."""
-        return [] if self.line.attachment.welcomed else [self.line.follower.origin]
+        """A follower leaves such handlers to the replicas, as long as it has one. A deputy stands in for its own."""
+        attachment = self.line.attachment
+        if attachment.host.get("deputy"):
+            return [peer.origin for peer in attachment.peers if peer.connected and (peer.address or not peer.indirect)]
+        return [] if attachment.welcomed else [self.line.follower.origin]
 
     def digest(self) -> int:
         """That of the upstream, after the writes of this process; 0 without one."""
@@ -136,6 +133,10 @@ class Followed:
         since_s = self._unsure_s = self._unsure_s or now()  # another thread may find it ready meanwhile
         return now() - since_s
 
+    def _refusal(self) -> str:
+        driver = self._run.driver
+        return driver.refusal if driver is not None else ""
+
     def note_frames(self) -> None:
         """Frames have come. If it is ready again, the next loss of its upstream counts from its own beginning."""
         if self._unsure_s is not None:
@@ -176,10 +177,12 @@ class Followed:
         return (now() - self._began_s < _FILL_S and not self.can_serve()) or not self.is_settled()
 
     def is_behind(self) -> bool:
-        """Whether it has lost touch with its upstream, and may be back in a moment."""
+        """Whether it has lost touch with its upstream, or a new replica process may show old entries of its disk."""
         if self.successor is not None:
             return self.successor.is_behind()
-        return self.line.running and not self._is_ready() and not self._is_fresh() and self._unsure_for() < _TAKEOVER_S
+        if not self.line.running or self._is_ready():
+            return False
+        return (self.follows_process or not self._is_fresh()) and not self.is_settled()
 
     def is_settled(self) -> bool:
         """Whether a key that was not found is missing."""
@@ -193,18 +196,37 @@ class Followed:
             return self._unsure_for() >= _TAKEOVER_S
         return not self.line.attachment.was_ready or self._unsure_for() >= _FILL_S
 
+    def is_authoritative(self) -> bool:
+        """Whether the upstream answers, and says that it is."""
+        with self.lock:  # as above
+            successor, running = self.successor, self.line.running
+        if successor is not None:
+            return successor.is_authoritative()
+        if not running:  # it is a cache of its own process
+            return True
+        if not self._is_fresh() or self.line.is_stalled():
+            return False
+        return self.line.attachment.ready or self.line.inquire("authoritative") is True
+
     # ---- waits ----------------------------------------------------------------------------------------------------
 
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Wait[Replicated]:
-        """As `Node.wait_replicated`. The upstream stores the writes, so it counts as one node."""
+        """As `Node.wait_replicated`. The upstream stores the writes, so it counts as one node.
+
+        The replica process of this host does not: it is lost together with its workers.
+        """
         check_reach(to)
         began, follower = now(), self.line.follower
         version = version if version is not None and version.origin != follower.logged.origin else None
+        reach = to if not self.follows_process else 2 if to == "one" else to + 1 if isinstance(to, int) else to
 
         def result(told: Any, _sent: bool) -> Replicated:
             upstream = [peer.name for peer in self.line.attachment.peers[:1]]
             if told is not None:
-                return Replicated(told[0], [*upstream, *told[1]], list(told[2]), now() - began, told[4])
+                ok, acked, missing, _, why = told[:5]
+                if reach != to and why.startswith("to="):
+                    why = f"to={to}, and only {len(acked) + len(missing)} of the other hosts can be reached"
+                return Replicated(ok, [*upstream * (not self.follows_process), *acked], [*missing], now() - began, why)
             why = f"not yet heard from {upstream[0]}" if upstream else "no other node is known to be up"
             why = why if self.line.running else "this node does not run: call start()"
             return Replicated(False, [], upstream, now() - began, why)
@@ -212,7 +234,8 @@ class Followed:
         def again(cluster: Cluster) -> Wait[Replicated]:
             return cluster.replicated(version, to, seconds, skips=skips)
 
-        return _Asking(self, "replicated", (version, follower.logged, to, skips), seconds, result, again, skips=skips)
+        arguments = (version, follower.logged, reach, skips)
+        return _Asking(self, "replicated", arguments, seconds, result, again, skips=skips)
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:
         """As `Node.wait_seen`. The changes of the held keys come before the reply."""
@@ -233,12 +256,18 @@ class Followed:
     def elect(
         self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
     ) -> Wait[bool]:
-        """As `Node.add` with `confirm="region"`: the upstream is the candidate. Without one, this process decides."""
+        """As `Node.add` with `confirm="region"`: the upstream is the candidate. Without its word, nobody wins."""
+        follower = self.line.follower
+
+        def undo() -> None:
+            """A win that comes too late would leave a lock that no process holds."""
+            reading = self.clock.reading()
+            if not counter and not 0 < expires_at <= reading.wall_ms:
+                follower.delete(key, reading)
 
         def result(told: Any, sent: bool) -> bool:
-            if told is not None or sent:
+            if told is not None or sent or self._run.driver is not None:
                 return bool(told)
-            follower = self.line.follower
             return self._change(
                 lambda at: add_here(follower, key, value, expires_at, at, counter=counter, pin=pin), False
             )
@@ -247,14 +276,15 @@ class Followed:
             return cluster.elect(key, value, expires_at, seconds, counter=counter, pin=pin)
 
         arguments = (key, portable_value(value), expires_at, counter if counter or pin else None)
-        return _Asking(self, "elect", arguments, seconds, result, again, skips=True, once=True)
+        return _Asking(self, "elect", arguments, seconds, result, again, skips=True, undo=undo)
 
 
 class _Asking(Generic[T]):
     """A wait that the upstream makes.
 
     `result` gets its reply or None, and whether the call was sent. `again` begins the same wait at the successor.
-    `skips`: it ends at once while the upstream is stalled.
+    `skips`: it ends at once while the upstream is stalled. `undo`: the call changes something, so it is sent only
+    once; this takes the change back if the reply is too late.
     """
 
     def __init__(
@@ -267,13 +297,13 @@ class _Asking(Generic[T]):
         again: Callable[[Cluster], Wait[T]],
         *,
         skips: bool = False,
-        once: bool = False,
+        undo: Callable[[], None] | None = None,
     ) -> None:
         self._cluster, self._line, self._result, self._again, self._skips = cluster, cluster.line, result, again, skips
         self._next: Wait[T] | None = None
+        self._undo = undo
         with cluster.lock:
-            until_ns = cluster.clock.reading().mono_ns + int(min(seconds, _YEAR_S) * 1e9)
-            self._call = self._line.follower.call(name, arguments, until_ns, once=once)
+            self._call = self._line.call(name, arguments, seconds, once=undo is not None)
             if self._is_futile():
                 self._line.follower.calls.end(self._call.number)
 
@@ -281,7 +311,7 @@ class _Asking(Generic[T]):
         return not self._line.running or (self._skips and self._line.is_stalled())
 
     def step(self) -> bool:
-        self._line.turn()
+        self._line.exchange()
         with self._cluster.lock:  # a takeover ends the call and names the successor in one turn
             successor, call = self._cluster.successor, self._call
             ended = call.done or self._is_futile()
@@ -294,8 +324,13 @@ class _Asking(Generic[T]):
             self._line.await_last(self._call)
         if self._next is not None:
             return self._next.result()
+        call = self._call
         with self._cluster.lock:
-            self._line.follower.calls.end(self._call.number)
-        if self._call.error:
-            raise ValueError(self._call.error)
-        return self._result(self._call.result, self._call.sent)
+            result = call.result
+            if call.sent and self._undo is not None and not call.done:
+                call.undo, call.until_ns = self._undo, call.until_ns + _UNDO_NS
+            else:
+                self._line.follower.calls.end(call.number)
+        if call.error:
+            raise ValueError(call.error)
+        return self._result(result, call.sent)

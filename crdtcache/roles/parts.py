@@ -3,46 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from crdtcache.cluster.local import Changer
-from crdtcache.core.outcome import Event
-from crdtcache.core.replica import Replica
-from crdtcache.follow.follower import Follower
-from crdtcache.network.lifecycle import Life
-from crdtcache.process.clocks import TimeSource
+from crdtcache.cache.state import State
+from crdtcache.network.control import Control
+from crdtcache.network.run import Run
 from crdtcache.process.wait import Waiters
-from crdtcache.roles.line import Line
 
-if TYPE_CHECKING:  # these import trio
+if TYPE_CHECKING:  # this imports trio
     from crdtcache.network.client_port import ClientPorts
-    from crdtcache.network.control import Control
-    from crdtcache.storage.saver import Saver
 
 __all__ = ["Parts"]
 
 
 class Parts(NamedTuple):
-    """The objects of one node, and its methods.
+    """None of these starts or stops anything."""
 
-    `adopt`: use this backend from now on; called under the lock. `listen`: compute again whether changes become events.
-    `changed`: wake the driver and the handlers. `handle`: only the handlers. `tick`: to be called often.
-    `tell_gap`: tell subscribers that events were missed.
-    """
-
-    lock: AbstractContextManager[object]
-    clock: TimeSource
+    state: State
+    run: Run
     waiters: Waiters
-    life: Life
-    adopt: Callable[[Replica | Follower, Line | None, Saver | None], None]
-    change: Changer
-    changed: Callable[[], None]
-    tell: Callable[[list[Event]], None]
-    tell_gap: Callable[[], None]
-    listen: Callable[[], None]
-    handle: Callable[[], None]
+    #: To be called often while the node runs.
     tick: Callable[[], None]
-    control: Callable[[], Control | None]
+    #: Makes the control socket for this origin, unless it is switched off.
+    control: Callable[[int], Control | None]
+    #: Makes the ports of `resp=` and `http=`.
     clients: Callable[[], ClientPorts]
-    credentials: Callable[[], Any]

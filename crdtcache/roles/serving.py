@@ -25,7 +25,7 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.own_sockets import LOOK_S, listen_at
 from crdtcache.process.system import now, other_user
 from crdtcache.roles.channel import Channel
-from crdtcache.roles.place import Place
+from crdtcache.roles.host_lock import HostLock
 
 __all__ = ["Server"]
 
@@ -58,9 +58,9 @@ class Server:
         self._channels: dict[int, Channel] = {}
         self._coming: deque[Channel] = deque()
         self._numbers = itertools.count(1)
-        self._place: Place | None = None
+        self._host_lock: HostLock | None = None
         self._listener: socket.socket | None = None
-        self._placing = threading.RLock()
+        self._binding = threading.RLock()
         self._awake = self._closing = False
         self._active_s = self._tick_s = self._look_s = 0.0
         self._selector = selectors.DefaultSelector()
@@ -68,20 +68,26 @@ class Server:
         self._end.setblocking(False)
         self._thread = threading.Thread(target=self._run, name="crdtcache followers", daemon=True)
 
-    def start(self, place: Place | None = None) -> None:
-        """Begin to serve; with `place`, also at the socket of the host. Raises OSError or RuntimeError."""
+    def start(self, host_lock: HostLock | None = None) -> None:
+        """Begin to serve; with `host_lock`, also at the socket of the host. Raises OSError or RuntimeError."""
         try:
-            self._place = place
-            if place is not None:
-                self._listen(place)
+            if host_lock is not None:
+                self.open(host_lock)
             self._selector.register(self._bell, selectors.EVENT_READ)
             self._thread.start()
         except BaseException:
             self.abandon()
             raise
 
-    def _listen(self, place: Place) -> None:
-        former, self._listener = self._listener, listen_at(place.socket)
+    def open(self, host_lock: HostLock) -> None:
+        """Serve at the socket of the host, too. Raises OSError."""
+        with self._binding:
+            self._host_lock = host_lock
+            self._listen(host_lock)
+        self._ring()
+
+    def _listen(self, host_lock: HostLock) -> None:
+        former, self._listener = self._listener, listen_at(host_lock.socket)
         if former is not None:
             self._selector.unregister(former)
             former.close()
@@ -104,12 +110,12 @@ class Server:
             self._end.send(b"!")
 
     def resign(self) -> None:
-        """Give up the socket of the host, before another process takes the place. Followers that are here stay."""
-        with self._placing:
-            place, self._place = self._place, None
-            if place is not None:
+        """Give up the socket of the host, before another process takes the host lock. Followers that are here stay."""
+        with self._binding:
+            host_lock, self._host_lock = self._host_lock, None
+            if host_lock is not None:
                 with contextlib.suppress(OSError):
-                    place.socket.unlink()
+                    host_lock.socket.unlink()
 
     def close(self) -> None:
         """End the thread, and all connections."""
@@ -248,6 +254,6 @@ class Server:
     def _stay_there(self, at_s: float) -> None:
         """Make the lock and the socket again if a cleaner of temporary files has removed them."""
         self._look_s = at_s + LOOK_S
-        with self._placing, contextlib.suppress(OSError):
-            if self._place is not None and self._place.keep() and not self._place.socket.exists():
-                self._listen(self._place)
+        with self._binding, contextlib.suppress(OSError):
+            if self._host_lock is not None and self._host_lock.keep() and not self._host_lock.socket.exists():
+                self._listen(self._host_lock)

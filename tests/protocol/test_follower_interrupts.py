@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from crdtcache.roles.channel import Channel
-from crdtcache.roles.line import Line
+from crdtcache.roles.connection import Connection
 from tests.protocol.following import cluster
 
 LIMIT = 1_000_000
@@ -24,13 +24,13 @@ class Interrupt(BaseException):
 
 
 class Job:
-    """A follower of "a" with a real `Line`. Its own thread is interrupted at the place `place`; its driver is not."""
+    """A follower of "a" with a real `Connection`. Its own thread is interrupted at `place`; its driver is not."""
 
     def __init__(self, place, sockets):
         self.world, self.left, self.sockets = cluster("ab"), place, sockets
         self.process = process = self.world.follower()
         clock = SimpleNamespace(reading=lambda: process.now)
-        self.line = Line(process.follower, process.attachment.identity, threading.RLock(), clock, lambda: None)
+        self.line = Connection(process.follower, process.attachment.identity, threading.RLock(), clock, lambda: None)
         self.far, self.link, self.written = None, 0, []
 
     def do(self, act, *arguments):
@@ -70,7 +70,7 @@ class Job:
 
     def drive(self):
         for _ in range(4):
-            self.line.turn()
+            self.line.exchange()
             if self.line.channel is None:
                 self.world.upstream("a").lost(self.link, self.world.reading("a"))
                 near, self.far = (Channel(self.sockets.enter_context(end), LIMIT) for end in socket.socketpair())
@@ -88,10 +88,10 @@ class Job:
         self.do(self.line.flush)
         self.serve()
         self.put("sent when the answer is read")
-        self.do(self.line.turn)
+        self.do(self.line.exchange)
         self.put("queued when the connection ends")
         self.far.end()
-        self.do(self.line.turn)
+        self.do(self.line.exchange)
         self.put("queued without a connection")
         self.drive()
         self.put("last")

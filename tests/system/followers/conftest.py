@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from crdtcache import assembly
-from crdtcache.roles import line
+from crdtcache.roles import connection
 
 
 @pytest.fixture
@@ -22,5 +22,5 @@ def host() -> Iterator[Path]:
 @pytest.fixture
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine, an answer may take more than a second. That would be a miss, or an election passed over."""
-    monkeypatch.setattr(line, "_THREAD_NS", 8 * 10**9)
+    monkeypatch.setattr(connection, "_THREAD_NS", 8 * 10**9)
     monkeypatch.setattr(assembly, "_ELECTION_S", 8.0)

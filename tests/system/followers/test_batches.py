@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.roles.line import Line
+from crdtcache.roles.connection import Connection
 from tests.system.followers.support import led
 
 ITEMS = {str(number): number for number in range(600)}
@@ -16,8 +16,8 @@ ITEMS = {str(number): number for number in range(600)}
     "read", [lambda it: dict(it.items()), lambda it: it.get_many(ITEMS)], ids=["items", "get_many"]
 )
 def test_no_key_is_asked_for_alone(read, space, maxsize, monkeypatch):
-    alone, ask = [], Line.ask
-    monkeypatch.setattr(Line, "ask", lambda line, key, **how: alone.append(key) or ask(line, key, **how))
+    alone, ask = [], Connection.ask
+    monkeypatch.setattr(Connection, "ask", lambda line, key, **how: alone.append(key) or ask(line, key, **how))
     with led(maxsize=maxsize) as (replica, follower):
         space(replica).update(ITEMS)
         assert read(space(follower)) == ITEMS

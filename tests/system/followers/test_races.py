@@ -11,7 +11,6 @@ import os
 import signal
 import tempfile
 import threading
-from types import SimpleNamespace
 
 import pytest
 
@@ -20,11 +19,11 @@ from crdtcache.cache.state import State
 from crdtcache.cluster.waiting import Waiting
 from crdtcache.core.entry import VALUE
 from crdtcache.follow.calls import Calls
-from crdtcache.network.lifecycle import Life
+from crdtcache.network.run import Run
 from crdtcache.node import Node, parts_of
 from crdtcache.roles import followed
+from crdtcache.roles.lifecycle import Lifecycle
 from crdtcache.roles.roles import Roles
-from crdtcache.roles.shifts import Shifts
 from tests.system.followers.support import Worker, address_of, led
 from tests.waiting import eventually
 
@@ -76,7 +75,7 @@ def test_the_wait_for_an_upstream_does_not_count_from_an_earlier_loss(monkeypatc
 
 
 def test_wait_ready_goes_on_while_another_thread_closes_the_follower(monkeypatch):
-    driver_of, closing = Life.driver.fget, {threading.get_ident()}
+    driver_of, closing = Run.driver.__get__, {threading.get_ident()}
 
     def read_and_close(life):
         driver = driver_of(life)
@@ -86,24 +85,9 @@ def test_wait_ready_goes_on_while_another_thread_closes_the_follower(monkeypatch
         return driver
 
     with led() as (_, follower):
-        monkeypatch.setattr(Life, "driver", property(read_and_close))
+        monkeypatch.setattr(Run, "driver", property(read_and_close, Run.driver.__set__))
         assert not follower.wait_ready(0, min_peers=5)
         assert not closing
-
-
-@pytest.mark.parametrize("changing", [True, False], ids=["ends", "begins"])
-def test_a_node_runs_while_a_change_of_role_ends_or_begins(changing):
-    """An heir that is once seen not to run counts missing keys as settled from then on, before it is filled."""
-
-    class Between:
-        @property
-        def running(self):
-            shifts._changing = not changing
-            return False
-
-    shifts = Shifts(SimpleNamespace(make_driver=lambda _: Between()))
-    shifts._changing = changing
-    assert shifts.running
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork and no Unix sockets here")
@@ -159,8 +143,8 @@ def test_no_key_counts_as_missing_while_a_small_node_begins_to_follow(monkeypatc
 @pytest.mark.parametrize(
     ("owner", "name", "call"),
     [
-        (Life, "disk", lambda node: node.status()),
-        (Life, "disk", lambda node: node._conditions()),
+        (Lifecycle, "disk", lambda node: node.status()),
+        (Lifecycle, "disk", lambda node: node._conditions()),
         (State, "overflow", lambda node: parts_of(node).loads.begin_fetch("key")),
         (State, "overflow", lambda node: parts_of(node).loads.is_fetching("key")),
     ],
@@ -168,7 +152,7 @@ def test_no_key_counts_as_missing_while_a_small_node_begins_to_follow(monkeypatc
 )
 def test_a_small_node_may_give_up_its_disk_between_two_reads(tmp_path, monkeypatch, owner, name, call):
     node = Node(listen=None, path=tmp_path)
-    part = getattr(parts_of(node).life if owner is Life else parts_of(node).state, name)
+    part = getattr(parts_of(node).life if owner is Lifecycle else parts_of(node).state, name)
     reads = itertools.chain([part], itertools.repeat(None))
     with monkeypatch.context() as patch:
         patch.setattr(owner, name, property(lambda _: next(reads)), raising=False)

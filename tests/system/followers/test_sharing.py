@@ -22,7 +22,7 @@ from crdtcache.cli.commands import main
 from crdtcache.errors import ConfigError
 from crdtcache.node import Node
 from crdtcache.roles import roles
-from crdtcache.roles.place import Place
+from crdtcache.roles.host_lock import HostLock
 from tests.system.followers.support import Worker
 from tests.system.frameworks.stage import free_port
 from tests.system.server.support import Peer
@@ -345,7 +345,7 @@ def test_a_thread_waits_for_each_part_of_a_large_answer(host):
     """The value is larger than the buffers of the socket, and than all that a follower keeps."""
     with Worker(host) as first, Worker(host, first.address) as second:
         first("cache.set('large', b'x' * 9_000_000) and None")
-        second("setattr(sys.modules['crdtcache.roles.line'], '_THREAD_NS', 30 * 10**9)")  # a busy machine needs longer
+        second("setattr(sys.modules['crdtcache.roles.connection'], '_THREAD_NS', 30 * 10**9)")  # for a busy machine
         assert second("cache.wait_ready() and [len(cache.get('large', '')) for _ in range(2)]") == [9_000_000] * 2
 
 
@@ -415,7 +415,7 @@ def test_a_process_that_cannot_answer_leaves_the_place_to_another(host):
         second(f"setattr(__import__('selectors'), 'DefaultSelector', {no_more_files})")
         first.process.kill()
         eventually(lambda: "cannot share a copy" in " ".join(second("cache.status()['conditions']")))
-        with Worker(host, second.address) as third:
+        with Worker(host, eventually(lambda: second.address)) as third:
             assert third.role == "full"
 
 
@@ -425,7 +425,7 @@ def test_a_full_or_tidy_folder_for_temporary_files_keeps_nobody_from_sharing(hos
 
     monkeypatch.setattr(tempfile, "tempdir", str(host))
     monkeypatch.setattr(os, "pwrite", is_full)
-    first, second = Place("x"), Place("x")
+    first, second = HostLock("x"), HostLock("x")
     assert first.take("first")
     first.socket.touch()
     os.utime(first.socket, (0, 0))

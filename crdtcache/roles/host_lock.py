@@ -12,19 +12,20 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
+from collections.abc import Iterator
 from pathlib import Path
 
 from crdtcache.process.own_sockets import directory, own_directory
 from crdtcache.process.system import lock_for_file
 
-__all__ = ["Place"]
+__all__ = ["HostLock"]
 
 FORMAT = 2  # of the frames at the socket; processes of release 0.2.0 have 1, and share a copy of their own
 _LONGEST = 103  # bytes of the path of a Unix socket; Linux takes 107
 _NAME_BYTES = 1_024
 
 
-class Place:
+class HostLock:
     """The lock and the socket of the nodes on this host that have the same `name`."""
 
     def __init__(self, name: str) -> None:
@@ -32,12 +33,17 @@ class Place:
         self._file = -1
         self._holder = ""
         self.former = ""  # the name of the process that had the lock before, if that has ended without `release`
-        self.still = threading.Lock()  # held while files are opened, and while this process forks
+        self.fork_lock = threading.Lock()  # held while files are opened, and while this process forks
 
     @property
     def socket(self) -> Path:
         """Where the replica answers."""
         return directory() / f"{self._name}.full"
+
+    @property
+    def log(self) -> Path:
+        """Where a replica in a process of its own writes what no worker could log."""
+        return directory() / f"{self._name}.log"
 
     @property
     def _lock(self) -> Path:
@@ -54,7 +60,7 @@ class Place:
         if len(os.fsencode(self.socket)) > _LONGEST:
             raise OSError(f"the path of the socket, {self.socket}, is too long: set a TMPDIR with a shorter one")
         own_directory()
-        with self.still:
+        with self.fork_lock:
             file = os.open(self._lock, os.O_RDWR | os.O_CREAT, 0o600)
             try:
                 lock_for_file(file)
@@ -72,12 +78,47 @@ class Place:
                     os.close(file)
             return self._file == file
 
+    @contextlib.contextmanager
+    def handed_over(self) -> Iterator[int]:
+        """After `take`: the locked file, for a new process to inherit. Afterwards, only that process has the lock."""
+        with self.fork_lock:
+            try:
+                yield self._file
+            finally:
+                self._close()
+
+    def inherit(self, file: int, holder: str) -> None:
+        """Go on with a `file` that is locked already."""
+        os.set_inheritable(file, False)
+        self._file, self._holder = file, holder
+        with contextlib.suppress(OSError):
+            os.ftruncate(file, os.pwrite(file, holder.encode("utf-8", "replace"), 0))
+
+    def retain(self) -> int:
+        """A descriptor that keeps the lock after `release`. Raises OSError."""
+        return os.dup(self._file)
+
+    def is_free(self) -> bool:
+        """Whether no process has the lock."""
+        try:
+            with self.fork_lock, self._lock.open("rb") as file:
+                lock_for_file(file.fileno())
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+        return True
+
+    def bound_at(self) -> int | None:
+        """A number that changes when the socket is made anew; None while there is no socket."""
+        with contextlib.suppress(OSError):
+            return self.socket.stat().st_ctime_ns
+        return None
+
     def keep(self) -> bool:
         """In the replica: take the lock again if a cleaner of temporary files has removed it.
 
         Returns whether this process has the lock. It has not after `release`, or if another process was faster.
         """
-        with self.still:
+        with self.fork_lock:
             if self._file < 0:
                 return False
             with contextlib.suppress(OSError):
@@ -91,7 +132,7 @@ class Place:
 
     def release(self) -> None:
         """Let another process be the replica."""
-        with self.still:
+        with self.fork_lock:
             if self._file >= 0:
                 with contextlib.suppress(OSError):
                     os.ftruncate(self._file, 0)
@@ -99,7 +140,7 @@ class Place:
 
     def after_fork(self) -> None:
         """In the child: leave the lock to the parent. An open copy of the file would hold it, too."""
-        self.still = threading.Lock()
+        self.fork_lock = threading.Lock()
         self._close()
 
     def _close(self) -> None:

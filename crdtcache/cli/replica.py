@@ -1,0 +1,267 @@
+"""The replica of a host as a process of its own, for `one_copy_per_host="process"`. `roles.spawn` starts it.
+
+    SERVING --the last worker has gone, and peers are connected--> RESTING --a worker connects--> SERVING
+
+It lives while a worker does, or the supervisor of one, such as the master of gunicorn. It is a member of the cluster
+only while it has workers: when PID 1 of a container ends, the kernel kills it, which would look like a crash to peers.
+One worker is its deputy. That one logs for it, calls `peers=`, and runs its share of the handlers with `scope="one"`.
+
+Decision: no idle timer. With one, two test runs shared a cache. And a quiet site lost its cache after a reload, because
+Django attaches only at the first use.
+
+Workers of earlier releases start `main` after an upgrade in place. So its order and the calls here only gain fields.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import threading
+from collections import deque
+from contextlib import suppress
+from enum import Enum, auto
+from math import inf
+from typing import Any, Final, NamedTuple, NoReturn
+
+import trio
+
+from crdtcache import TLS, Node, Tuning
+from crdtcache.core.report import Peer
+from crdtcache.follow import messages
+from crdtcache.follow.messages import Identity
+from crdtcache.follow.served import Served
+from crdtcache.follow.waits import Done, Until, Wait
+from crdtcache.node import parts_of
+from crdtcache.process.identity import ProcessId, is_alive
+from crdtcache.process.own_sockets import listen_at
+from crdtcache.process.system import now
+from crdtcache.roles.spawn import LOCK_FILE
+
+__all__ = ["main"]
+
+_REVIEW_S: Final = 0.1
+_DRAIN_S: Final = 30.0  # after SIGTERM: systemd signals all processes at once, and workers finish their requests
+_REPLACE_S: Final = 2.0  # for so long no worker has had the settings of this replica
+_UNSEEN_S: Final = 60.0  # a worker in another PID namespace counts as alive for so long after its connection
+_SEEDS_S: Final = 4.5  # for the deputy's answer; a node waits 5 s for the function in `peers=`
+
+
+class Verdict(Enum):
+    """What the process does next."""
+
+    SERVE = auto()
+    REST = auto()  # leave the cluster, and keep the entries and the host lock
+    END = auto()  # leave the cluster, and keep the host lock until the process has ended
+    HAND_OVER = auto()  # the workers start a successor, which this replica fills
+
+
+class _User(NamedTuple):
+    """A process that keeps the replica alive."""
+
+    fingerprint: str  # of the release and the settings with which it would start a replica
+    process: ProcessId
+    until_s: float = 0.0  # it counts as alive until then, even if it cannot be seen
+
+
+class _Records(logging.Handler):
+    """Keeps log records for the deputy."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.waiting: deque[tuple[int, str]] = deque(maxlen=200)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.waiting.append((record.levelno, self.format(record).encode("utf-8", "replace").decode()))
+
+
+class ReplicaProcess:
+    """Runs the node that `order` describes, and decides when it ends. Its state is guarded by the lock of the node."""
+
+    def __init__(self, order: dict[str, Any], records: _Records) -> None:
+        given = order["arguments"]
+        given |= {"secret": [*map(bytes.fromhex, given["secret"])] or None, "tuning": Tuning(**given["tuning"])}
+        given |= {"tls": given["tls"] and TLS(*given["tls"])}
+        given |= {"peers": self._ask_for_seeds} if given["peers"] is True else {}
+        self._node: Node = Node(**given, name=f"{order['name']}-{os.getpid()}", one_copy_per_host=True)
+        self._roles, self._lock = parts_of(self._node).roles, parts_of(self._node).state.lock
+        self._order, self._records, self._fingerprint = order, records, order["worker"][1]
+        self._workers: dict[int, _User] = {}  # by the number of their identity
+        self._supervisors: dict[ProcessId, _User] = {}
+        self._joined: dict[Served, object] = {}  # the connections of workers, each with what it was sent last
+        self._left: set[Served] = set()
+        self._verdict, self._decided = Verdict.SERVE, trio.Event()
+        self._token = trio.lowlevel.current_trio_token()
+        self._wanted_s, self._drained_s, self._woken_s = now(), inf, -inf
+        self._seeds: tuple[list[str], str] = [], ""
+        self._seeds_came, self._seed_requests = threading.Event(), 0
+        self._add_worker(*order["worker"])
+
+    async def run(self) -> None:
+        """Serve and rest until no process needs this replica. Raises `ConfigError` if it cannot start."""
+        order, roles, lock_file = self._order, self._roles, LOCK_FILE
+        signal.signal(signal.SIGTERM, self._drain)
+        roles.serve_as_process({"join": self._join, "leave": self._leave, "seeds": self._take_seeds})
+        peers = [Peer(*each[: len(Peer._fields)]) for each in order["peers"]]
+        siblings = [Identity(*each[: len(Identity._fields)]) for each in order["siblings"]]
+        roles.succeed(lock_file, order["killed"], peers, siblings, was_ready=order["ready"])
+        while True:
+            async with self._node:
+                roles.open_to_host()  # last: before, it would call keys missing that are on the disk
+                _report("")
+                await self._serve()
+                if self._verdict is not Verdict.HAND_OVER:
+                    lock_file = roles.close_to_host()
+            if self._verdict is not Verdict.REST or not await self._rest():
+                return
+            roles.succeed(lock_file, "", [], [], was_ready=True)
+
+    def _drain(self, *_: object) -> None:
+        self._drained_s = min(self._drained_s, now() + _DRAIN_S)
+
+    async def _serve(self) -> None:
+        self._verdict, self._decided = Verdict.SERVE, trio.Event()
+        while self._verdict is Verdict.SERVE:
+            self._notify_workers()
+            with trio.move_on_after(_REVIEW_S):
+                await self._decided.wait()
+            with self._lock:
+                self._review()
+
+    async def _rest(self) -> bool:
+        """Wait outside the cluster while a supervisor lives. Returns whether a worker has come."""
+        path = self._roles.host_lock.socket
+        while self._drained_s == inf and any(map(is_alive, self._supervisors)):
+            with listen_at(path) as listener:
+                while path.exists() and self._drained_s == inf and any(map(is_alive, self._supervisors)):
+                    with trio.move_on_after(_REVIEW_S):
+                        await trio.lowlevel.wait_readable(listener)
+                        self._woken_s = now()  # that connection ends, and the worker comes again
+                        return True
+        path.unlink(missing_ok=True)
+        return False
+
+    # ---- who needs the replica ------------------------------------------------------------------------------------
+
+    def _add_worker(self, number: int, fingerprint: str, process: ProcessId, supervisor: ProcessId | None) -> None:
+        if supervisor is not None and number not in self._workers:  # after a reload, it stands for the new settings
+            self._supervisors[supervisor[0], supervisor[1]] = _User(fingerprint, (supervisor[0], supervisor[1]))
+        process = process[0], process[1]
+        self._workers[number] = _User(fingerprint, process, 0.0 if is_alive(process) else now() + _UNSEEN_S)
+
+    def _followers(self) -> list[Served]:
+        """The processes of this host that are connected and stay."""
+        served = self._roles.upstream.served.values()
+        return [each for each in served if each.beside and each.identity is not None and each not in self._left]
+
+    def _review(self) -> None:
+        """Set `_verdict`. A worker that holds the GIL has no connection, so it is its process that counts."""
+        at_s, followers = now(), self._followers()
+        self._left.intersection_update(self._roles.upstream.served.values())
+        self._joined = {each: self._joined[each] for each in followers if each in self._joined}
+        connected = {each.identity.number for each in followers if each.identity is not None}
+        for number, user in list(self._workers.items()):
+            if number in connected:
+                self._workers[number] = user._replace(until_s=user.until_s and at_s + _UNSEEN_S)
+            elif at_s > user.until_s and not is_alive(user.process):
+                del self._workers[number]
+        if len(self._supervisors) > 1 or not followers:
+            self._supervisors = {process: user for process, user in self._supervisors.items() if is_alive(process)}
+        users = [*self._workers.values(), *self._supervisors.values()]
+        if len(followers) > len(self._joined) or any(user.fingerprint == self._fingerprint for user in users):
+            self._wanted_s = at_s
+        if self._verdict is not Verdict.SERVE:
+            return
+        if followers or self._workers or at_s - self._woken_s < _REPLACE_S:
+            if at_s > self._drained_s or (followers and at_s - self._wanted_s > _REPLACE_S):
+                self._verdict = Verdict.HAND_OVER
+        elif self._drained_s < inf or not self._supervisors:
+            self._verdict = Verdict.END
+        elif self._has_peers():
+            self._verdict = Verdict.REST
+
+    def _has_peers(self) -> bool:
+        replica = self._roles.replica
+        assert replica is not None
+        reading = parts_of(self._node).state.clock.reading()
+        dialling = replica.handover.owes() and replica.handover.expects(reading)
+        return dialling or any(peer.connected for peer in replica.report.peers())
+
+    # ---- the calls of workers, under the lock ---------------------------------------------------------------------
+
+    def _join(self, served: Served, *worker: Any) -> Wait[object]:
+        self._add_worker(*worker[:4])
+        self._joined[served], self._woken_s = None, -inf
+        self._notify_workers()
+        return Done(True)
+
+    def _leave(self, served: Served) -> Wait[object]:
+        """The reply is "leaving" if the worker is to wait until this replica has left. Else it comes after a save."""
+        assert served.identity is not None
+        self._left.add(served)
+        self._workers.pop(served.identity.number, None)
+        self._review()
+        if self._verdict in (Verdict.REST, Verdict.END):
+            self._token.run_sync_soon(self._decided.set)
+            return Done("leaving")
+        self._notify_workers()
+        return Until(self._roles.disk.commit()) if self._roles.disk is not None else Done(True)
+
+    def _take_seeds(self, _served: Served, seeds: list[str], error: str, *_: object) -> Wait[object]:
+        self._seeds = list(seeds), error
+        self._seeds_came.set()
+        return Done(True)
+
+    def _ask_for_seeds(self) -> list[str]:
+        """Stands in for the function in `peers=`, which only a worker can call."""
+        self._seeds_came.clear()
+        self._seed_requests += 1
+        self._notify_workers()
+        if not self._seeds_came.wait(_SEEDS_S):
+            raise TimeoutError("no worker has called it for the replica of this host")
+        if self._seeds[1]:
+            raise RuntimeError(f"in a worker: {self._seeds[1]}")
+        return self._seeds[0]
+
+    def _notify_workers(self) -> None:
+        """Send the workers what only this process knows, if it has changed."""
+        with self._lock:
+            if not self._joined:
+                return
+            facts = {**self._roles.replica_status(), "conditions": self._node._conditions()}  # noqa: SLF001
+            workers = [each for each in self._followers() if each in self._joined]
+            deputy = next((each for each in workers if each.listens), next(iter(workers), None))  # the oldest
+            waiting, duties = self._records.waiting, {"deputy": True, "wants_seeds": self._seed_requests}
+            for served in workers:
+                own = facts | duties if served is deputy else facts
+                records = [waiting.popleft() for _ in range(len(waiting))] if served is deputy else []
+                if records or own != self._joined[served]:
+                    self._joined[served] = own
+                    self._roles.upstream.notify(served, (messages.HOST, own, records))
+
+
+def _report(error: str) -> None:
+    """Tell the starter how the start has ended. Only the first call reaches it."""
+    with suppress(OSError):  # it may have ended
+        os.write(0, f"{error}\n".encode("utf-8", "replace"))
+    with open(os.devnull) as nothing:  # noqa: PTH123
+        os.dup2(nothing.fileno(), 0)
+
+
+def main(order: dict[str, Any]) -> NoReturn:
+    """Run the replica that `order` describes. Warnings that no worker can log go to the file beside the host lock."""
+    records = _Records()
+    logging.basicConfig(level=logging.INFO, handlers=[records], format="%(message)s")
+
+    async def run() -> None:
+        await ReplicaProcess(order, records).run()
+
+    try:
+        trio.run(run)
+    except Exception as error:
+        _report(str(error) or repr(error))
+        logging.getLogger("crdtcache").exception("the replica of this host has failed")
+    for level, text in records.waiting:
+        if level >= logging.WARNING:
+            os.write(2, f"{text}\n".encode())
+    os._exit(0)

@@ -1,0 +1,70 @@
+"""The state of a node's network, as one record. `roles.lifecycle` writes it, and the layers below read it.
+
+    NEW --start--> STARTING --> RUNNING --close--> CLOSED --start--> STARTING ...
+                                 |   ^
+                                 v   |
+                     CHANGING_ROLE, RESTARTING
+
+The child of a fork is FORKED if its node starts again at the first use.
+"""
+# ruff: noqa: D102
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING, Protocol
+
+from crdtcache.process.wake import Wakeable
+
+if TYPE_CHECKING:  # these import trio
+    from crdtcache.network.client_port import ClientPorts
+    from crdtcache.network.conditions import Conditions
+    from crdtcache.network.link import Traffic
+
+__all__ = ["Phase", "Run", "Running"]
+
+
+class Phase(Enum):
+    """The states of the lifecycle."""
+
+    NEW = "new"
+    STARTING = "starting"
+    RUNNING = "running"
+    CHANGING_ROLE = "changing role"
+    RESTARTING = "restarting"
+    CLOSED = "closed"
+    FORKED = "forked"
+
+
+class Running(Wakeable, Protocol):
+    """The driver of a replica or of a follower. The members are documented in `network.driver.Driver`."""
+
+    conditions: Conditions
+    traffic: dict[str, Traffic]
+
+    @property
+    def clients(self) -> ClientPorts | None: ...
+    @property
+    def address(self) -> str: ...
+    @property
+    def running(self) -> bool: ...
+    @property
+    def refusal(self) -> str: ...
+    @property
+    def names_only_itself(self) -> bool: ...
+    def abandon(self) -> None: ...
+
+
+class Run:
+    """Any thread may read it without a lock. `driver` is that of the current role, from a start until the end."""
+
+    __slots__ = ("driver", "phase")
+
+    def __init__(self) -> None:
+        self.phase = Phase.NEW
+        self.driver: Running | None = None
+
+    @property
+    def running(self) -> bool:
+        """Whether the network is up, or is so again in a moment."""
+        return self.phase in (Phase.RUNNING, Phase.CHANGING_ROLE)

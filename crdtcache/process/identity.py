@@ -1,0 +1,88 @@
+"""Which processes are alive, and which one supervises this one."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypeAlias
+
+__all__ = ["ProcessId", "command_line", "is_alive", "is_stopped", "own_process", "supervisor"]
+
+ProcessId: TypeAlias = tuple[int, int]
+"""The pid and the start time, which tells a process from a later one with that pid. Without /proc the time is 0."""
+
+_FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC of Linux
+_PREFORK: Final = ("gunicorn.arbiter", "uwsgi", "billiard")  # modules of servers that fork their workers
+_STATE, _SESSION, _FLAGS, _START = 0, 3, 6, 19  # among the fields of /proc/PID/stat after the name
+
+
+def _has_proc() -> bool:
+    """Whether /proc shows the processes of this PID namespace."""
+    with suppress(OSError):
+        return Path("/proc/self").readlink().name == str(os.getpid())
+    return False
+
+
+def _stat(pid: int) -> list[str]:
+    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].decode().split()
+
+
+def _find(pid: int) -> ProcessId | None:
+    if _has_proc():
+        with suppress(OSError, IndexError):
+            fields = _stat(pid)
+            return (pid, int(fields[_START])) if fields[_STATE] != "Z" else None
+        return None
+    try:
+        os.kill(pid, 0)
+    except PermissionError:  # it belongs to another user, as a master that runs as root
+        pass
+    except OSError:
+        return None
+    return pid, 0
+
+
+def own_process() -> ProcessId:
+    """This process."""
+    return _find(os.getpid()) or (os.getpid(), 0)
+
+
+def is_alive(process: ProcessId) -> bool:
+    """Whether `process` runs. False for one in another PID namespace."""
+    return _find(process[0]) == process
+
+
+def is_stopped(pid: int) -> bool:
+    """Whether a signal has stopped the process. False if the system does not tell."""
+    with suppress(OSError, IndexError):
+        return _has_proc() and _stat(pid)[_STATE] == "T"
+    return False
+
+
+def command_line(pid: int) -> bytes | None:
+    """The arguments of a process; empty if it has ended. None if the system does not tell."""
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/cmdline").read_bytes() if _has_proc() else None
+    return b""
+
+
+def supervisor() -> ProcessId | None:
+    """The parent, if this process is one of its workers: a fork of it, or a child of `multiprocessing`."""
+    parent = os.getppid()
+    spawned = getattr(sys.modules.get("multiprocessing"), "parent_process", lambda: None)() is not None
+    with suppress(OSError):
+        if spawned or (_is_fork_of(parent) if _has_proc() else any(name in sys.modules for name in _PREFORK)):
+            return _find(parent) if parent else None
+    return None
+
+
+def _is_fork_of(parent: int) -> bool:
+    own = _stat(os.getpid())
+    if not int(own[_FLAGS]) & _FORKED_WITHOUT_EXEC:
+        return False
+    try:  # an orphan is a fork, too, and its parent is another program
+        return Path(f"/proc/{parent}/exe").readlink() == Path("/proc/self/exe").readlink()
+    except PermissionError:  # a master that runs as root
+        return _stat(parent)[_SESSION] == own[_SESSION]
