@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from crdtcache.core.clock import Reading
 from crdtcache.core.exchange import ahead
 from crdtcache.core.exchange.forwarding import Forwarding
 from crdtcache.core.exchange.topology import Role, Tell
@@ -38,8 +39,8 @@ def window_never_grows() -> list[Patch]:
     """X1: a window that has shrunk stays that small, and leaves the bottleneck idle."""
     returned = Window.returned
 
-    def broken(self: Window, mark: Mark, now_ns: int, late_ms: int) -> None:
-        returned(self, mark, now_ns, late_ms)
+    def broken(self: Window, mark: Mark, reading: Reading, late_ms: int) -> None:
+        returned(self, mark, reading, late_ms)
         self.size = min(self.size, 4_096)
 
     return [Patch(Window, "returned", broken)]

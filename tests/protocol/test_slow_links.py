@@ -1,0 +1,305 @@
+"""X1 to X6 with the default tuning: two regions, 160 ms apart, whose connections share one bottleneck."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtcache.core.entry import LIVE, STATE, VALUE
+from crdtcache.core.exchange.topology import Tell
+from sim.checks.base import Check
+from sim.engine import network
+from sim.engine.machines import Machine
+from sim.engine.plan import Plan
+from sim.engine.timeline import MS, Rank
+from sim.engine.world import PlannedWorld
+
+MBIT = 125_000
+EU, AP = 0, 1
+
+
+class Changes(Check):
+    """Collects the events of all nodes."""
+
+    def __init__(self, world):
+        super().__init__(world)
+        self.of = {node.index: [] for node in world.nodes}
+
+    def changed(self, node, change):
+        self.of[node.index].append(change)
+
+
+class Ocean:
+    """Nodes with even numbers are in one region, those with odd numbers in the other. All have node 0 as their seed."""
+
+    def __init__(self, count=2, *, mbit=2, starts=None, machine=None, **tuning):
+        machines = [
+            Machine(index=i, region=i % 2, region_name=f"r{i % 2}", seeds=(0,), start_ms=(starts or {}).get(i, 0))
+            for i in range(count)
+        ]
+        machines = [machine(each) for each in machines] if machine else machines
+        matrix = ((1.0, 160.0), (160.0, 1.0))
+        plan = Plan(scenario="", seed=1, machines=tuple(machines), tuning=tuning, matrix_ms=matrix, jitter_percent=1)
+        self.world = PlannedWorld(plan, [Changes])
+        self.changes = self.world.checks[0].of
+        self.world.schedule_faults()
+        for index, at_ms in (starts or {}).items():  # as a driver does
+            self.world.engine.at(at_ms * MS + 1, Rank.FAULT, lambda index=index: self[index].joining.begin())
+        self.throttle(mbit)
+        self.run(3_000)
+        self.before = self.world.network.crossed.get((EU, AP), 0)
+
+    def __getitem__(self, index):
+        return self.world.nodes[index].replica
+
+    def throttle(self, mbit):
+        self.world.network.throttle(EU, AP, round(mbit * MBIT))
+
+    def run(self, ms):
+        self.world.engine.run(self.world.now + ms * MS)
+
+    def until(self, condition, most_ms=60_000):
+        """The ms until `condition` holds."""
+        for waited in range(0, most_ms, 20):
+            if condition():
+                return waited
+            self.run(20)
+        raise AssertionError(f"not within {most_ms} ms")
+
+    def do(self, index, kind, key, value="", ttl_ms=0):
+        self.world.nodes[index].operate(kind, key, value, ttl_ms)
+
+    def burst(self, index, count, size, prefix="k"):
+        for number in range(count):
+            self.do(index, "put", f"{prefix}{number}", str(number).ljust(size))
+
+    def get(self, index, key):
+        entry = self[index].table.shown(key)
+        return entry[VALUE] if entry is not None else None
+
+    def has(self, count, *indices):
+        return lambda: all(self[index].table.budget.live == count for index in indices)
+
+    def crossed(self):
+        return self.world.network.crossed[EU, AP] - self.before
+
+    def peer(self, index, other):
+        peers = self[index].report.peers(self.world.nodes[index].reading().mono_ns)
+        return next(peer for peer in peers if peer.name == f"n{other}")
+
+
+@pytest.mark.parametrize(("count", "size"), [(650, 3_000), (40, 50_000), (2, 1_000_000)])
+def test_a_backlog_crosses_once_at_the_rate_of_the_link(count, size):
+    ocean = Ocean(4)
+    ocean.burst(0, count, size)
+    assert ocean.until(ocean.has(count, 1, 3)) < 9_000  # 8 s for the bytes
+    assert ocean.crossed() < 1.07 * count * size
+
+
+def test_two_writers_of_the_same_keys_send_each_latest_value_once():
+    ocean = Ocean(4)
+    for number in range(2_000):
+        ocean.do(2 * (number % 3 % 2), "put", f"k{number % 200}", str(number).ljust(3_000))
+        ocean.run(number % 2)
+    ocean.until(
+        lambda: all(ocean.get(1, f"k{n}") == ocean.get(3, f"k{n}") == ocean.get(0, f"k{n}") for n in range(200))
+    )
+    assert ocean.crossed() < 2 * 200 * 3_000  # with the second in which they were written
+
+
+@pytest.mark.parametrize(
+    ("count", "size", "buffer"),
+    [(650, 3_000, 4_000_000), (650, 3_000, 48_000), (9_000, 100, 131_072), (20, 100_000, 131_072)],
+)
+def test_a_delete_overtakes_a_backlog(count, size, buffer, monkeypatch):
+    monkeypatch.setattr(network, "BUFFER_BYTES", buffer)  # the window is full first, or the socket
+    ocean = Ocean(4)
+    ocean.do(0, "put", "session", "ada")
+    ocean.run(500)
+    ocean.burst(0, count, size)
+    ocean.do(0, "delete", "session")
+    assert ocean.until(lambda: ocean.get(1, "session") is ocean.get(3, "session") is None) < 1_300
+    assert ocean[1].table.budget.live < count / 2
+
+
+@pytest.mark.parametrize("size", [3_000, 100_000])
+def test_a_replaced_value_is_a_miss_and_then_one_event_with_the_new_value(size):
+    ocean, new = Ocean(4), "new".ljust(size)
+    ocean.do(0, "put", "price", "old")
+    ocean.run(500)
+    ocean.burst(0, 650, 3_000)
+    ocean.do(0, "put", "price", new)
+    assert ocean.until(lambda: ocean.get(1, "price") is ocean.get(3, "price") is None) < 1_300
+    ocean.until(ocean.has(651, 1, 3))
+    ocean.run(2_000)
+    for index in (1, 3):
+        sets = [change for change in ocean.changes[index] if change.kind == "set"]
+        assert len(sets) == 652
+        assert all(change.entry[STATE] == LIVE for change in sets)
+        _, outdated, last = (change for change in ocean.changes[index] if change.key == "price")
+        assert (outdated.kind, last.entry[VALUE]) == ("outdated", new)
+        assert size > 32_768 or last.previous[VALUE] == "old"
+
+
+def test_a_write_whose_value_is_lost_is_still_announced():
+    ocean = Ocean()
+    ocean.burst(0, 650, 3_000)
+    ocean.run(2_000)
+    ocean.world.nodes[0].stop()
+    ocean.run(10_000)
+    assert sorted(change.key for change in ocean.changes[1] if change.kind == "set") == sorted(ocean[1].table.entries)
+    assert len(ocean[1].table.entries) == 650 > ocean[1].table.budget.live
+    assert not ocean[1].map.large.early
+
+
+@pytest.mark.parametrize(("count", "size"), [(650, 3_000), (4, 500_000)])
+def test_a_receipt_waits_for_the_values(count, size):
+    ocean = Ocean()
+    ocean.burst(0, count, size)
+    version = ocean[0].table.entries[f"k{count - 1}"][:2]
+    ocean[0].receipts.ask(ocean.world.nodes[0].reading())
+    ocean.until(lambda: ocean[0].receipts.acknowledged(version))
+    assert ocean[1].table.budget.live == count
+
+
+def test_a_fetch_does_not_wait_for_the_backlog():
+    ocean = Ocean()
+    ocean.burst(0, 650, 3_000)
+    ocean.run(1_500)
+    ocean.do(1, "fetch", "k649")
+    assert ocean.until(lambda: ocean.get(1, "k649")) < 1_000
+
+
+@pytest.mark.parametrize(("size", "mbit"), [(40_000, 100), (40_000, 2), (400_000, 12)])
+def test_a_hot_value_arrives_on_every_node(size, mbit, monkeypatch):
+    monkeypatch.setattr(network, "BUFFER_BYTES", 4_000_000)  # as a kernel grows it on a long connection
+    ocean, behind = Ocean(4, mbit=mbit), []
+    for number in range(50):
+        ocean.do(0, "put", "board", str(number).ljust(size))
+        ocean.run(100)
+        behind += [number - int(ocean.get(index, "board") or -99) for index in (1, 3) if number >= 30]
+    assert max(behind) <= 12
+    ocean.until(lambda: int(ocean.get(1, "board") or 0) == int(ocean.get(3, "board") or 0) == 49, 2_000)
+    for index in (1, 3):
+        seen = [int(change.entry[VALUE]) for change in ocean.changes[index] if change.kind == "set"]
+        assert seen == sorted(set(seen))
+        ocean[index].check()
+
+
+def test_a_value_that_is_deleted_while_it_crosses_is_never_shown():
+    ocean = Ocean(mbit=20)
+    ocean.do(0, "put", "page", "secret".ljust(500_000))
+    ocean.run(50)
+    ocean.do(0, "delete", "page")
+    ocean.run(50)
+    ocean.do(0, "put", "page", "public".ljust(500_000))
+    ocean.until(lambda: ocean.get(1, "page"))
+    assert [change.entry[VALUE][:6] for change in ocean.changes[1] if change.kind == "set"] == ["public"]
+
+
+def test_a_former_value_is_shown_for_a_second():
+    ocean = Ocean()
+    ocean.do(0, "put", "page", "old")
+    ocean.run(500)
+    ocean.do(0, "put", "page", "new".ljust(2_000_000))
+    assert 1_000 < ocean.until(lambda: ocean.get(1, "page") is None) < 1_200
+
+
+@pytest.mark.parametrize("size", [30_000, 34_000, 60_000])
+def test_a_page_takes_one_crossing(size):
+    ocean = Ocean(4, mbit=100)
+    ocean.do(0, "put", "page", "x" * size)
+    assert ocean.until(ocean.has(1, 1, 3)) <= 100
+
+
+def test_a_push_goes_on_after_a_lost_connection_and_ends_where_the_value_is_too_large():
+    ocean = Ocean()
+    ocean.do(0, "put", "page", "x" * 1_000_000)
+    ocean.run(2_000)
+    ocean.world.network.reset(0, 1)
+    ocean.until(ocean.has(1, 1))
+    assert ocean.crossed() < 1_200_000
+    ocean[1].map.large.largest = 500_000
+    ocean.do(0, "put", "other", "x" * 1_000_000)
+    ocean.run(5_000)
+    assert ocean.crossed() < 1_400_000
+    assert ocean[0].map.large.unshared(ocean[0].origin) == ["other"]
+
+
+@pytest.mark.parametrize("toucher", [0, 2])
+def test_a_touch_crosses_without_its_value(toucher):
+    ocean = Ocean(4, mbit=100)
+    ocean.burst(0, 50, 3_000)
+    ocean.run(1_000)
+    before = ocean.crossed()
+    for number in range(100):
+        ocean.do(toucher, "touch", f"k{number % 50}", ttl_ms=60_000 + number)
+        ocean.run(10)
+    ocean.run(200)
+    assert ocean.crossed() - before < 100 * 250
+    assert dict(ocean[3].table.entries) == dict(ocean[0].table.entries)
+
+
+@pytest.mark.parametrize("log_records", [131_072, 100])
+@pytest.mark.parametrize("apart_ms", [0, 30, 400])
+def test_a_new_region_takes_one_copy(log_records, apart_ms):
+    starts = {index: 3_500 + apart_ms * (7 - index) // 2 for index in (1, 3, 5, 7)}
+    ocean = Ocean(8, mbit=20, starts=starts, log_records=log_records)
+    ocean.burst(0, 500, 3_000)
+    ocean.run(2_000)
+    ocean.until(ocean.has(500, 1, 3, 5, 7))
+    ocean.run(4_000)
+    assert ocean.crossed() < 1.2 * 500 * 3_000
+
+
+@pytest.mark.parametrize("log_records", [131_072, 100])
+def test_a_joiner_is_filled_by_its_own_region_whatever_its_seed(log_records):
+    ocean = Ocean(4, mbit=100, starts={3: 6_000}, log_records=log_records)
+    ocean.burst(0, 500, 3_000)
+    ocean.run(2_900)
+    before = ocean.crossed()
+    ocean.run(5_000)
+    assert ocean.has(500, 3)()
+    assert ocean.crossed() - before < 20_000
+
+
+@pytest.mark.parametrize(("count", "size"), [(650, 3_000), (2, 1_000_000)])
+def test_both_sides_see_the_lag_of_values(count, size):
+    ocean = Ocean(mbit=1)
+    ocean.burst(0, count, size)
+    ocean.run(12_000)
+    assert 10_500 < ocean.peer(1, 0).lag_ms < 13_000
+    assert 11_500 < ocean.peer(0, 1).send_lag_ms < 12_500
+    ocean.run(7_000)
+    assert ocean.peer(1, 0).lag_ms == ocean.peer(0, 1).send_lag_ms == 0
+
+
+def test_a_gateway_stays_one_until_its_backlog_ends():
+    ocean, writers = Ocean(6, starts={3: 4_000, 5: 4_000}), (0, 2, 4)
+
+    def gateways():
+        links = [link for index in writers for link in ocean[index]._state.links.values()]
+        return {link.hello.name for link in links if link.feed.carries is Tell.GATEWAY}
+
+    for writer in writers:
+        ocean.burst(writer, 250, 3_000, f"{writer}:")
+    ocean.run(5_000)
+    assert gateways() == {"n1"}
+    ocean.until(ocean.has(750, 1, 3, 5), 6_000)
+    assert ocean.crossed() < 1.15 * 750 * 3_000
+    assert "n5" in gateways()
+
+
+def test_a_route_that_becomes_longer_is_filled_again():
+    ocean = Ocean()
+    ocean.world.network.slow_down(0, 1, delay_ms=300)
+    ocean.burst(0, 1_500, 3_000)
+    assert ocean.until(ocean.has(1_500, 1)) < 1.25 * 18_000 + 15_000  # the route is measured every 10 s
+
+
+def test_an_overload_of_the_way_back_does_not_slow_this_way():
+    ocean = Ocean(mbit=8)
+    ocean.world.network._bottlenecks[AP, EU] = MBIT, 0
+    ocean.burst(1, 500, 3_000, "back")
+    ocean.run(1_000)
+    ocean.burst(0, 1_500, 3_000)
+    assert ocean.until(lambda: ocean.get(1, "k1499")) < 4_500 + 2_500
