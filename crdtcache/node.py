@@ -1515,7 +1515,8 @@ class Node(MutableMapping[K, V]):
         }
         for name in "hits", "misses", "writes":
             own[name] += getattr(self._parts.port_counts, name)
-        own |= {"unstored": self._loads.unstored, "handlers_failed": self._state.subscriptions.failed}
+        own |= {"unstored": self._loads.unstored, "unstored_in_transaction": self._loads.unstored_in_transaction}
+        own |= {"handlers_failed": self._state.subscriptions.failed}
         return {**own, **counts}
 
     def hot_keys(self, limit: int = 10) -> list[tuple[K, float]]:

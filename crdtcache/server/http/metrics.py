@@ -30,6 +30,7 @@ _COUNTERS: Final = {
     "overwritten": "Writes that lost to a concurrent one",
     "unreadable": "Reads of values that cannot be decoded here",
     "unstored": "Results of functions that could not be stored",
+    "unstored_in_transaction": "Results that were not stored because of the transaction of their caller",
     "handlers_failed": "Event handlers that raised",
     "begun_anew": "New origins after a clock was set back",
     "compared_unequal": "Comparisons started because digests differed",
