@@ -93,6 +93,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
         functools.update_wrapper(self, function)
         self.__dict__["__call__"] = call  # Celery reads the parameters of a task here, which a partial lacks
         self.key_of, self.tags_of, self.rule = key_of, tags_of, loader.rule
+        loader.key_of = key_of
         self._cache, self._loader, self._call, self._native = loader.cache, loader, call, None
 
     @property

@@ -19,13 +19,24 @@ __all__ = ["has_broken", "watch_sqlalchemy"]
 
 def has_broken(error: Exception, run: Run, before: tuple[Transaction, ...]) -> bool:
     """Whether `run`, which has raised `error`, leaves a transaction broken. `before`: those open when it began."""
-    return any(each.is_broken(error) for each in (*before, *current())) or any(map(_is_unresolved, run.failed_in))
+    return (
+        any(each.is_broken(error) for each in (*before, *current()))
+        or any(map(_is_unresolved, run.failed_in))
+        or any(transaction is not None and each.get_transaction() is not transaction for each, transaction in run.given)
+    )
 
 
-def watch_sqlalchemy() -> None:
-    """Note the failed statements of SQLAlchemy from now on, also of a `Connection` and without `follow_sessions`."""
+def watch_sqlalchemy(run: Run, arguments: tuple[Any, ...]) -> None:
+    """Note the failures and rollbacks of SQLAlchemy in `run`, also of a `Connection` and without `follow_sessions`."""
     if hasattr(sys.modules.get("sqlalchemy"), "Engine"):
         _listen()
+        run.given = tuple((each, each.get_transaction()) for each in arguments if _has_transaction(each))
+
+
+def _has_transaction(argument: object) -> bool:
+    return any(
+        base.__module__.startswith("sqlalchemy.") and "get_transaction" in vars(base) for base in type(argument).__mro__
+    )
 
 
 @functools.cache

@@ -7,8 +7,8 @@ In the last `stale_ms` of its time a loaded value is stale. The first caller tha
 The other callers are given the stale value, and so is the first if the function fails (`outages`), unless the failure
 has broken its transaction (`failures`).
 
-Decision: a renewal is the caller's own run, unless the function has asked for `background`. There a user's code runs
-without the caller's transaction and cancellation.
+Decision: a renewal is the caller's own run, unless the function has `refresh_ahead` or `soft_timeout`. In the
+`background` a user's code runs without the caller's transaction and cancellation.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from crdtcache.loading import other_nodes
 from crdtcache.loading.background import is_connection
 from crdtcache.loading.django_transactions import follow_django
 from crdtcache.loading.failures import has_broken, watch_sqlalchemy
+from crdtcache.loading.keys import Call as Arguments
+from crdtcache.loading.keys import KeyOf
 from crdtcache.loading.other_nodes import SLOW_S, Pace
 from crdtcache.loading.outages import is_outage
 from crdtcache.loading.results import Load, Rule, forgiven, invalidate, store
@@ -35,6 +37,7 @@ from crdtcache.loading.steps import Run, Steps, await_, block, inherit, inside, 
 from crdtcache.loading.transactions import Transaction, current, has_changed, is_changing, still_open, unseen
 from crdtcache.process.loops import event_loop
 from crdtcache.process.wait import now
+from crdtcache.values.tagged import Marks
 
 __all__ = ["Call", "Loader"]
 
@@ -42,7 +45,7 @@ __all__ = ["Call", "Loader"]
 class Loader:
     """Gives the values of one function, or of one place that loads. Its calls raise what the function raises."""
 
-    __slots__ = ("cache", "flights", "hits", "misses", "pace", "renews", "rule")
+    __slots__ = ("cache", "flights", "hits", "key_of", "misses", "needs_caller", "pace", "renews", "rule")
 
     def __init__(self, cache: Loads, flights: Flights, rule: Rule, pace: Pace | None = None) -> None:
         self.cache = cache
@@ -52,6 +55,10 @@ class Loader:
         #: Whether a value that is found may be due for a renewal.
         self.renews = bool(rule.stale_ms or rule.refresh_ahead)
         self.hits = self.misses = 0
+        #: Makes the keys of a cached function.
+        self.key_of: KeyOf | None = None
+        #: Whether a renewal in the background has found that these keys depend on the caller's thread.
+        self.needs_caller = False
         follow_django()
 
     def get(self, key: Hashable, produce: Callable[[], Any], tags: Sequence[str] = ()) -> Any:
@@ -78,7 +85,13 @@ class Loader:
     def load(self, key: Hashable, produce: Callable[[], Any], found: object, tags: Sequence[str] = ()) -> Any:
         """As `get`, after a lookup that has `found` this value, or MISSING."""
         call = Call(self, [Load(key, tags)], produce, plain=True)
-        block(call.steps([found]))
+        if found is MISSING and (run := call.begin_short()) is not None:
+            try:
+                run.block()
+            finally:
+                call.end_short(run)
+        else:
+            block(call.steps([found]))
         return call.result()
 
     async def aload(
@@ -86,7 +99,13 @@ class Loader:
     ) -> Any:
         """As `load`, in trio or asyncio."""
         call = Call(self, [Load(key, tags)], produce, plain=False)
-        await await_(call.steps([found]))
+        if found is MISSING and (run := call.begin_short()) is not None:
+            try:
+                await run.await_()
+            finally:
+                call.end_short(run)
+        else:
+            await await_(call.steps([found]))
         return call.result()
 
     def present_keys(self, below: str) -> list[Any]:
@@ -107,7 +126,7 @@ class Loader:
 class Call:
     """One caller's way to the values of `loads`. `produce` runs the function. `plain`: that is no coroutine function.
 
-    A call has one load, unless a subclass says in `bind`, `split` and `result` how the function gives several values.
+    A call has one load, unless a subclass says in `bind`, `split`, `calls` and `result` how a run gives several values.
     """
 
     #: The share of the function's time for which a load waits for the earlier announcements of other nodes.
@@ -129,6 +148,10 @@ class Call:
     def split(self, result: Any, loads: list[Load]) -> Sequence[Any]:  # noqa: ARG002
         """The value for each of `loads` in the result of that run."""
         return (result,)
+
+    def calls(self, produce: functools.partial[Any]) -> list[Arguments]:
+        """The arguments from which each key is made."""
+        return [(produce.args, produce.keywords)]
 
     def result(self) -> Any:
         """The caller's result, after all steps."""
@@ -160,9 +183,7 @@ class Call:
                 loads = [load for load in loads if load.value is MISSING]
             while loads and self._error is None:
                 own, joined = self._board(loads)
-                if own and self._is_uncontended(own):
-                    yield from self._run(own)
-                elif own:
+                if own:
                     yield from self._lead(own)
                 for load in joined:
                     yield from self._join(load)
@@ -174,6 +195,43 @@ class Call:
                     loader.pace.outages.tried(load.key)
                 if load.marks:
                     inherit(self._cache, load.marks)
+
+    def begin_short(self) -> Run | None:
+        """In the place of `steps`, if they would only run the function: that run, which `end_short` must follow.
+
+        That is so for a quick function without tags, outside of transactions, if nobody has the key or is loading it.
+        """
+        loader, cache, load = self._loader, self._cache, self.loads[0]
+        rule = loader.rule
+        if load.tags or loader.pace.took_s >= SLOW_S or rule.home is not None or not rule.single_flight:
+            return None
+        if cache.interrupts() or Flights.interrupts() or current(self._arguments()):
+            return None
+        if (flight := loader.flights.lead(load.key, load, None, plain=self._plain)) is None:
+            return None
+        if not cache.is_unknown(load.key):
+            loader.flights.end(load.key, flight)
+            return None
+        loader.misses += 1
+        load.flight, load.leads = flight, True
+        load.as_of = cache.began(load.key)
+        flight.as_of, flight.marks = load.as_of, ()
+        return Run(cache, rule.name, self.produce, [flight])
+
+    def end_short(self, run: Run) -> None:
+        """Take the outcome of `run`, unless it was cancelled."""
+        loader, load = self._loader, self.loads[0]
+        try:
+            loader.pace.note(now() - run.began_s)
+            if not run.has_returned or run.learned or unseen.blocks or current():
+                self._finish(self.loads, run, ())
+                inherit(self._cache, load.marks)
+            else:
+                load.value, run.result = run.result, None
+                loader.pace.outages.succeeded(load.key)
+                store(self._cache, loader.rule, load, run.began[0])
+        finally:
+            self._release(load)
 
     def _arguments(self) -> tuple[object, ...]:
         """The arguments of a call of a cached function."""
@@ -261,9 +319,8 @@ class Call:
         if flight is None or self._cache.latest(load.key) > flight.as_of:
             return False
         load.joined_s = load.joined_s or now()
-        return flight.marks is None or flight.marks == self._cache.marks_now(
-            self._cache.forms.guards(load.key, load.tags)
-        )
+        tags = self._cache.forms.guards(load.key, load.tags)
+        return flight.marks is None or flight.marks == self._cache.marks_now(tags)
 
     def _join(self, load: Load) -> Steps:
         """Wait for another caller. If `load` has no value afterwards, it takes another turn."""
@@ -302,10 +359,6 @@ class Call:
 
     # ---- other nodes -------------------------------------------------------------------------------------------------
 
-    def _is_uncontended(self, loads: list[Load]) -> bool:
-        """Whether asking gains nothing: no node has written the key, and its load is not worth announcing."""
-        return self._loader.pace.took_s < SLOW_S and len(loads) == 1 and self._cache.is_unknown(loads[0].key)
-
     def _lead(self, loads: list[Load]) -> Steps:
         """Run the function for `loads`, but for those whose value comes from elsewhere."""
         cache, name, took_s = self._cache, self._loader.rule.name, self._loader.pace.took_s
@@ -315,9 +368,11 @@ class Call:
         if may_wait and (yield from other_nodes.fetch(cache, name, shared, took_s)):
             loads = self._still_needed(loads)
         theirs: set[Load] = set()
-        if loads and (took_s >= SLOW_S or self._is_detached):
-            joins = may_wait and not any(run.flights for run in running())
-            pause_s = (inf if self._is_detached else took_s * self.pause_share) if may_wait else 0.0
+        # A renewal is announced even if the function is usually quick: nobody waits for it, and today it may hang.
+        is_slow = took_s >= SLOW_S or self._is_detached
+        if is_slow or any(load.is_stale for load in loads):
+            joins = is_slow and may_wait and not any(run.flights for run in running())
+            pause_s = (inf if self._is_detached else took_s * self.pause_share) if may_wait and is_slow else 0.0
             announced = [load for load in loads if load.leads and (joins or load.is_stale)]
             yield from other_nodes.announce(cache, name, announced, pause_s)
             # In this order: a node stores its result before it withdraws its announcement.
@@ -357,11 +412,11 @@ class Call:
     def _run(self, loads: list[Load]) -> Steps:
         """Run the function once for `loads`, and store what it returns."""
         loader, cache, transactions = self._loader, self._cache, still_open()
-        run = Run(cache, loader.rule.name, self.bind(loads), [])
-        for load in loads:
-            self._begin(load, run, transactions)
-        run.began = cache.moment()
-        began_s = now()
+        expected = [mark for load in loads for mark in self._begin(load, transactions)]
+        run = Run(cache, loader.rule.name, self.bind(loads), [load.flight for load in loads if load.leads])
+        run.expected = tuple(expected)
+        if any(load.old is not MISSING for load in loads):
+            watch_sqlalchemy(run, self._arguments())
         try:
             yield run
         except GeneratorExit:  # cancelled, as by the caller's deadline: the next caller would wait as long
@@ -370,34 +425,32 @@ class Call:
                     loader.pace.outages.failed(load.key, cache.latest(load.key), cache.now_ms())
             raise
         finally:
-            loader.pace.note(now() - began_s)
+            loader.pace.note(now() - run.began_s)
+        self._finish(loads, run, transactions)
+
+    def _finish(self, loads: list[Load], run: Run, transactions: tuple[Transaction, ...]) -> None:
+        """Take the outcome of `run`. `transactions`: those that were open when it began."""
         if run.learned:
             for load in loads:
                 load.marks = tuple(dict.fromkeys((*load.marks, *run.learned)))
                 if load.flight is not None:
                     load.flight.learned = tuple(run.learned)
-        if run.error is None:
+        if run.has_returned:
             self._succeed(loads, run)
-        else:
+        elif run.error is not None:
             self._fail(loads, run, run.error, transactions)
         run.result = run.error = None
 
-    def _begin(self, load: Load, run: Run, transactions: tuple[Transaction, ...]) -> None:
-        """Note the state of the key and its tags, against which the result will be checked."""
+    def _begin(self, load: Load, transactions: tuple[Transaction, ...]) -> Marks:
+        """Note the state of the key and its tags. Returns that of the further tags of the former result."""
         cache = self._cache
         tags = cache.forms.guards(load.key, load.tags)
         if transactions and not load.is_private:
             load.is_private = self._is_private([load.key, *tags], transactions)
         load.as_of, load.marks = cache.began(load.key), cache.marks_now(tags) if tags else ()
-        if load.old_marks:
-            run.expected += cache.marks_now(
-                [mark[0] for mark in load.old_marks if mark != VOID and mark[0] not in tags]
-            )
-        if load.old is not MISSING:
-            watch_sqlalchemy()
         if load.leads and load.flight is not None:
             load.flight.as_of, load.flight.marks = load.as_of, load.marks
-            run.flights.append(load.flight)
+        return cache.marks_now([mark[0] for mark in load.old_marks if mark != VOID and mark[0] not in tags])
 
     def _succeed(self, loads: list[Load], run: Run) -> None:
         loader, cache, transactions = self._loader, self._cache, current()
@@ -447,9 +500,9 @@ class Call:
     def _detach(self, loads: list[Load], most_s: float) -> Steps:
         """Renew `loads` in the background, and wait `most_s` for that. Those without a value are left to the caller."""
         cache, name = self._cache, self._loader.rule.name
-        if any(map(is_connection, self._arguments())):
-            text = f"{name} gets its caller's connection or session, so it is not renewed in the background"
-            cache.note_once(f"background {name}", text)
+        if self._loader.needs_caller or any(map(is_connection, self._arguments())):
+            why = "its key= depends on the thread" if self._loader.needs_caller else "it gets a connection or session"
+            cache.note_once(f"background {name}", f"{name} is not renewed in the background: {why}")
         elif self._may_wait() and self._loader.flights.background.is_open:
             yield from self._renew_apart(loads, most_s)
             return
@@ -466,15 +519,33 @@ class Call:
         ]
         twin = copy.copy(self)
         twin.loads, twin._is_detached = [Load(load.key, load.tags) for load in idle], True  # noqa: SLF001 - of this class
-        steps, keys = twin.steps([MISSING] * len(idle)), [load.key for load in idle]
+        steps, keys = twin._apart(), [load.key for load in idle]  # noqa: SLF001
         started = idle and flights.background.start(keys, steps, ended.end, plain=self._plain)
-        if started and most_s and not all(load.is_early for load in idle):
+        waits = started and most_s and not all(load.is_early for load in idle)
+        if waits:
             ended.releases_at = inf
             yield Joining(ended, most_s)
         for load in loads:
             load.serve_old()
-        if ended.ended:
+        if waits and ended.ended:
             self._error = twin._error  # noqa: SLF001 - of this class
             for load, renewed in zip(idle, twin.loads, strict=True):
                 if renewed.value is not MISSING:
                     load.value, load.marks = renewed.value, renewed.marks
+
+    def _apart(self) -> Steps:
+        """The steps in the background. If a key is another one there, the value depends on the caller's thread too."""
+        if self._has_same_keys():
+            yield from self.steps([MISSING] * len(self.loads))
+        else:
+            self._loader.needs_caller = True
+
+    def _has_same_keys(self) -> bool:
+        key_of, produce = self._loader.key_of, self.produce
+        if key_of is None or key_of.repeats or not isinstance(produce, functools.partial):
+            return True
+        try:
+            keys = {self._loader.rule.stored_key(key_of(*call)) for call in self.calls(produce)}
+        except Exception:  # noqa: BLE001 - a variable of the caller's thread is missing
+            return False
+        return keys >= {load.key for load in self.loads}

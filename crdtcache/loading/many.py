@@ -124,6 +124,9 @@ class _Batch(Call):
                 by_key.setdefault(self._function.rule.stored_key(key), result[each])
         return [by_key.get(load.key) for load in loads]
 
+    def calls(self, produce: functools.partial[Any]) -> list[Any]:
+        return [self._function.ids.replaced(produce.args, produce.keywords, each) for each in self._ids.values()]
+
     def result(self) -> dict[Any, Any]:
         self.raise_error()
         values = {load.key: load.value for load in self.loads}

@@ -13,10 +13,10 @@ from collections.abc import Callable, Generator
 from contextvars import ContextVar, Token
 from typing import Any, Final, Protocol, TypeAlias
 
-from crdtcache.cache.loads import Loads, Moment
+from crdtcache.cache.loads import Loads
 from crdtcache.cache.tags import VOID
 from crdtcache.process.spans import span
-from crdtcache.process.wait import await_until, wait_until
+from crdtcache.process.wait import await_until, now, wait_until
 from crdtcache.values.tagged import Marks
 
 __all__ = ["Run", "Step", "Steps", "Until", "add_tags", "await_", "block", "inherit", "inside", "running"]
@@ -81,18 +81,23 @@ class Run:
     result: Any = None
     error: Exception | None = None
     ended = False
-    #: The state of the node when the run began.
-    began: Moment
+    has_returned = False
     #: The marks that the run has inherited from cached calls or got from `add_tags`, as an ordered set.
     learned: dict[Any, None] | None = None
     #: The marks, taken before the run, of the tags that the former result had. The run will probably add them again.
     expected: Marks = ()
     #: The transactions of SQLAlchemy in which a statement of this run has failed (`failures`).
     failed_in: tuple[Any, ...] = ()
+    #: The sessions and connections of SQLAlchemy among the arguments, each with its transaction at the beginning.
+    given: tuple[tuple[Any, object], ...] = ()
 
     def __init__(self, cache: Loads, name: str, produce: Callable[[], Any], flights: list[Any]) -> None:
         self.cache = cache
+        #: The flights that wait for this run.
         self.flights = flights
+        #: The state of the node when the run began.
+        self.began = cache.moment()
+        self.began_s = now()
         self._name = name
         self._produce = produce
 
@@ -102,6 +107,7 @@ class Run:
         try:
             with span("load", self._name):
                 self.result = self._produce()
+            self.has_returned = True
         except Exception as error:  # noqa: BLE001 - the load decides who gets it
             self.error = error
         finally:
@@ -113,6 +119,7 @@ class Run:
         try:
             with span("load", self._name):
                 self.result = await self._produce()
+            self.has_returned = True
         except Exception as error:  # noqa: BLE001 - the load decides who gets it
             self.error = error
         finally:

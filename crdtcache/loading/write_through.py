@@ -223,7 +223,7 @@ class _Gone(NamedTuple):
 def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags: Tags, *, keep_stale: bool) -> Any:
     """The decorated `function`, for `Node.invalidates`."""
     check_function(function, "invalidates")
-    aims, tags_of = [_aim(function, target) for target in targets], tag_maker(function, tags)
+    aims, tags_of = list(map(functools.partial(_aim, function), targets)), tag_maker(function, tags)
     if not targets and tags_of is None:
         raise ConfigError("invalidates() deletes nothing: name cached functions or keys such as 'user:{user_id}'")
     follow_django()
