@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,7 @@ from django.db import DatabaseError, connection, transaction
 from django.test import TestCase
 
 from crdtcache import MISSING, Node
+from crdtcache.testing import FakeClock
 
 
 def run(sql):
@@ -112,6 +114,74 @@ class InProduction(Shop, unittest.TestCase):
             async_to_sync(save)()
             assert self.price.peek() is MISSING
         assert self.price.peek() == 8
+
+
+def in_a_savepoint():
+    with transaction.atomic():
+        run("select 1 / 0")
+
+
+def through_the_driver():
+    connection.connection.execute("select 1 / 0")
+
+
+def in_a_block_without_a_savepoint():
+    with transaction.atomic(savepoint=False):
+        raise TimeoutError
+
+
+def wrapped():
+    with suppress(DatabaseError):
+        run("select 1 / 0")
+    raise LookupError
+
+
+class WithAStaleResult(Shop, unittest.TestCase):
+    def stale(self, renewal, **options):
+        clock, runs = FakeClock(), [renewal, lambda: "old"]
+        load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60, **options)(lambda: runs.pop()())  # noqa: PLW0108
+        load()
+        clock.tick(2)
+        return load
+
+    def test_an_error_that_has_broken_the_transaction_is_raised(self):
+        failures = [lambda: run("select 1 / 0"), through_the_driver, in_a_block_without_a_savepoint, wrapped]
+        for failure in [*failures, self.stale(wrapped), lambda: connection.close() or run("select 1")]:
+            load = self.stale(failure)
+            with self.subTest(failure), self.assertRaises(Exception), transaction.atomic():  # noqa: B017, PT027
+                run("update one set price = 8")
+                load()
+            assert (run("select price from one"), load()) == (7, "old")
+
+    def test_any_other_error_is_hidden(self):
+        assert self.stale(lambda: run("select 1 / 0"))() == "old"
+        for load in (self.stale(in_a_savepoint), self.stale(lambda: 1 / 0), self.stale(wrapped, soft_timeout=60)):
+            with transaction.atomic():
+                run("update one set price = price + 1")
+                assert load() == "old"
+        assert run("select price from one") == 10
+
+    def test_a_renewal_in_the_background_has_a_connection_of_its_own_and_closes_it(self):
+        def query():
+            return used.append(connection.cursor().connection) or run("select price from one")
+
+        def stale_coroutine():
+            clock, runs = FakeClock(), [query, bool]
+
+            @Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60, soft_timeout=60)
+            async def load():
+                return await sync_to_async(runs.pop())()
+
+            asyncio.run(load())
+            clock.tick(2)
+            return load
+
+        used, load, first, second = [], self.stale(query, soft_timeout=60), stale_coroutine(), stale_coroutine()
+        with transaction.atomic():
+            run("update one set price = 8")
+            assert (load(), async_to_sync(first)(), asyncio.run(second())) == (7, 7, 7)
+        assert [each.closed for each in used] == [True] * 3
+        assert run("select price from one") == 8
 
 
 class InATestOfTheUser(Shop, TestCase):

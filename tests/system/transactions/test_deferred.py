@@ -2,21 +2,34 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextvars
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 import pytest
 
-from crdtcache import MISSING, Node
+from crdtcache import MISSING, ConfigError, Node
 from crdtcache.loading.transactions import Transaction
 from crdtcache.testing import LocalCluster
+from tests.extras import needed
 
 
 def elsewhere(function, *arguments):
     return contextvars.Context().run(function, *arguments)
+
+
+def status(app, method, url):
+    """The status of one request to an ASGI app."""
+    httpx = needed("httpx")
+
+    async def request():
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://app") as client:
+            return (await client.request(method, url)).status_code
+
+    return asyncio.run(request())
 
 
 @pytest.fixture
@@ -137,3 +150,104 @@ def test_a_statement_that_may_write_is_noticed(statement, writes):
     transaction = Transaction()
     elsewhere(transaction.note, statement)
     assert transaction.is_dirty() is writes
+
+
+@pytest.mark.parametrize("form", ["decorator", "async with", "below a plain decorator"])
+def test_the_async_forms(cache, form):
+    async def work(fails):
+        await asyncio.sleep(0)
+        cache.writes("row")(lambda: "new")()
+        assert "row" not in cache
+        if fails:
+            raise KeyError
+
+    async def in_a_block(fails):
+        async with cache.deferred():
+            await work(fails)
+
+    forms = {"decorator": cache.deferred()(work), "async with": in_a_block}
+    run = forms.get(form) or cache.deferred()(lambda fails: work(fails))  # noqa: PLW0108
+    with pytest.raises(KeyError):
+        asyncio.run(run(True))
+    assert "row" not in cache
+    asyncio.run(run(False))
+    assert cache["row"] == "new"
+
+
+def test_a_generator_cannot_be_decorated(cache):
+    with pytest.raises(ConfigError, match="is a generator"):
+        cache.deferred()(lambda: (yield))
+
+
+@pytest.mark.parametrize("outer_ends_first", [False, True])
+def test_the_block_of_a_task_is_no_part_of_the_block_that_started_it(cache, outer_ends_first):
+    save = cache.writes("{row}")(lambda row: "new")
+
+    async def task(go_on):
+        with suppress(KeyError), cache.deferred():
+            save("of the task")
+            await go_on.wait()
+            cache["of the task"] = "loaded by another caller"
+            raise KeyError
+
+    async def main():
+        go_on = asyncio.Event()
+        with cache.deferred():
+            started = asyncio.create_task(task(go_on))
+            await asyncio.gather(asyncio.to_thread(save, "of the request"))
+            assert list(cache) == []
+            if not outer_ends_first:
+                go_on.set()
+                await started
+        assert "of the task" not in cache
+        go_on.set()
+        await started
+
+    asyncio.run(main())
+    assert list(cache) == ["of the request"] * outer_ends_first
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["def", "async def"])
+@pytest.mark.parametrize("has_middleware", [False, True])
+def test_a_plain_dependency_of_fastapi_covers_its_endpoint(cache, is_async, has_middleware):
+    fastapi = needed("fastapi")
+    app, load, save = fastapi.FastAPI(), cache.cached(key="read")(int), cache.writes("row")(lambda to: to)
+
+    def transaction():
+        with cache.deferred():
+            yield
+
+    def endpoint(to: int):
+        assert (save(to), load(), list(cache)) == (to, 0, [])
+        if to < 0:
+            raise fastapi.HTTPException(422)
+
+    async def async_endpoint(to: int):
+        endpoint(to)
+
+    app.put("/", dependencies=[fastapi.Depends(transaction)])(async_endpoint if is_async else endpoint)
+    if has_middleware:
+        app.middleware("http")(lambda request, call_next: call_next(request))
+    assert (status(app, "PUT", "/?to=1"), dict(cache)) == (200, {"row": 1})
+    assert (status(app, "PUT", "/?to=-1"), dict(cache)) == (422, {})
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_block_that_nothing_could_see_removes_what_was_cached_and_says_so(cache, fails):
+    @contextmanager
+    def transaction():
+        with cache.deferred():
+            yield
+
+    cache.get_or_set("before", 1)
+    block, error = transaction(), KeyError()
+    elsewhere(block.__enter__)
+    cache.writes("saved")(int)(), cache.get_or_set("loaded", 1), cache.invalidates("changed")(int)()
+    cache["changed"] = "loaded on another node"
+    if fails:
+        assert not elsewhere(block.__exit__, KeyError, error, None)
+        assert "Open the block in the function" in error.__notes__[0]
+    else:
+        with pytest.raises(RuntimeError, match="Open the block in the function"):
+            elsewhere(block.__exit__, None, None, None)
+    assert list(cache) == ["before"]

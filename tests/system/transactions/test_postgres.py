@@ -14,9 +14,9 @@ from tests.extras import needed
 pytestmark = pytest.mark.slow
 
 
-def contend(kind, folder, seconds, *more):
+def contend(kind, folder, seconds, *more, program="contention"):
     needed(kind)
-    command = [sys.executable, "-m", "tests.system.transactions.contention", kind, folder, seconds, *more]
+    command = [sys.executable, "-m", f"tests.system.transactions.{program}", kind, folder, seconds, *more]
     report = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=200).stdout)
     print(report)
     return report
@@ -32,6 +32,17 @@ def test_the_cache_equals_the_database_and_shows_no_row_that_was_rolled_back(pos
 def test_the_checks_fail_if_the_cache_does_not_see_the_transactions(postgres):
     report = contend("django", postgres, "1.5", "blind")
     assert report["wrong"] + report["dirty"] > 0
+
+
+@pytest.mark.parametrize("kind", ["django", "sqlalchemy"])
+def test_each_request_that_succeeds_beside_timeouts_has_its_row(postgres, kind):
+    report = contend(kind, postgres, os.environ.get("CONTENTION_SECONDS", "1"), program="timeouts")
+    assert (report["lost"], report["wrong"]) == (0, 0)
+    assert all(report[name] for name in ("confirmed", "refused", "stood_in", "cached"))
+
+
+def test_rows_are_lost_if_a_stale_value_hides_each_error(postgres):
+    assert contend("django", postgres, "0", "blind", program="timeouts")["lost"] > 0
 
 
 def test_the_cases_of_django(postgres):

@@ -3,11 +3,14 @@
 import asyncio
 import contextvars
 import gc
+from contextlib import suppress
 
 import pytest
 
 from crdtcache import MISSING, Node
+from crdtcache.testing import FakeClock
 from tests.extras import needed
+from tests.system.transactions.test_deferred import status
 
 sa, orm = needed("sqlalchemy"), needed("sqlalchemy.orm")
 
@@ -113,3 +116,71 @@ def test_async_sessions(sessions, cache):
 
     asyncio.run(main())
     assert "price" not in cache
+
+
+def test_a_change_without_a_statement_joins_the_session_of_its_object(sessions, cache):
+    @cache.invalidates("price")
+    def raise_price():
+        item.price += 1
+
+    with sessions() as session:
+        item = apart(session.get, Item, 1)
+        apart(raise_price)
+        cache["price"] = 7
+        apart(session.commit)
+    assert "price" not in cache
+
+
+def test_the_session_of_a_plain_dependency_is_that_of_its_endpoint(sessions, cache):
+    fastapi = needed("fastapi")
+    app = fastapi.FastAPI()
+
+    def item():
+        with sessions.begin() as session:
+            yield session.get(Item, 1)
+
+    @app.delete("/")
+    def delete(item=fastapi.Depends(item)):  # noqa: B008
+        orm.object_session(item).delete(item)
+        cache.invalidates("price")(bool)()
+        cache["price"] = 7
+
+    assert status(app, "DELETE", "/") == 200
+    assert "price" not in cache
+
+
+def fail(runner):
+    runner.execute(sa.text("select * from nowhere"))
+
+
+def fail_in_a_savepoint(runner):
+    with runner.begin_nested():
+        fail(runner)
+
+
+def fail_apart(runner):
+    with (runner.bind if isinstance(runner, orm.Session) else runner.engine).begin() as own:
+        fail(own)
+
+
+def roll_back(runner):
+    with suppress(sa.exc.DBAPIError):
+        fail(runner)
+    runner.rollback()
+    raise LookupError
+
+
+@pytest.mark.parametrize("kind", ["session", "connection"])
+@pytest.mark.parametrize("renewal", [fail, fail_in_a_savepoint, fail_apart, roll_back])
+def test_a_stale_result_hides_only_errors_that_leave_the_transaction_whole(sessions, kind, renewal):
+    clock, runs = FakeClock(), [renewal, lambda _: "old"]
+    load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60)(lambda runner: runs.pop()(runner))  # noqa: PLW0108
+    load(None)
+    clock.tick(2)
+    with sessions() if kind == "session" else sessions.kw["bind"].connect() as runner:
+        runner.execute(sa.update(Item).values(price=8))
+        if renewal in (fail, roll_back):
+            with pytest.raises((sa.exc.DBAPIError, LookupError)):
+                load(runner)
+        else:
+            assert load(runner) == "old"

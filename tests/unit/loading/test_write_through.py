@@ -10,6 +10,7 @@ import threading
 import pytest
 import trio
 
+from crdtcache import MISSING
 from crdtcache.errors import ConfigError, NotSaved
 from crdtcache.node import Node
 from crdtcache.testing import FakeClock
@@ -411,3 +412,22 @@ def test_a_plain_decorator_may_stand_between_it_and_a_coroutine_function(node, r
     run(main)
     assert "page:1" not in node
     assert node["user:7"] == "Ada"
+
+
+@pytest.mark.parametrize("key", [None, "p:{user}:{language}", "p:{language}:{user}", "{language}{user}"])
+@pytest.mark.parametrize("user", [1, "a:b", "long" * 400], ids=["number", "ambiguous", "long"])
+def test_a_default_that_the_writer_lacks_stands_for_all_values(node, key, user):
+    profile = node.cached(key=key)(lambda user, language="en": "old")
+    languages = ["en", "de", None, "x" * 2_000]
+    for language in languages:
+        profile(user, language), profile(10, language)
+    node.invalidates(profile)(lambda user: None)(user)
+    assert [profile.peek(user, language) for language in languages] == [MISSING] * 4
+    assert [profile.peek(10, language) for language in languages[:3]] == ["old"] * 3
+
+
+def test_variants_of_a_key_function_cannot_be_found(node):
+    profile = node.cached(key=lambda user, language="en": (user, language))(lambda user, language="en": "old")
+    with pytest.warns(UserWarning, match="only the result for the default of language") as caught:
+        node.invalidates(profile)(lambda user: None)
+    assert caught[0].filename == __file__

@@ -1,0 +1,372 @@
+"""Who renews a result and when: stale times, `keep_stale`, `refresh_ahead` and `soft_timeout`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import sqlite3
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+import trio
+
+from crdtcache import MISSING, ConfigError, Node
+from crdtcache.loading.background import MOST_RUNS
+from crdtcache.process.wait import wait_until
+from crdtcache.testing import FakeClock
+from tests.memory import MemoryCluster
+from tests.waiting import aeventually, eventually
+
+LOOPS = pytest.mark.parametrize("run", [trio.run, lambda main: asyncio.run(main())], ids=["trio", "asyncio"])
+
+
+class Source:
+    """Its answer is the number of the run. `gate` lets runs end."""
+
+    def __init__(self, cache=None, **options):
+        self.clock, self.threads, self.error, self.gate = FakeClock(), [], None, threading.Event()
+        self.cache = Node(clock=self.clock) if cache is None else cache
+        self.load = self.cache.cached(**{"key": "k:{key}", "ttl": 10, "tags": ["all"], **options})(self.ask)
+        self.gate.set()
+
+    def ask(self, key=0):
+        self.threads.append(threading.current_thread())
+        number = len(self.threads)
+        assert self.gate.wait(60)
+        if self.error:
+            raise self.error
+        return number
+
+    def settle(self):
+        self.gate.set()
+        eventually(self.cache._flights.background.is_idle)
+
+
+# ---- stale_ttl -------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("why", ["stale", "tag", "kept"])
+def test_one_node_of_the_cluster_renews(why):
+    with MemoryCluster(2) as cluster, ThreadPoolExecutor(2) as pool:
+        one, two = (Source(node, stale_ttl="1h") for node in cluster)
+        one.load()
+        if why != "stale":  # others wait only for a slow function
+            one.load._loader.pace.took_s = 1
+        if why == "stale":
+            cluster.advance("11s")
+        elif why == "tag":
+            one.cache.invalidate_tags("all")
+        else:
+            one.load.invalidate(keep_stale=True)
+        one.gate.clear()
+        renewal = pool.submit(one.load)
+        eventually(lambda: len(one.threads) == 2)
+        cluster.advance()
+        other = pool.submit(two.load)
+        eventually(other.done if why == "stale" else lambda: two.cache._flights.find("k:0"))
+        one.gate.set()
+        assert (renewal.result(), other.result(), two.threads) == (2, 1 if why == "stale" else 2, [])
+        assert cluster.converged()
+        assert sorted(two.cache) == ["__tag__:all", "k:0"]
+
+
+def test_a_renewal_that_is_cancelled_starts_the_pause():
+    clock, runs = FakeClock(), []
+
+    @Node(clock=clock).cached(ttl=10, stale_ttl="1h")
+    async def load(scope=None):
+        runs.append(1)
+        if len(runs) == 2:
+            deadline.cancel()
+            await trio.sleep_forever()
+        return len(runs)
+
+    async def main():
+        await load()
+        clock.tick(11)
+        with deadline:
+            await load()
+        assert (await load(), len(runs)) == (1, 2)
+        clock.tick(1)
+        assert await load() == 3
+
+    deadline = trio.CancelScope()
+    trio.run(main)
+
+
+@pytest.mark.parametrize("is_deferred", [False, True])
+@pytest.mark.parametrize(
+    "store",
+    [
+        lambda source: source.load.put(7),
+        lambda source: source.cache.writes("k:{key}")(lambda key: 7)(0),
+        lambda source: source.cache.writes("k:{key}", ttl=10)(lambda key: 7)(0),
+    ],
+    ids=["put", "writes", "writes with a ttl"],
+)
+def test_every_way_of_storing_gives_the_stale_time(store, is_deferred):
+    source = Source(stale_ttl=100)
+    (source.cache.deferred()(store) if is_deferred else store)(source)
+    source.error = TimeoutError()
+    source.clock.tick(9)
+    assert (source.load(), source.threads) == (7, [])
+    source.clock.tick(100)
+    assert (source.load(), len(source.threads)) == (7, 1)
+
+
+def test_a_deferred_block_hides_no_error_of_a_database():
+    source = Source(stale_ttl="1h")
+    source.load(0), source.load(1)
+    source.clock.tick(11)
+    with source.cache.deferred():
+        source.error = ConnectionError("of a web service")
+        assert source.load(0) == 1
+        source.error = LookupError()
+        source.error.__cause__ = sqlite3.OperationalError()
+        with pytest.raises(LookupError):
+            source.load(1)
+
+
+# ---- keep_stale ------------------------------------------------------------------------------------------------------
+
+KEEP = {
+    "key": lambda source: source.load.invalidate(keep_stale=True),
+    "tag": lambda source: source.cache.invalidate_tags("all", keep_stale=True),
+    "decorator": lambda source: source.cache.invalidates("k:0", keep_stale=True)(bool)(),
+    "variants": lambda source: source.cache.invalidates(source.load, keep_stale=True)(lambda: None)(),
+    "transaction": lambda source: source.cache.deferred()(source.load.invalidate)(keep_stale=True),
+}
+
+
+@pytest.mark.parametrize("keep", KEEP)
+def test_a_kept_result_serves_only_while_the_source_fails(keep):
+    source = Source()
+    source.load()
+    KEEP[keep](source)
+    assert (source.load.peek(), source.load()) == (MISSING, 2)
+    KEEP[keep](source)
+    KEEP[keep](source)
+    source.error = TimeoutError()
+    assert (source.load(), source.load(), len(source.threads)) == (2, 2, 3)
+    source.clock.tick(10)
+    with pytest.raises(TimeoutError):
+        source.load()
+
+
+@pytest.mark.parametrize("keep", ["key", "tag"])
+@pytest.mark.parametrize("remove", [lambda s: s.load.invalidate(), lambda s: s.cache.invalidate_tags("all")])
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_plain_invalidation_leaves_nothing_to_keep(keep, remove, order):
+    source = Source()
+    source.load()
+    for step in [KEEP[keep], remove][::order]:
+        step(source)
+    source.error = TimeoutError()
+    with pytest.raises(TimeoutError):
+        source.load()
+
+
+@pytest.mark.parametrize("keep", ["key", "tag"])
+def test_keep_stale_beats_a_load_that_is_running(keep):
+    source = Source()
+    source.load()
+    source.gate.clear()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(source.load.refresh)
+        eventually(lambda: len(source.threads) == 2)
+        KEEP[keep](source)
+        source.gate.set()
+    assert source.load() == 3
+
+
+def test_callers_wait_for_the_reload_and_get_the_kept_result_if_it_fails():
+    source = Source()
+    source.load()
+    source.load.invalidate(keep_stale=True)
+    source.gate.clear()
+    with ThreadPoolExecutor(2) as pool:
+        calls = [pool.submit(source.load) for _ in range(2)]
+        eventually(lambda: (flight := source.cache._flights.find("k:0")) and flight.wakers)
+        source.error = TimeoutError()
+        source.gate.set()
+    assert ([call.result() for call in calls], len(source.threads)) == ([1, 1], 2)
+
+
+def test_a_parameter_named_keep_stale_stays_an_argument():
+    load = Node().cached(lambda keep_stale: 1)
+    load(keep_stale=True)
+    assert load.invalidate(keep_stale=True)
+
+
+# ---- in the background -----------------------------------------------------------------------------------------------
+
+
+def test_a_hit_late_in_the_ttl_starts_one_renewal_in_another_thread():
+    source = Source(refresh_ahead=0.8)
+    source.load()
+    source.clock.tick(7.9)
+    assert (source.load(), source.cache._flights.background.is_idle()) == (1, True)
+    source.clock.tick(0.2)
+    source.gate.clear()
+    assert [source.load() for _ in range(5)] == [1] * 5
+    source.settle()
+    assert (source.load(), source.cache.ttl("k:0"), source.load.cache_info()[:2]) == (2, 10, (7, 1))
+    assert len(set(source.threads)) == len(source.threads) == 2
+
+
+@pytest.mark.parametrize("fault", ["raises", "is not stored"])
+def test_a_renewal_without_a_result_is_not_repeated_by_each_hit(fault):
+    source = Source(refresh_ahead=0.5, cache_if=lambda number: number == 1)
+    source.load()
+    source.clock.tick(6)
+    source.error = TimeoutError() if fault == "raises" else None
+    for _ in range(5):
+        assert source.load() == 1
+        source.settle()
+    assert len(source.threads) == 2
+
+
+def test_three_nodes_under_steady_calls_never_wait_and_renew_once():
+    with MemoryCluster(3) as cluster:
+        cluster.latency("1ms")
+        runs = []
+
+        def report():
+            runs.append(threading.current_thread())
+            wait_until(bool, 0.2)
+            return len(runs)
+
+        services = [node.cached(key="report", ttl=2, refresh_ahead=0.8)(report) for node in cluster]
+        services[0]()
+        for renewal in range(2, 5):
+            cluster.advance("1.61s")
+            eventually(lambda renewal=renewal: {service() for service in services} == {renewal})
+        assert len(runs) == 4
+        assert threading.current_thread() not in runs[1:]
+        assert sum(service.cache_info().misses for service in services) == 1
+
+
+def test_a_slow_renewal_goes_on_after_the_soft_timeout():
+    source = Source(stale_ttl="1h", soft_timeout="10ms")
+    source.load()
+    source.clock.tick(11)
+    source.gate.clear()
+    assert (source.load(), source.load()) == (1, 1)
+    source.settle()
+    assert (source.load(), len(source.threads)) == (2, 2)
+
+
+def test_a_quick_renewal_gives_its_caller_the_result_or_the_error():
+    source = Source(stale_ttl="1h", soft_timeout=60, stale_on=TimeoutError)
+    source.load()
+    source.clock.tick(11)
+    assert source.load() == 2
+    source.clock.tick(11)
+    source.error = TimeoutError()
+    assert source.load() == 2
+    source.clock.tick(11)
+    source.error = PermissionError()
+    with pytest.raises(PermissionError):
+        source.load()
+    assert source.load.peek() is MISSING
+
+
+def test_a_renewal_has_the_variables_of_its_caller_but_not_its_transaction():
+    clock, tenant = FakeClock(), contextvars.ContextVar("tenant")
+    cache = Node(clock=clock)
+    load = cache.cached(key="k", ttl=10, stale_ttl=60, soft_timeout=60)(lambda: tenant.get())  # noqa: PLW0108
+    tenant.set("first")
+    load()
+    clock.tick(11)
+    tenant.set("second")
+    with cache.deferred():
+        assert (load(), load.peek()) == ("second", "second")
+
+
+def test_a_key_that_depends_on_the_thread_is_renewed_by_its_caller(caplog):
+    clock, own, runs = FakeClock(), threading.local(), []
+    cache = Node(clock=clock)
+
+    def tenant():
+        return getattr(own, "tenant", "public")
+
+    load = cache.cached(key=tenant, ttl=10, stale_ttl=60, soft_timeout=60)(lambda: runs.append(tenant()) or len(runs))
+    own.tenant = "acme"
+    load()
+    clock.tick(11)
+    assert (load(), load(), runs) == (1, 2, ["acme"] * 2)
+    assert "its key= depends on the thread" in caplog.text
+
+
+def test_a_connection_stays_in_the_thread_of_its_caller(caplog):
+    clock = FakeClock()
+
+    @Node(clock=clock).cached(ttl=10, stale_ttl=60, refresh_ahead=0.5, ignore=["database"])
+    def load(database):
+        return database.execute("select random()").fetchone()
+
+    with closing(sqlite3.connect(":memory:")) as database:
+        first = load(database)
+        clock.tick(6)
+        assert load(database) == first
+        clock.tick(6)
+        assert load(database) != first
+    assert "is not renewed in the background" in caplog.text
+
+
+def test_renewals_are_bounded_and_end_at_close():
+    source, keys = Source(refresh_ahead=0.5), range(MOST_RUNS + 5)
+    first = list(map(source.load, keys))
+    source.clock.tick(6)
+    source.gate.clear()
+    assert list(map(source.load, keys)) == first
+    eventually(lambda: len(source.threads) == len(keys) + MOST_RUNS)
+    source.gate.set()
+    source.cache.close(120)
+    assert source.cache._flights.background.is_idle()
+    source.load(keys[-1])
+    source.settle()
+    assert len(source.threads) == len(keys) + MOST_RUNS
+
+
+@LOOPS
+def test_a_coroutine_is_renewed_in_a_task_that_close_cancels(run):
+    clock, runs, ended = FakeClock(), [], []
+    cache = Node(clock=clock)
+
+    @cache.cached_many(key="k:{}", ttl=10, refresh_ahead=0.5)
+    async def load(ids):
+        runs.append(ids)
+        try:
+            await aeventually(lambda: len(runs) < 3)
+        finally:
+            ended.append(ids)
+        return dict.fromkeys(ids, len(runs))
+
+    async def main():
+        await load([1, 2])
+        clock.tick(6)
+        assert await load([1, 2]) == {1: 1, 2: 1}
+        await aeventually(cache._flights.background.is_idle)
+        clock.tick(6)
+        assert await load([2]) == {2: 2}
+        await aeventually(lambda: len(runs) == 3)
+        await cache.aclose(120)
+        assert runs == ended == [[1, 2], [1, 2], [2]]
+
+    run(main)
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        *(({"refresh_ahead": share}, "a share of the ttl") for share in (0, 1, 80, True, "0.8", float("nan"))),
+        ({"refresh_ahead": 0.8, "ttl": None}, "no effect with ttl=None"),
+        ({"soft_timeout": 1}, "no effect without stale_ttl="),
+    ],
+)
+def test_options_that_cannot_hold_are_refused(options, text):
+    with pytest.raises(ConfigError, match=text):
+        Source(**options)
