@@ -40,7 +40,7 @@ from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of
 from crdtcache.errors import ValueTooLarge
 from crdtcache.process.forks import notice, same_process
-from crdtcache.values.tagged import Marks, overhead, wrap
+from crdtcache.values.tagged import Marks, is_tagged, overhead, unwrap, wrap
 
 __all__ = ["Writer"]
 
@@ -270,14 +270,18 @@ class Writer:
         """Delete `key`, and return its value or MISSING."""
         keys = self._forms.as_keys(key)  # refuses a key that is only equal to a stored one (True, 1.0)
         own = keys[0]
-        recalled = self._state.recall(own)
+        is_regional = home_of(own) is not None
+        recalled = self.recall_tagged(own) if is_regional else self._state.recall(own)
 
         def take(reading: Reading) -> object:
             entry = self._state.backend.entry(own, reading) or recalled
             if entry is not None and entry[STATE] != LIVE:
                 entry = self._state.table.former.get(own)  # shown while a large value is on its way
+            stored = MISSING if entry is None else entry[VALUE]
+            if is_regional and is_tagged(stored) and self._reader.invalid_tag(entry) is None:
+                stored = unwrap(stored)[0]  # its guard is deleted with it
             self._delete_all(keys, reading)  # other nodes may have a value that this one has evicted
-            return MISSING if entry is None else entry[VALUE]
+            return stored
 
         seen: object = self._reader.look(key) if self._state.interrupts() else MISSING  # it is deleted a moment later
         return self._reader.open(self._state.change(take, seen), own)
