@@ -132,9 +132,11 @@ class Node(MutableMapping[K, V]):
     room for values that are evicted from memory. `fetch`, cached functions and loaders find them there.
 
     `one_copy_per_host`: True if the processes of this host shall not hold a copy each, such as 48 workers. One of them
-    then holds all entries, and the others follow it: they keep the 8 MB that they use most, hear of changes of those,
-    and ask for other keys. If it ends, another process takes its place. `follow`: True to follow the nearest of `peers`
+    then holds all entries, and the others follow it: they read its values from shared memory, and ask for other
+    keys. If it ends, another process takes its place. `follow`: True to follow the nearest of `peers`
     instead, for jobs and functions that live briefly. Such a node is ready at once, and has no port and no disk.
+    `follower_max_bytes`: what a follower keeps in its own memory. By default 2 MB if it reads shared memory, else 8 MB,
+    or `max_bytes` with `follow=True`.
 
     `maxsize`: the greatest number of values in memory. `max_bytes`: the greatest size in memory, index included. At the
     first limit the least recently used values are evicted. `policy="sieve"` also keeps what is used often when many
@@ -208,6 +210,7 @@ class Node(MutableMapping[K, V]):
         maxsize: int | None = 100_000,
         max_bytes: int | str | None = "256MB",
         max_value_bytes: int | str = "64MB",
+        follower_max_bytes: int | str | None = None,
         policy: str = "lru",
         ttl: Seconds | None = None,
         ttl_jitter: float = 0.0,

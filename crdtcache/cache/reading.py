@@ -87,9 +87,13 @@ class Reader:
             return self._recall_live(own) if state.line is not None else None
         return entry
 
+    def _recall(self, key: Key) -> Entry | None:
+        """In a follower: the visible entry of `key`, from the shared memory of the host or from the upstream."""
+        return self._state.shared(key) or self._state.recall(key, patient=False)
+
     def _recall_live(self, key: Key) -> Entry | None:
-        """As `recall`, if the value is there, too."""
-        entry = self._state.recall(key, patient=False)
+        """As `_recall`, if the value is there, too."""
+        entry = self._recall(key)
         return entry if entry is not None and entry[STATE] == LIVE else None
 
     def shown(self, key: object) -> Entry | None:
@@ -121,14 +125,15 @@ class Reader:
             entry = self._state.backend.entry(cast("Key", key), reading) if not self._state.disabled else None
         if entry is None:
             own = self._forms.as_key(key)
-            return self.visible(own) if own is not key else self._state.recall(own, patient=False)
+            return self.visible(own) if own is not key else self._recall(own)
         return entry
 
     def prefetch(self, keys: Iterable[object]) -> None:
         """In a follower, bring all `keys` in one round trip."""
         self._state.use()
         if (line := self._state.line) is not None and not (self._state.disabled or self._state.interrupts()):
-            line.ask_all([self._forms.as_key(key) for key in keys if is_key(key)])
+            wanted = [self._forms.as_key(key) for key in keys if is_key(key)]
+            line.ask_all([key for key in wanted if self._state.shared(key, with_value=False) is None])
 
     def prefetched(self, keys: Iterable[T], stored: Callable[[T], object] | None = None) -> Iterable[T]:
         """`keys`, to be looked up one by one. A follower brings them in batches. `stored` gives the stored key."""
@@ -170,7 +175,7 @@ class Reader:
     def accepts(self, tag: Key, stamp: int, origin: int) -> bool:
         """Whether the tag under the key `tag` has not been invalidated since it had this version."""
         try:
-            if self._state.line is not None and tag not in self._state.table.entries:
+            if self._state.line is not None and tag not in self._state.table.entries and not self._state.shared(tag):
                 self._state.recall(self._forms.as_key(tag))  # or `afetch` would miss a value that it has waited for
             entry = self.find(tag) or self.visible(tag)
         except KeyTypeError:

@@ -96,9 +96,8 @@ class Shortcuts:
             if replica is None or heard is None or state.saved is not None or state.postponed:
                 return
             terms = replica.batches.terms(evicts=state.subscriptions.beginnings("evicted") == ())
-            if terms is not None:
-                self._batches = replica.batches
-                self._front.allow(terms, heard, state.driver, rng.random)
+            self._batches = replica.batches
+            self._front.allow(terms, heard, state.driver, rng.random)
         if state.postponed:  # perhaps by a finalizer just now. The change ends the terms again.
             state.postponed.catch_up()
 

@@ -273,6 +273,14 @@ class State:
         with self.lock:  # this process has become the replica meanwhile
             return self.backend.entry(key, self.clock.reading())
 
+    def shared(self, key: Key, *, with_value: bool = True) -> Entry | None:
+        """In a follower: the visible entry of a `key` that is not held, if the shared memory of the host has it."""
+        line = self.line
+        if line is None or self.table.mirror is None or self.interrupts():
+            return None
+        with self.lock:
+            return line.follower.shared(key, self.wall_ms(), with_value=with_value)
+
     def inquire(self, name: str, *arguments: object) -> Any:
         """In a follower: the upstream's answer to a call about all keys. None in a replica, and without an answer."""
         line = self.line

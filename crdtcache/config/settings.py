@@ -117,6 +117,7 @@ class Settings:
     maxsize: int | None = argument(checks.maxsize, read=checks.whole_number, none=None)
     max_bytes: int | None = argument(byte_count, none=None)
     max_value_bytes: int = argument(byte_count)
+    follower_max_bytes: int | None = argument(byte_count, none=None)
     policy: str = argument(checks.policy, read=checks.word)
     ttl: float | None = argument(checks.positive, none=None)
     ttl_jitter: float = argument(checks.share, read=checks.fraction)

@@ -76,11 +76,9 @@ class Batches:
         self._is_interrupted = False
 
     @recovering
-    def terms(self, *, evicts: bool) -> Terms | None:
-        """The terms from now on. None while there are followers, which must hear of each change at once."""
+    def terms(self, *, evicts: bool) -> Terms:
+        """The terms from now on."""
         held, journal, budget = self._held, self._held.journal, self._held.table.budget
-        if journal.on_change is not None:
-            return None
         alone = self._forgets = self._memory.is_alone()
         spills, most, sizes = journal.spill is not None, budget.max_bytes or _ANY >> 1, budget.sizes
         others_go_first = held.lapses.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most  # `MemoryLimits`
@@ -90,7 +88,7 @@ class Batches:
             step=STEP,
             shift=COUNTER_BITS,
             counters=held.counters.registers,
-            watched={},
+            watched=journal.watched,
             evictions=_MOST_EVICTIONS if evicts and not (alone and spills) else 0,
             oldest_victim=held.shared + 1 if alone else 0,  # `eviction.only_here`
             newest_victim=held.sent if self._state.links else _ANY,  # E2

@@ -69,6 +69,7 @@ class Attachment:
             follower.calls.rewind(len(follower.queue))
             follower.calls.expect(reading)
             follower.renew()
+        follower.use_mirror(None)
         follower.lease_ms, follower.attached = NEVER, False
         self._requests, self.welcomed, self.ready, self.host = None, False, False, {}
 
@@ -166,9 +167,7 @@ class Attachment:
             for key in keys:
                 del near.dropped[key]
             requests.append((messages.DROP, [key for key in keys if key not in follower.calls.asked]))
-        if ping and follower.table.young:  # or the upstream would evict what is read most, as it sees no hit
-            used = [*follower.table.young]
-            follower.table.rest()
+        if ping and (used := follower.take_used()):  # or the upstream would evict what is read most, as it sees no hit
             requests.append((messages.USED, used[-8 * _MOST_KEYS :]))
         if self._leaves:
             self._leaves = False
@@ -202,6 +201,7 @@ class Attachment:
         for notice in notices:
             self._take(notice, reading)
         follower.calls.since_ns = reading.mono_ns if follower.calls.asked else NEVER
+        follower.review_mirror()
 
     def _take(self, notice: Any, reading: Reading) -> None:
         follower = self.follower

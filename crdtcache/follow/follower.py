@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from crdtcache.core.clock import NEVER, STEP, Clock, Reading
 from crdtcache.core.entry import (
@@ -31,7 +31,7 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.map import loads
 from crdtcache.core.map.counter_value import fits, number_of
-from crdtcache.core.map.keys import register_key, space_key, text_of
+from crdtcache.core.map.keys import register_key, space_key, space_of, text_of
 from crdtcache.core.members.correction import Correction
 from crdtcache.core.outcome import Change, Event
 from crdtcache.core.table.table import Table
@@ -43,10 +43,17 @@ from crdtcache.follow.near import Near
 from crdtcache.follow.queue import Queue, QueuedWrite
 from crdtcache.tuning import Tuning
 
-__all__ = ["Follower"]
+__all__ = ["Follower", "Mirror"]
 
 _MS: Final = 1_000_000
 _NOTHING: Final = dead_entry(0, 0)
+
+
+class Mirror(Protocol):
+    """A reader of the values that the upstream has copied to shared memory (`roles.mirror`)."""
+
+    #: Keys that were read there. The upstream sees no such read, and would evict them.
+    used: set[Key]
 
 
 class Follower:
@@ -73,6 +80,8 @@ class Follower:
         self.lease_ms = NEVER  # N6, in wall time; NEVER while nothing that an upstream has told is held
         self.home = ""  # the region whose regional values the upstream may get; none if it runs an earlier release
         self.far: set[int] = set()  # the origins of the members in other regions
+        self.mirror: Mirror | None = None  # that of the upstream; lookups read it only after `review_mirror`
+        self.limits = (table.budget.max_bytes,) * 2  # of the held entries: without a mirror, and with one
         self.announcing: dict[Key, Call] = {}
         self.written = Version(0, 0)  # the last write; for an increment or a touch, a version that no entry has
         self.logged = Version(0, 0)  # the last write with a version
@@ -96,6 +105,7 @@ class Follower:
 
     def forget(self, name: str | None = None) -> None:
         """Forget the keys of a namespace, or all keys. Answers that are on their way may be older than the reason."""
+        self.table.mirror = None
         if name is None:
             self.near.forget_all()
         else:
@@ -103,6 +113,30 @@ class Follower:
         self.near.forgotten = self.clock.last
         self.near.dropped.update((key, None) for key in self.calls.asked if key not in self.table.entries)
         self.calls.asked.clear()
+
+    def use_mirror(self, mirror: Mirror | None) -> None:
+        """The upstream has passed this mirror. None: the connection has ended."""
+        self.mirror, self.table.mirror = mirror, None
+        self.table.budget.max_bytes = self.limits[mirror is not None]
+
+    def review_mirror(self) -> None:
+        """N9: let lookups read the mirror within the lease, unless the upstream has yet to apply an own clear."""
+        if self.mirror is not None and self.table.mirror is None and self.attached and self.lease_ms != NEVER:
+            clears = any(key is None or space_of(key) is not None for key in self.queue.of_key)
+            self.table.mirror = None if clears else self.mirror
+
+    def take_used(self) -> list[Key]:
+        """The keys that were read since the last call, here or in the mirror."""
+        used = [*self.table.young]
+        if used:
+            self.table.rest()
+        while self.mirror is not None and self.mirror.used:  # lookups add to it without the lock
+            used.append(self.mirror.used.pop())
+        return used
+
+    def shared(self, key: Key, wall_ms: int, *, with_value: bool = True) -> Entry | None:
+        """The visible entry of a key that is not held here, if the mirror has it."""
+        return None if self.holds(key, wall_ms) else self.table.shared(key, wall_ms, with_value)
 
     def holds(self, key: Key, wall_ms: int) -> bool:
         """Whether the entry of `key` is known here, or that it has none."""

@@ -20,7 +20,7 @@ class Holders:
     def __init__(self, make_due: Callable[[Served], None]) -> None:
         self.writing: tuple[Served, Key | None] | None = None
         self._make_due = make_due
-        self._holders: dict[Key, int] = {}  # key -> the bits of the followers that hold it
+        self.by_key: dict[Key, int] = {}  # key -> the bits of the followers that hold it
         self._by_bit: dict[int, Served] = {}
 
     def add(self, link: int, now_ns: int, *, beside: bool) -> Served:
@@ -38,7 +38,7 @@ class Holders:
         """Tell a follower the changes of `key` from now on."""
         if key not in served.held:
             served.held[key] = None
-            self._holders[key] = self._holders.get(key, 0) | served.bit
+            self.by_key[key] = self.by_key.get(key, 0) | served.bit
 
     def drop(self, served: Served, keys: Iterable[Key]) -> None:
         """Tell it no more of these."""
@@ -46,8 +46,8 @@ class Holders:
             if key in served.held:
                 del served.held[key]
                 served.stale.pop(key, None)
-                if others := self._holders.pop(key) ^ served.bit:
-                    self._holders[key] = others
+                if others := self.by_key.pop(key) ^ served.bit:
+                    self.by_key[key] = others
 
     def changed(self, key: Key | None) -> None:
         """The entry of `key` has changed; None: all were cleared."""
@@ -59,7 +59,7 @@ class Holders:
             return
         if key.__class__ is tuple:
             key = named(key)
-        bits = self._holders.get(key, 0)
+        bits = self.by_key.get(key, 0)
         if bits and self.writing is not None and self.writing[1] == key:
             bits &= ~self.writing[0].bit  # `Intake.write` looks whether the writer knows the result
         while bits:

@@ -96,14 +96,14 @@ class Queue:
     `sent`, `applied` and `safe` count the writes on the current connection. `spoiled`: the keys of lost writes.
     """
 
-    __slots__ = ("_of_key", "_unapplied", "_unsafe", "bytes", "lost", "most_bytes", "safe", "spoiled", "unsent")
+    __slots__ = ("_unapplied", "_unsafe", "bytes", "lost", "most_bytes", "of_key", "safe", "spoiled", "unsent")
 
     def __init__(self, most_bytes: int | None) -> None:
         self.most_bytes = most_bytes
         self.unsent: deque[QueuedWrite] = deque()
         self._unapplied: deque[QueuedWrite] = deque()
         self._unsafe: deque[QueuedWrite] = deque()
-        self._of_key: dict[Key | None, list[QueuedWrite]] = {}  # those that are not applied
+        self.of_key: dict[Key | None, list[QueuedWrite]] = {}  # those that are not applied
         self.spoiled: list[Key] = []
         self.bytes = self.lost = self.safe = 0
 
@@ -131,18 +131,18 @@ class Queue:
     def put(self, write: QueuedWrite) -> None:
         """Add a write."""
         self.unsent.append(write)
-        self._of_key.setdefault(write.key, []).append(write)
+        self.of_key.setdefault(write.key, []).append(write)
         self.bytes += write.size
 
     def over(self, key: Key, told: Entry, wall_ms: int) -> Entry:
         """The entry that the upstream has `told`, after the writes that it had not applied by then."""
-        for write in self._of_key.get(key, ()):
+        for write in self.of_key.get(key, ()):
             told = write.over(told, wall_ms)
         return told
 
     def counts(self, key: Key) -> bool:
         """Whether an increment of `key` is not applied yet."""
-        return any(write.code == ADD for write in self._of_key.get(key, ()))
+        return any(write.code == ADD for write in self.of_key.get(key, ()))
 
     def take(self, largest: int, home: str) -> list[Sequence[object]]:
         """The next writes for one frame. A value above `largest` bytes, which the upstream refuses, is buried."""
@@ -173,10 +173,10 @@ class Queue:
         self.safe += 1
 
     def _settle(self, write: QueuedWrite) -> None:
-        writes = self._of_key[write.key]
+        writes = self.of_key[write.key]
         writes.remove(write)
         if not writes:
-            del self._of_key[write.key]
+            del self.of_key[write.key]
 
     def rewind(self) -> None:
         """The connection has ended. The next one gets all writes that are not safe, but no increment twice (N5)."""
@@ -189,7 +189,7 @@ class Queue:
         for write in writes:
             new.put(write)
         self.unsent, self._unapplied, self._unsafe = new.unsent, new._unapplied, new._unsafe
-        self._of_key, self.bytes, self.safe = new._of_key, new.bytes, 0
+        self.of_key, self.bytes, self.safe = new.of_key, new.bytes, 0
 
     def is_full(self) -> bool:
         """Whether it is beyond its limit. One write is always possible."""

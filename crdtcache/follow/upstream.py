@@ -52,6 +52,7 @@ class Upstream:
     def __init__(
         self, replica: Replica, rng: random.Random, services: Mapping[str, Service], wake: Callable[[], None]
     ) -> None:
+        self.table = replica.table
         self.ready = False
         self.address = ""
         self.changes = 0  # requests that may have given the replica something to send
@@ -80,7 +81,7 @@ class Upstream:
     def connected(self, number: int, reading: Reading, *, beside: bool) -> None:
         """There is a new connection. `beside`: of a process of this host."""
         self.served[number] = self._holders.add(number, reading.mono_ns, beside=beside)
-        self._relay.watch(self._holders.changed)
+        self._relay.watch(self._holders.changed, self._holders.by_key)
         self.showing.changed()
 
     def lost(self, number: int, reading: Reading) -> None:
@@ -93,10 +94,14 @@ class Upstream:
         for key in [key for key, bit in self._relay.loaders.items() if bit == served.bit]:
             self._replica.operations.announce(key, 0, reading, by=served.bit)
         if not self.served:
-            self._relay.watch(None)
+            self._stop_watching()
         if served.beside:
             self._look_ns = 0
         self.showing.changed()
+
+    def _stop_watching(self) -> None:
+        self._relay.watch(None)
+        self.table.mirror = None
 
     def retire(self, *, dismiss: bool = False) -> None:
         """The replica is about to leave. Its followers look for another one. `dismiss`: they are to hang up now."""
@@ -131,7 +136,7 @@ class Upstream:
 
     def end(self) -> None:
         """Serve no more. In a forked child, the followers go on with the parent."""
-        self._relay.watch(None)
+        self._stop_watching()
         self._relay.loaders.clear()
         self._replica.receipts.owed.clear()
         self._replica.receipts.set_followed(followed=False)
@@ -180,6 +185,8 @@ class Upstream:
         if entry is None or key in table.pinned or key in table.former or 0 < entry[EXPIRES] <= reading.wall_ms:
             entry = self.intake.view(served, reading, key)
         self._holders.hold(served, key)
+        if served.beside:
+            table.share(key)
         served.echo_ms, served.acknowledged, served.heard_ns = echo_ms, acknowledged, reading.mono_ns
         served.number += 1
         clock = self._replica.map.clock.last
@@ -218,6 +225,8 @@ class Upstream:
             case messages.GET:
                 self._holders.hold(served, checked_key(request[2]))
                 self._replica.table.promote(request[2])
+                if served.beside:
+                    self._replica.table.share(request[2])
                 served.gets.append(request[1:3])
             case messages.WRITE | messages.ADD | messages.TOUCH:
                 self.intake.write(served, request, reading)

@@ -85,6 +85,8 @@ int table_put(Table *table, PyObject *key, Record *held, const Entry *entry, boo
     if (annex != NULL)
         attach_annex(record, annex);
 
+    if (held != NULL)
+        mirror_drop(table, held);
     bool was_live = held != NULL && held->state == LIVE;
     int64_t of_key = weight(record->key), of_old = weight(record_value(record)), of_new = weight(entry->value);
     *grown = budget_count(table, entry->state, of_key + of_new, 1);
@@ -157,12 +159,14 @@ int table_show(Table *table, Record *record, PyObject *entry)
 
 bool table_hide(Table *table, Record *record)
 {
+    mirror_drop(table, record);
     drop_former(table, record);
     return order_hide(table, record, false);
 }
 
 void table_hide_all(Table *table)
 {
+    mirror_drop_all(table);
     for (Number number = 1; table->former_count && number <= table->count; number++)
         drop_former(table, record_at(table, number));
     order_hide_all(table);

@@ -35,7 +35,7 @@ int digest_load_hash(void)
     return -1;
 }
 
-uint64_t digest_hash(const void *bytes, size_t size) { return hash64(bytes, size, 0); }
+uint64_t digest_hash(const void *bytes, size_t size, uint64_t seed) { return hash64(bytes, size, seed); }
 
 static unsigned char *write_number(unsigned char *end, uint64_t number, int size)
 {
@@ -68,7 +68,7 @@ static unsigned char *write_int(unsigned char *end, PyObject *key)
 }
 
 /* Write `key_bytes(key)`, which are never more than `weight(key)`. Returns their end, or NULL with an exception. */
-static unsigned char *write_key(unsigned char *end, PyObject *key)
+unsigned char *digest_write_key(unsigned char *end, PyObject *key)
 {
     if (PyLong_CheckExact(key))
         return write_int(end, key);
@@ -76,7 +76,7 @@ static unsigned char *write_key(unsigned char *end, PyObject *key)
         Py_ssize_t count = PyTuple_GET_SIZE(key);
         end = count < 16 ? write_number(end, 0x90 | count, 1) : write_head(end, 0xdc, 2, count);
         for (Py_ssize_t i = 0; i < count && end != NULL; i++)
-            end = write_key(end, PyTuple_GET_ITEM(key, i));
+            end = digest_write_key(end, PyTuple_GET_ITEM(key, i));
         return end;
     }
     bool is_text = PyUnicode_CheckExact(key);
@@ -114,7 +114,7 @@ static int read_content(PyObject *key, Content *content)
         return 0;
     }
     *begin = 0xfe;
-    unsigned char *end = write_key(begin + 1, key);
+    unsigned char *end = digest_write_key(begin + 1, key);
     content->size = end != NULL ? end - begin : 0;
     return end != NULL ? 0 : -1;
 }

@@ -8,17 +8,26 @@ static bool is_certain(const Front *front, const Record *record)
     return LOCK_OF(front)->depth == 0 || (record != NULL && record->group == YOUNG);
 }
 
+/* N6: whether a follower may still trust what it holds. */
+static bool is_leased(Front *front, int64_t *now_ms)
+{
+    return front_now(front, now_ms) && (uint64_t)*now_ms < front->lease_ms;
+}
+
 /* The stored value that `key` shows, or MISSING. */
 static PyObject *find_value(Front *front, PyObject *key, bool is_use)
 {
     int64_t now_ms = 0;
-    if (front->is_follower && (!front_now(front, &now_ms) || (uint64_t)now_ms >= front->lease_ms))
+    if (front->is_follower && !is_leased(front, &now_ms))
         return NULL;
     Table *table = table_of(front);
     Record *record;
     if (table == NULL || !(PyUnicode_CheckExact(key) || is_key(key)) || table_find(table, key, &record) < 0
         || !is_certain(front, record))
         return NULL;
+    Entry shared;
+    if (record == NULL && front->is_follower)
+        return mirror_find(table, key, now_ms, is_use, true, &shared) ? shared.value : NULL;
     if (record == NULL || record->group == HIDDEN) {
         bool is_miss = !front->is_follower && front_takes_key(front, key)
                        && (PyDict_GET_SIZE(table->pinned) == 0 || PyDict_Contains(table->pinned, key) == 0);
@@ -40,10 +49,15 @@ static PyObject *find_value(Front *front, PyObject *key, bool is_use)
 /* The numbers of the value that `key` shows, even if it has expired. False if there is none, or that is not certain. */
 static bool find_version(Front *front, PyObject *key, bool is_use, Entry *entry)
 {
+    int64_t now_ms = 0;
+    if (front->is_follower && !is_leased(front, &now_ms))
+        return false;
     Table *table = table_of(front);
     Record *record;
     if (table == NULL || table_find(table, key, &record) < 0 || !is_certain(front, record))
         return false;
+    if (record == NULL && front->is_follower)
+        return is_key(key) && mirror_find(table, key, now_ms, is_use, false, entry);
     if (record == NULL || record->group == HIDDEN || record->state != LIVE)
         return false;
     if (is_use)

@@ -48,5 +48,9 @@ PyMODINIT_FUNC PyInit__compiled(void)
         || PyModule_AddType(module, &LockType) < 0 || PyModule_AddType(module, &FrontType) < 0
         || PyModule_AddType(module, &ShortcutType) < 0 || PyModule_AddType(module, &CachedCallType) < 0)
         Py_CLEAR(module);
+#ifdef __linux__
+    else if (PyModule_AddType(module, &MirrorWriterType) < 0 || PyModule_AddType(module, &MirrorReaderType) < 0)
+        Py_CLEAR(module);
+#endif
     return module;
 }

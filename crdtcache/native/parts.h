@@ -2,6 +2,7 @@
 #ifndef CRDTCACHE_PARTS_H
 #define CRDTCACHE_PARTS_H
 
+#include "mirror.h"
 #include "table.h"
 
 #ifdef __GNUC__
@@ -84,7 +85,8 @@ PyObject *expiry_due(Table *table, uint64_t now_ms, Py_ssize_t most);
 /* digest.c */
 typedef struct { uint64_t delta; uint16_t leaf; } Difference;
 int digest_load_hash(void);
-uint64_t digest_hash(const void *bytes, size_t size); /* without a seed */
+uint64_t digest_hash(const void *bytes, size_t size, uint64_t seed);
+unsigned char *digest_write_key(unsigned char *end, PyObject *key);
 int digest_open(Table *table);
 void digest_reset(Table *table);
 int digest_compare(const Table *table, PyObject *key, const Record *held, const Entry *entry, Difference *difference);

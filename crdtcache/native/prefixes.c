@@ -38,7 +38,7 @@ static long bucket_of(PyObject *text, long depth)
     for (; depth > 0; depth--, next++)
         if ((next = memchr(next, ':', end - next)) == NULL)
             return -1;
-    return (long)(digest_hash(start, next - start) % BUCKETS);
+    return (long)(digest_hash(start, next - start, 0) % BUCKETS);
 }
 
 /* The end of `Buckets.discard`. */

@@ -49,6 +49,7 @@ static void table_dealloc(Table *table)
 {
     PyObject_GC_UnTrack(table);
     Py_XDECREF(table->levels);
+    Py_XDECREF(table->mirror);
     Py_XDECREF(table->pinned);
     records_close(table);
     expiry_reset(table);
@@ -149,6 +150,32 @@ static PyObject *keys_by_use(Table *table, PyObject *arguments)
     return keys;
 }
 
+static PyObject *share(Table *table, PyObject *key)
+{
+    Record *record;
+    if (table_find(table, key, &record) < 0)
+        return NULL;
+    if (record != NULL)
+        mirror_put(table, record);
+    Py_RETURN_NONE;
+}
+
+static PyObject *shared(Table *table, PyObject *arguments)
+{
+    PyObject *key;
+    long long now_ms;
+    int wants_value;
+    Entry entry;
+    if (!PyArg_ParseTuple(arguments, "OLp:shared", &key, &now_ms, &wants_value))
+        return NULL;
+    if (!is_key(key) || !mirror_find(table, key, now_ms, true, wants_value, &entry))
+        return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
+    entry.value = wants_value ? entry.value : Py_NewRef(Py_None);
+    PyObject *tuple = entry_tuple(&entry);
+    Py_DECREF(entry.value);
+    return tuple;
+}
+
 static PyObject *all_keys(Table *table, PyObject *unused)
 {
     PyObject *keys = PyList_New(0);
@@ -217,6 +244,8 @@ static PyMethodDef table_methods[] = {
     {"hide_all", METHOD(hide_all), METH_NOARGS},
     {"is_used", METHOD(is_used), METH_O},
     {"_keys_by_use", METHOD(keys_by_use), METH_VARARGS},
+    {"share", METHOD(share), METH_O},
+    {"shared", METHOD(shared), METH_VARARGS},
     {"all_keys", METHOD(all_keys), METH_NOARGS},
     {"oldest", METHOD(oldest), METH_NOARGS},
     {"inherit", METHOD(inherit), METH_VARARGS | METH_KEYWORDS},
@@ -238,7 +267,8 @@ PyTypeObject TableType = {
     .tp_dealloc = (destructor)table_dealloc,
     .tp_methods = table_methods,
     .tp_members = (PyMemberDef[]){{"_pinned", T_OBJECT_EX, offsetof(Table, pinned), READONLY},
-                                  {"_levels", T_OBJECT_EX, offsetof(Table, levels), READONLY}, {NULL}},
+                                  {"_levels", T_OBJECT_EX, offsetof(Table, levels), READONLY},
+                                  {"mirror", T_OBJECT, offsetof(Table, mirror)}, {NULL}},
 };
 
 int table_add_types(PyObject *module)

@@ -16,7 +16,8 @@ from crdtcache.follow.messages import Identity
 
 __all__ = ["identity_of", "new_follower", "new_origin", "new_replica"]
 
-_NEAR_BYTES: Final = 8_000_000  # the most that a follower keeps beside the replica of its host, and the least queue
+_NEAR_BYTES: Final = 8_000_000  # what a follower keeps beside the replica of its host, and the least queue
+_MIRRORED_BYTES: Final = 2_000_000  # what it keeps if it reads shared memory: own writes, counters and missing keys
 
 
 def new_origin() -> int:
@@ -56,9 +57,13 @@ def new_follower(settings: Settings, correction: Correction) -> Follower:
     """An empty follower. Its queue may take as much memory as a replica would, because a write must not be lost."""
     most = settings.max_bytes
     beside = settings.one_copy_per_host and not settings.follow
-    table = new_table(settings.maxsize, min(_NEAR_BYTES, most or _NEAR_BYTES) if beside else most, settings.policy)
+    usual = (_NEAR_BYTES if beside else None, _MIRRORED_BYTES)
+    alone, mirrored = (min(filter(None, (settings.follower_max_bytes or each, most)), default=None) for each in usual)
+    table = new_table(settings.maxsize, alone, settings.policy)
     queue_bytes = None if most is None else max(most, _NEAR_BYTES)
-    return Follower(table, queue_bytes, correction, random.Random(), settings.tuning, _seed(settings))
+    follower = Follower(table, queue_bytes, correction, random.Random(), settings.tuning, _seed(settings))
+    follower.limits = alone, mirrored
+    return follower
 
 
 def identity_of(settings: Settings, reading: Reading) -> Identity:

@@ -11,7 +11,8 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
-from collections.abc import Sequence
+import sys
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from crdtcache.network.framing import HEADER, FrameTooLong, Splitter, joined
@@ -37,13 +38,17 @@ class Channel:
     `limit`: the greatest accepted frame in bytes. `tls`: the stream whose encryption it continues.
     """
 
-    __slots__ = ("_splitter", "_tls", "socket", "unsent")
+    __slots__ = ("_splitter", "_tls", "on_descriptor", "socket", "to_pass", "unsent")
 
     def __init__(self, connection: socket.socket, limit: int, tls: TlsStream | None = None) -> None:
         connection.setblocking(False)
         close_in_children(connection)
         self.socket = connection
         self.unsent = bytearray()
+        #: A file descriptor that goes with the first bytes that are sent. It needs a Unix socket.
+        self.to_pass: int | None = None
+        #: Gets the file descriptor that comes with the first bytes, if there is one, and closes it.
+        self.on_descriptor: Callable[[int], None] | None = None
         self._splitter = Splitter(limit)
         self._tls = tls
 
@@ -67,11 +72,26 @@ class Channel:
         if self._tls is not None:
             data = self._tls.encrypted(data)
         try:
-            sent = 0 if self.unsent else self.socket.send(data)
+            sent = 0 if self.unsent else self.socket.send(data) if self.to_pass is None else self._send_first(data)
         except BlockingIOError:
             sent = 0
         if sent < len(data):
             self.unsent += data[sent:]
+
+    def _send_first(self, data: bytes) -> int:
+        descriptors, self.to_pass = [self.to_pass or 0], None
+        try:
+            return socket.send_fds(self.socket, [data], descriptors)
+        except OSError:  # too many descriptors are on their way, for example
+            return self.socket.send(data)
+
+    def _receive_first(self, on_descriptor: Callable[[int], None]) -> bytes:
+        data, extras, *_ = self.socket.recvmsg(_READ_BYTES, socket.CMSG_LEN(4), socket.MSG_CMSG_CLOEXEC)
+        self.on_descriptor = None
+        for level, kind, content in extras:
+            if (level, kind, len(content)) == (socket.SOL_SOCKET, socket.SCM_RIGHTS, 4):
+                on_descriptor(int.from_bytes(content, sys.byteorder))
+        return data
 
     def flush(self) -> bool:
         """Send as much of `unsent` as possible. Returns whether that was all."""
@@ -87,7 +107,8 @@ class Channel:
         frames: list[bytes] = []
         for _ in range(_READS):
             try:
-                data = self.socket.recv(_READ_BYTES)
+                first = self.on_descriptor
+                data = self.socket.recv(_READ_BYTES) if first is None else self._receive_first(first)
                 if not data:
                     raise ConnectionResetError("closed by the other side")
                 frames += self._splitter.feed(data if self._tls is None else _decrypted(self._tls, data))

@@ -19,6 +19,7 @@ from crdtcache.follow.follower import Follower
 from crdtcache.follow.messages import Broken, Identity, is_visible
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.loops import event_loop
+from crdtcache.roles import mirror
 
 if TYPE_CHECKING:
     from crdtcache.roles.channel import Channel
@@ -87,6 +88,7 @@ class Connection:
         """Go on with a new connection."""
         with self.lock:
             self.detach("another replica is nearer")
+            mirror.expect(channel, self.follower)
             self.channel = channel
             self.attachment.connected(self.clock.reading())
             self.flush()

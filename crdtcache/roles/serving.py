@@ -24,6 +24,7 @@ from crdtcache.follow.upstream import Upstream
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.own_sockets import LOOK_S, listen_at
 from crdtcache.process.system import now, other_user
+from crdtcache.roles import mirror
 from crdtcache.roles.channel import Channel
 from crdtcache.roles.host_lock import HostLock
 
@@ -200,7 +201,9 @@ class Server:
         if other_user(connection):
             connection.close()
         else:
-            self._add(Channel(connection, self.limit), reading, beside=True)
+            channel = Channel(connection, self.limit)
+            self._add(channel, reading, beside=True)
+            channel.to_pass = mirror.offer(self.upstream.table)
 
     def _add(self, channel: Channel, reading: Reading, *, beside: bool) -> None:
         number = next(self._numbers)

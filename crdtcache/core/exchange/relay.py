@@ -71,9 +71,9 @@ class FollowerRelay:
         self._unspread: dict[int, int] = {}  # origin -> its frontier before the writes that `finish` will send
         self.loaders: dict[Key, int] = {}
 
-    def watch(self, changed: Callable[[Key | None], None] | None) -> None:
-        """Call `changed` with the key of each entry that changes, and with None for a clear."""
-        self._held.journal.on_change = changed
+    def watch(self, changed: Callable[[Key | None], None] | None, keys: dict[Key, int] | None = None) -> None:
+        """Call `changed` with None for a clear, and with the key of each entry that changes, at least if in `keys`."""
+        self._held.journal.on_change, self._held.journal.watched = changed, {} if keys is None else keys
         self._held.loads.needed |= changed is not None
 
     def limit(self, reading: Reading) -> int:

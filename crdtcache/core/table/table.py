@@ -58,6 +58,8 @@ class Table(ABC):
     prefixes: Prefixes
     #: With more entries, a clear builds no index: that would hold the lock for longer than a scan does.
     scans_above = sys.maxsize
+    #: The writer or a reader of the shared memory of this host (`roles.mirror`). Only the native table uses it.
+    mirror: object = None
     _pinned: dict[Key, Entry]
     _digest: Tree | None
 
@@ -119,6 +121,14 @@ class Table(ABC):
     @abstractmethod
     def hide_all(self) -> None:
         """Show nothing, not even what is pinned."""
+
+    def share(self, _key: Key, /) -> None:
+        """In a replica: copy the value of this key to the `mirror`, until it changes or is hidden."""
+        return
+
+    def shared(self, _key: Key, _now_ms: int, _with_value: bool, /) -> Entry | None:
+        """In a follower: the visible entry that the `mirror` has for this key. None if the upstream must be asked."""
+        return None
 
     def all_keys(self) -> list[Key]:
         """The keys of all entries, in the order of their arrival."""

@@ -26,7 +26,7 @@ def write_all(replica: Replica, writes: Mapping[Key, tuple[Value, int]], reading
     if len(writes) < _FEWEST or replica.operations.listening or isinstance(replica.table, PythonTable):
         return False
     terms = replica.batches.terms(evicts=False)
-    if terms is None or any(keys and not keys.keys().isdisjoint(writes) for keys in (terms.counters, terms.watched)):
+    if any(keys and not keys.keys().isdisjoint(writes) for keys in (terms.counters, terms.watched)):
         return False
     rest = iter(writes.items())
     while some := list(islice(rest, _MOST)):

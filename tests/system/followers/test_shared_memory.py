@@ -1,0 +1,83 @@
+"""Workers read the values of their host from shared memory, and never one that a waited-for write has replaced.
+
+`ROUNDS=1000 python -m pytest tests/system/followers/test_shared_memory.py` is the long run.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+
+import pytest
+
+from crdtcache.native import extension
+from tests.system.followers import support
+from tests.system.followers.support import Worker, eventually
+
+pytestmark = [
+    pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension"),
+    pytest.mark.slow,
+]
+
+ASKED = "cache._state.line.asked"
+ROUNDS = int(os.environ.get("ROUNDS", "40"))
+
+
+def test_what_one_worker_has_asked_for_is_local_in_all(host):
+    with Worker(host) as replica, Worker(host, replica.address) as first, Worker(host, replica.address) as second:
+        replica("cache.set_many({(n, f'k{n}')[n % 2]: {'n': n, 'text': 'x' * 1_000} for n in range(5_000)}) and None")
+        replica("cache.set('tagged', 'é', ttl=600, tags=['a', 'b']) and None")
+        read = "[sum(cache[(n, f'k{n}')[n % 2]]['n'] for n in range(5_000)), cache['tagged'], cache.ttl('tagged') > 9]"
+        assert first(read) == [sum(range(5_000)), "é", True]
+        assert first("cache.status()['bytes']") <= 2_000_000
+        before = second(f"cache.wait_ready() and {ASKED}")
+        assert second(read) == [sum(range(5_000)), "é", True]
+        assert second("len(cache.get_many(range(0, 5_000, 2)))") == 2_500
+        assert second(ASKED) - before < 50  # keys whose hashes collide
+        first("cache.invalidate_tags('b') or cache.wait_replicated(to='region', timeout=30).ok")
+        assert second("cache.get('tagged')") is None
+        assert second("[cache.incr('n'), cache.set('k1', 5) and cache.evict('k1') and cache['k1']]") == [1, 5]
+        assert second("[cache.clear(), cache.get(0)]") == [None, None]
+
+
+def test_the_replica_keeps_what_workers_read_in_shared_memory(host):
+    with Worker(host, maxsize=100) as replica, Worker(host, replica.address, maxsize=100) as worker:
+        replica("cache.set('hot', 1) and None")
+        assert worker("[cache['hot'], cache.evict('hot')]") == [1, True]
+        replica("cache.set_many(dict.fromkeys(range(50), 0)) and None")
+        eventually(lambda: worker("cache['hot']") and replica("cache._state.table.oldest() != 'hot'"))
+
+
+def test_a_worker_without_the_extension_asks_for_each_value_and_keeps_what_it_is_told_to(host, monkeypatch):
+    with Worker(host) as replica, Worker(host, replica.address, follower_max_bytes="100KB") as small:
+        replica("cache.set_many(dict.fromkeys(range(500), 'x' * 1_000)) and None")
+        assert small("[len(cache.get_many(range(500))), cache.status()['bytes'] <= 100_000]") == [500, True]
+        program = f"import os; os.environ['CRDTCACHE_PURE_PYTHON'] = '1'\n{support.PROGRAM}"
+        monkeypatch.setattr(support, "PROGRAM", program)
+        with Worker(host, replica.address) as plain:
+            assert plain(f"[len(cache.get_many(range(500))), {ASKED} >= 500]") == [500, True]
+
+
+def test_no_worker_shows_the_old_value_after_a_wait_although_replicas_are_killed(host):
+    (elsewhere := host / "elsewhere").mkdir()
+    with ExitStack() as stack:
+        far = stack.enter_context(Worker(elsewhere))
+        workers = [stack.enter_context(Worker(host, far.address)) for _ in range(4)]
+        assert all(worker("cache.wait_ready(60)") for worker in workers)
+        shared = 0
+        for number in range(1, ROUNDS + 1):
+            if number % max(15, ROUNDS // 20) == 0:
+                [victim] = eventually(lambda: [worker for worker in workers if worker.role == "full"])
+                victim.process.kill()
+                workers.remove(victim)
+                workers.append(stack.enter_context(Worker(host, far.address)))
+            writer = [far, *workers[:3]][number % 4]
+            writer(f"cache.set('k', {number}) and None")
+            eventually(lambda writer=writer: writer("cache.wait_replicated(to='region', timeout=10).ok"))
+            for worker in workers * 2:  # the first read asks; after the eviction, only shared memory has the value
+                before = worker(f"getattr({ASKED.rpartition('.')[0]}, 'asked', None)")
+                found = worker("cache.get('k')")
+                assert found in (number, None)
+                if before is not None and worker.role == "partial":
+                    shared += found == number and worker(f"not cache.evict('k') and {ASKED} == {before}") is True
+        assert shared > ROUNDS

@@ -1,0 +1,145 @@
+"""The shared memory of a host, between a replica's table and a follower in one process, without sockets."""
+
+from __future__ import annotations
+
+import os
+from random import Random
+
+import pytest
+
+from crdtcache import Tuning
+from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.entry import DEAD, GHOST, VALUE, Packed, live_entry
+from crdtcache.core.members.correction import Correction
+from crdtcache.core.table.choice import new_table
+from crdtcache.follow.follower import Follower
+from crdtcache.native import compiled, extension
+from crdtcache.roles import mirror
+from tests.unit.native.twins import ODD_KEYS
+
+pytestmark = pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension")
+
+NOW_MS = 1_800_000_000_000
+NOW = Reading(NOW_MS, 0)
+STAMP = NOW_MS - 1 << 16
+VALUES = ["", "x", "text", "é€😀", b"", b"r", Packed(b"\x01\x90"), 0, -(2**63), 1.5, None, True, False, "x" * 300_000]
+
+
+class Host:
+    def __init__(self, maxsize=1_000, max_bytes=2_000_000):
+        self.table = new_table(maxsize, max_bytes, seed=1)
+        self.descriptor = mirror.offer(self.table)
+        self.follower = Follower(new_table(None, None), None, Correction(1_000, NOW), Random(1), Tuning())
+        mirror._open(self.follower, os.dup(self.descriptor))
+        self.follower.attached, self.follower.lease_ms = True, NOW_MS + 3_000
+        self.follower.review_mirror()
+
+    def share(self, key, value, expires=0, stamp=STAMP):
+        entry = live_entry(stamp, 7, expires, value)
+        self.table.replace(key, entry, self.table.entries.get(key))
+        self.table.share(key)
+        return entry
+
+    def read(self, key, now_ms=NOW_MS):
+        return self.follower.shared(key, now_ms)
+
+
+@pytest.mark.parametrize("value", VALUES, ids=lambda value: repr(value)[:20])
+def test_each_kind_of_value_comes_back_with_its_entry(value):
+    host = Host()
+    entry = host.share("k", value, NOW_MS + 1)
+    assert host.read("k") == entry
+    assert type(host.read("k")[VALUE]) is type(value)
+    assert host.read("k", NOW_MS + 1) is None
+
+
+def test_keys_of_all_kinds_are_told_apart():
+    host, keys = Host(), [key for key in dict.fromkeys(ODD_KEYS) if len(repr(key)) < 300]
+    for number, key in enumerate(keys):
+        host.share(key, number)
+    assert [host.read(key)[VALUE] for key in keys] == list(range(len(keys)))
+    assert {*host.follower.take_used()} == {*keys}
+    assert host.follower.take_used() == []
+    assert [host.read(key) for key in ("absent", "half \ud83d", "x" * 9_000)] == [None] * 3
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda table, entry: table.replace("k", (*entry[:VALUE], "new"), entry),
+        lambda table, entry: table.replace("k", (*entry[:6], GHOST, None), entry),
+        lambda table, entry: table.replace("k", (*entry[:6], DEAD, None), entry),
+        lambda table, entry: table.replace("k", None, entry),
+        lambda table, _: table.hide("k"),
+        lambda table, _: table.hide_all(),
+        lambda table, _: table.hide_cleared("n", (STAMP, 9), None),
+        lambda table, _: table.rebuild(None),
+        lambda table, _: setattr(table, "mirror", None),
+    ],
+)
+def test_each_change_of_the_table_drops_the_copy(change):
+    host = Host()
+    entry = host.share("k", "old")
+    host.share("n:k", "old")
+    change(host.table, entry)
+    assert [key for key in ("k", "n:k") if host.read(key) is None] == (
+        [key for key in ("k", "n:k") if host.table.shown(key) != entry or host.table.mirror is None]
+    )
+    assert None in (host.read("k"), host.read("n:k"))
+
+
+def test_a_follower_reads_no_copy_that_may_be_older_than_its_own_write():
+    host = Host()
+    host.share("k", "old"), host.share("other", "old")
+    host.follower.delete("k", NOW)
+    host.follower.evict("k", NOW)
+    assert (host.read("k"), host.read("other")[VALUE]) == (None, "old")
+
+
+@pytest.mark.parametrize("clear", [Follower.clear, lambda follower, now: follower.clear_space("n", now)])
+def test_an_own_clear_closes_the_mirror_until_it_is_applied(clear):
+    host = Host()
+    host.share("n:k", "old")
+    clear(host.follower, NOW)
+    host.follower.review_mirror()
+    assert host.read("n:k") is None
+    host.follower.queue.take(1_000, "")
+    host.follower.queue.confirm(1, 1)
+    host.follower.review_mirror()
+    assert host.read("n:k") is not None  # a replica would have dropped it by now
+
+
+def test_no_copy_is_read_while_an_answer_is_awaited_or_after_the_lease():
+    host = Host()
+    host.share("asked", 1), host.share("k", 1)
+    host.follower.ask("asked", NOW)
+    assert (host.read("asked"), host.read("k", NOW_MS + 2_999)[VALUE]) == (None, 1)
+    assert host.read("k", NOW_MS + 3_000) is None
+    host.follower.review_mirror()
+    assert (host.follower.lease_ms, host.read("k")) == (NEVER, None)
+
+
+def test_a_stamp_that_the_followers_next_write_would_not_beat_is_asked_for():
+    host = Host()
+    host.share("k", 1, stamp=NOW_MS << 16)
+    assert (host.read("k"), host.read("k", NOW_MS + 1)[VALUE]) == (None, 1)
+
+
+def test_many_laps_of_the_ring_show_no_wrong_value_and_give_memory_back():
+    rng, host, latest = Random(1), Host(maxsize=40, max_bytes=20_000_000), {}
+    for number in range(4_000):
+        key = rng.randrange(60)
+        latest[key] = host.share(key, number.to_bytes(2) * rng.choice([1, 500, 40_000]))
+        assert host.read(key) == latest[key]
+        assert host.read(other := rng.choice([*latest])) in (None, latest[other])
+    assert os.fstat(host.descriptor).st_blocks * 512 < 10_000_000  # of 100 MB that were written
+
+
+def test_a_file_of_another_layout_is_not_read():
+    host, other = Host(), os.memfd_create("other")
+    os.write(other, b"mirror2\0" + bytes(100))
+    with pytest.raises(ValueError, match="another release"):
+        compiled.MirrorReader(other, Packed, None, None)
+    host.follower.use_mirror(None)
+    mirror._open(host.follower, other)
+    assert host.follower.mirror is None
