@@ -19,8 +19,8 @@ QUIET = replace(FAST, compare_ms=HOUR_MS, compare_remote_ms=HOUR_MS, log_records
 PARTIAL = {"released": True, "partial": True}
 
 
-def beside(names="ab"):
-    world = World(names, tuning=QUIET)
+def beside(names="ab", **tuning):
+    world = World(names, tuning=replace(QUIET, **tuning))
     world.add("p", **PARTIAL)
     world.link_all()
     world.run(200)
@@ -140,32 +140,31 @@ def test_it_is_told_of_removals_that_are_in_no_log() -> None:
 
 def test_it_is_told_if_its_touch_came_too_late() -> None:
     """The entry had died on all others. This node alone went on showing it, until the end of the new lease."""
-    world = beside()
+    world = beside(gc_hold_ms=100)
     world.put("a", "k", 1, ttl_ms=100)
     world.run(50)
     assert ask(world, "k") == 1
-    world.run(40)
+    world.cut_off("p")
     assert world.touch("p", "k", 0)
-    for _ in range(5):  # the touch is on its way
-        world.step(10)
+    world.run(600)
     assert world.held("a", "k")[STATE] == DEAD
-    world.run(100)
+    world.link_all()
+    world.run(300)
     assert [world.get(name, "k") for name in "abp"] == [None] * 3
 
 
 def test_it_is_told_if_its_touch_of_a_counter_came_too_late() -> None:
     """Another node had added to the counter meanwhile, so the touch was one of an older version."""
-    world = beside("a")
+    world = beside(gc_hold_ms=100)
     world["a"].operations.add("hits", 1, world.wall_ms("a") + 100, world.reading("a"))
     world.run(50)
     assert ask(world, "hits") == 1
     world.run(30)
+    world.cut_off("p")
     world["a"].operations.add("hits", 1, 0, world.reading("a"))
-    world.touch("p", "hits", 0)
-    assert world.pump("a", "p")
-    assert world.pump("p", "a")
-    for _ in range(5):  # both are on their way
-        world.step(10)
+    assert world.touch("p", "hits", 0)
+    world.run(600)
+    world.link_all()
     world.run(300)
     assert [world.get(name, "hits") for name in "ap"] == [None, None]
 
