@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from sim.engine.timeline import SECOND
+from sim.checks.history import Span, overlaps
+from sim.engine.timeline import MS, SECOND
 
 if TYPE_CHECKING:
     from crdtcache.core.clock import Reading
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from sim.engine.network import Network
     from sim.engine.plan import Plan
 
-__all__ = ["Check", "Violation", "Watched", "latest_ms", "outlives", "text_of"]
+__all__ = ["Check", "Violation", "Watched", "latest_ms", "misdated", "outlives", "text_of"]
 
 
 class Violation(Exception):
@@ -56,6 +57,8 @@ class Watched(Protocol):
     core: Sequence[int]
     skew_ms: int  # no honest clock is further from true time
     rogues: Sequence[int]  # nodes whose clock lies at some time
+    wrong_clocks: Sequence[Span]  # by the plan, in ms
+    long_absences: Sequence[Span]  # the same
     calm_at: int  # ns; 0 before the calm
 
     @property
@@ -66,9 +69,8 @@ class Watched(Protocol):
     def unix_ms(self) -> int:
         """True time, Unix ms."""
 
-    @property
-    def strict(self) -> bool:
-        """Whether every promise holds without exception: no replica had to forget a tombstone too early."""
+    def is_intact(self, key: Key) -> bool:
+        """Whether no replica has dropped a tombstone of `key` early, so far."""
 
     def cleared(self, version: tuple[int, int]) -> bool:
         """Whether there was a clear above that version. A clear by a wrong clock counts once other nodes believe it."""
@@ -78,6 +80,9 @@ class Watched(Protocol):
 
     def untold(self, write: Write) -> bool:
         """Whether its writer had met no other node and was short of memory. It may have forgotten the write."""
+
+    def count(self, what: str) -> None:
+        """Note for the coverage that this has happened."""
 
     def unsettled(self) -> str:
         """Why the core has not settled; "" if it has."""
@@ -94,6 +99,10 @@ class Check:
     def fail(self, text: str, *, node: int = -1, key: object = None) -> Violation:
         """The violation to raise."""
         return Violation(self.name, text, now=self.world.now, node=node, key=key)
+
+    def is_off(self) -> bool:
+        """Whether an exception holds for all keys at this moment. A sweep prints the share of such moments."""
+        return False
 
     def wrote(self, node: SimNode, write: Write) -> None:
         """A put or delete."""
@@ -142,9 +151,26 @@ def misled(world: Watched) -> bool:
     return any(n.index not in world.rogues and n.wrong_ms > world.skew_ms + 1 for n in world.nodes)
 
 
+def misdated(world: Watched, begin: int, end: int = 0) -> bool:
+    """Whether a clock may have been wrong at `begin` ns, or from then to `end`. A misled clock may stay wrong."""
+    spans = world.wrong_clocks
+    return overlaps(spans, begin / MS, end / MS) or (
+        max(begin, end) >= min(spans, default=(0,))[0] * MS and misled(world)
+    )
+
+
 def outlives(world: Watched, version: tuple[int, int], delete: Write) -> bool:
     """Whether a write may return after a delete: the delete had not seen it, and was forgotten before it came."""
+    return not delete.had_seen(version) and not is_awaited(world, version, delete.key)
+
+
+def is_awaited(world: Watched, version: tuple[int, int], key: str) -> bool:
+    """Whether all tombstones of `key` had to wait for this write (G1)."""
     write = world.oracle.by_version.get(version)
-    gone = write is not None and (world.nodes[write.node].process != write.process or world.alone(write))
-    waited = world.strict and world.tuning.gc_hold_ms >= world.plan.calm_ms and not gone
-    return not delete.had_seen(version) and not waited
+    if write is None or not world.is_intact(key) or world.alone(write):
+        return False
+    # Nothing waits for a follower, or for a disk without its context.
+    machine, ended = world.nodes[write.node].machine, world.nodes[write.node].process != write.process
+    unnamed = ended and bool(write.applied_at or machine.disk or machine.upgrade_ms or machine.rollback_ms)
+    apart = overlaps(world.long_absences, write.at / MS, world.now / MS)
+    return not (unnamed or apart or (ended and misdated(world, write.at, world.now)))

@@ -38,16 +38,22 @@ class Counted(Check):
             if register:  # 0 is the register for those that were folded
                 self._increments.setdefault(counter, []).append(write)
 
+    def is_off(self) -> bool:
+        """Whether a clock was set back."""
+        return self.world.oracle.set_back
+
     def final(self) -> None:
         """Compare the sums on all nodes with the list."""
         world = self.world
-        if world.oracle.set_back or not world.strict:
+        if self.is_off():
             return
         running = [node for node in world.nodes if node.replica is not None and node.index in world.core]
         replicas = [node.full for node in running if node.full is not None]
         waived = world.oracle.waived
         now_ms = latest_ms(world)
         for key, increments in self._increments.items():
+            if not world.is_intact(key):
+                continue
             # A delete may be held beyond a gap in the writes of its process.
             held = [replica.table.entries.get(key, ())[:2] for replica in replicas]
             removals = world.oracle.removals.get(key, ())

@@ -9,6 +9,7 @@ from crdtcache.core.entry import LIVE, STAMP, STATE, VALUE, Key, order_of
 from crdtcache.core.exchange.rounds import is_note
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text_of
+from sim.checks.clients import Clients
 from sim.checks.counters import Counted, KeptLease
 from sim.checks.followers import FOLLOWERS
 from sim.checks.forgotten import NoOlderWrite
@@ -400,6 +401,7 @@ ENDING: tuple[type[Check], ...] = (
     NoOlderWrite,
     *FOLLOWERS,
     *SLOW_LINKS,
+    Clients,
 )
 
 

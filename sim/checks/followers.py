@@ -133,7 +133,13 @@ class NeverLate(FollowerCheck):
         if buried and not (made.given_up or again or beaten or large) and age_ms < world.tuning.min_dead_age_ms // 2:
             raise self.fail(f"has buried a value that is {age_ms} ms old", node=server.node.index, key=made.key)
         shown = replica.operations.entry(made.key, reading)
-        if shown is None or shown[:2] != made.version or again or not world.strict or world.oracle.set_back:
+        if (
+            shown is None
+            or shown[:2] != made.version
+            or again
+            or not world.is_intact(made.key)
+            or world.oracle.set_back
+        ):
             return
         for delete in world.oracle.removals.get(str(made.key), ()):
             known = replica.map.context.covers(*delete.version) and delete.version not in world.oracle.waived

@@ -63,9 +63,9 @@ class Circumstances:
         return call.end_ms <= self.safe_until.get(call.process, -inf)
 
 
-def overlaps(spans: Sequence[Span], begin_ms: float, end_ms: float) -> bool:
-    """Whether one of `spans` has an instant from `begin_ms` to `end_ms`."""
-    return any(first <= end_ms and begin_ms <= last for first, last in spans)
+def overlaps(spans: Sequence[Span], begin_ms: float, end_ms: float = 0) -> bool:
+    """Whether one of `spans` has the instant `begin_ms`, or one from then to `end_ms`."""
+    return any(first <= max(begin_ms, end_ms) and begin_ms <= last for first, last in spans)
 
 
 def merged(spans: Sequence[Span]) -> list[Span]:

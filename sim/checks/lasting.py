@@ -185,7 +185,7 @@ def _parts(thing: object) -> Iterator[tuple[str, object]]:
         return
     slots = [name for kind in type(thing).__mro__ for name in getattr(kind, "__slots__", ())]
     for name in [*slots, *getattr(thing, "__dict__", ())]:
-        if name != "watched":  # of `losses.forgotten`
+        if name not in ("watched", "dropped_early"):  # of `losses`
             yield f".{name}", getattr(thing, name, None)
 
 

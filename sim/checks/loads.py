@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crdtcache.core.entry import DEAD, STATE, cleared
-from sim.checks.base import Check, Watched, misled, text_of
+from sim.checks.base import Check, Watched, misdated, misled, text_of
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.released import hidden
@@ -41,13 +41,20 @@ class FreshLoads(Check):
             load = replace(write, began=max(write.began, write.at - longest))
             self._loads.setdefault(write.key, []).append(load)
 
+    def is_off(self) -> bool:
+        """Whether a load that ends now is not judged, because of a wrong clock."""
+        world = self.world
+        return bool(self._too_far_apart or world.rogues or misled(world)) and misdated(world, world.now)
+
     def sample(self) -> None:
         """Compare each load that any replica shows with all changes of its key."""
         world = self.world
-        if self._too_far_apart or world.rogues or misled(world) or not world.strict:
-            return
+        doubtful = self._too_far_apart or world.rogues or misled(world)
         now_ms = world.unix_ms + world.skew_ms
         for key, loads in self._loads.items():
+            writes = world.oracle.writes[key]
+            if not world.is_intact(key) or (doubtful and any(misdated(world, w.began, w.at) for w in writes)):
+                continue
             by_version = {load.version: load for load in loads}
             for node in world.nodes:
                 entry = node.replica.table.entries.get(key) if node.replica is not None else None
@@ -57,7 +64,7 @@ class FreshLoads(Check):
                 context = node.replica.map.context
                 if key in hidden(node.replica) or cleared(entry, node.replica.map.clears.mark_of(key)):
                     continue
-                for write in reversed(world.oracle.writes[key]):
+                for write in reversed(writes):
                     if write.kind in ("load", "claim") or write.at <= load.began or not context.covers(*write.version):
                         continue
                     if write.removal and world.now - write.at > self._kept:

@@ -13,7 +13,7 @@ from crdtcache.core.exchange.rounds import is_note
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.regional import home_of
 
-__all__ = ["FILLER", "forgotten", "is_unrecorded", "watch"]
+__all__ = ["FILLER", "dropped_early", "forgotten", "is_unrecorded", "watch"]
 
 FILLER = "page:"
 """Keys that begin so only fill the cache. Each is written once."""
@@ -30,6 +30,12 @@ def forgotten(held: LWWMap) -> dict[tuple[int, int], int]:
     return by_start.setdefault(held.horizon.born, {})
 
 
+def dropped_early(held: LWWMap) -> set[tuple[int, int]]:
+    """The versions of the tombstones that `held` has forgotten early."""
+    versions: set[tuple[int, int]] = vars(held.horizon).setdefault("dropped_early", set())
+    return versions
+
+
 def watch(
     held: LWWMap, lost: Callable[[list[tuple[int, int]]], None], deleted: Callable[[Key, Version, Entry | None], None]
 ) -> None:
@@ -38,6 +44,7 @@ def watch(
 
     def noted(places: Sequence[int], entries: Sequence[Entry]) -> None:
         lost([entry[:2] for entry in entries if entry[STATE] != DEAD])
+        dropped_early(held).update(entry[:2] for entry in entries if entry[STATE] == DEAD)
         forgotten(held).update((entry[:2], entry[AS_OF]) for entry in entries)
         note(places, entries)
 

@@ -62,7 +62,8 @@ class Prunes(Check):
             raise self.fail(f"pruned the row of {missing[0]:016x}, which is connected", node=node.index)
         peers = [self._past[0][origin] for origin in linked if origin in self._past[0]]
         for stamp, origin in self.world.oracle.by_version:
-            if origin in before.frontier and origin in now.frontier:
+            # A dot may give a row back between two samples. Such a row begins at the new mark.
+            if origin in before.frontier and now.frontier.get(origin, now.mark) != now.mark:
                 continue
             unheard = before.frontier.get(origin, before.mark) < stamp <= now.mark
             if unheard and not any(peer.has_heard((stamp, origin)) for peer in peers):

@@ -21,7 +21,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.keys import named
 from crdtcache.core.outcome import Change
 from crdtcache.core.replica import Replica
-from sim.checks.base import Check, Watched, misled, text_of
+from sim.checks.base import Check, Watched, is_awaited, misdated, misled, text_of
 from sim.checks.loads import FreshLoads
 from sim.checks.losses import is_unrecorded
 from sim.checks.oracle import Write
@@ -49,8 +49,7 @@ Lease = tuple[int, int]  # the stamp and the origin of a touch
 class NoResurrection(Check):
     """I3: no replica that covers a delete shows a value that the delete had seen.
 
-    This is strict while no replica had to collect too early (`unsafe_gc`). Otherwise it must hold again at the end of
-    the run.
+    For a key of which a replica had to drop a tombstone early (`unsafe_gc`), it must hold again at the end of the run.
     """
 
     name = "I3"
@@ -67,8 +66,6 @@ class NoResurrection(Check):
 
     def sample(self) -> None:
         """Check everything that is visible anywhere."""
-        if not self.world.strict:
-            return
         removals = self.world.oracle.removals
         for node in self.world.nodes:
             if node.replica is not None:
@@ -86,7 +83,7 @@ class NoResurrection(Check):
 
     def _look(self, node: SimNode, key: Key, entry: Entry, *, at_the_end: bool = False) -> None:
         removals = self.world.oracle.removals.get(str(key))
-        if not removals or node.replica is None or not (self.world.strict or at_the_end):
+        if not removals or node.replica is None or not (at_the_end or self.world.is_intact(key)):
             return
         version = entry[:2]
         for delete in reversed(removals):
@@ -164,6 +161,8 @@ class Covered(Check):
             return True  # a slice told of it; the key is absent there, and dead here
         # D2 may have made it forget a follower's delete. Or a node that was told GONE sent it as dead, and old
         # tombstones are not kept. The version that the delete had removed stays covered.
+        if context.uncovered and any(w.removal and not context.frontier.get(w.version[1], 1) for w in above):
+            return True  # D7 has uncovered the origin of the delete
         lost = context.uncovered or self._is_old(covered, latest_ms)
         return lost and any(w.removal and w.had_seen(covered.version) for w in writes)
 
@@ -212,10 +211,14 @@ class Stamps(Check):
                     key=write.key,
                 )
 
+    def is_off(self) -> bool:
+        """Whether three clocks have been wrong."""
+        return sum(n.index in self.world.rogues or n.wrong_ms > self._drift_ms for n in self.world.nodes) > 2
+
     def sample(self) -> None:
         """Check that no clock or frontier of an honest replica is too far ahead."""
         drift = self._drift_ms
-        if sum(node.index in self.world.rogues or node.wrong_ms > drift for node in self.world.nodes) > 2:
+        if self.is_off():
             return
         for node in self.world.nodes:
             replica = node.replica
@@ -252,6 +255,10 @@ class Expiry(Check):
         # For entries that all hold: the least lease that any replica has, since when, and the lease before it.
         self._known: dict[Version, tuple[Lease, int, Lease]] = {}
 
+    def is_off(self) -> bool:
+        """Whether two clocks may be wrong now."""
+        return (len(self.world.rogues) > 1 or misled(self.world)) and misdated(self.world, self.world.now)
+
     def read(self, node: SimNode, key: Key, entry: Entry | None, reading: Reading) -> None:
         """Check that the result of a get has not expired."""
         if entry is None or not entry[EXPIRES] or node.index in self.world.rogues:
@@ -262,8 +269,9 @@ class Expiry(Check):
     def sample(self) -> None:
         """Check that each dead entry has expired or was removed."""
         world = self.world
-        if len(world.rogues) > 1 or misled(world):
+        if self.is_off():
             return
+        doubtful = len(world.rogues) > 1 or misled(world)
         now_ms = world.unix_ms + world.skew_ms
         self._turn += 1
         if self._turn % 5 == 0:
@@ -278,7 +286,7 @@ class Expiry(Check):
                 write = world.oracle.by_version.get(entry[:2])
                 if write is None or write.removal or write.kind == "incr":
                     continue
-                if write.version in world.oracle.waived:
+                if write.version in world.oracle.waived or (doubtful and misdated(world, write.at, world.now)):
                     continue
                 known = self._known.get(write.version, ((0, 0), 0, (0, 0)))[2]
                 if any(0 < lease[2] <= now_ms and lease[:2] >= known for lease in write.leases):
@@ -340,7 +348,7 @@ class Monotonic(Check):
     def _look(self, node: SimNode, key: Key, entry: Entry) -> None:
         place = (node.index, node.replica.origin if node.replica is not None else 0, key)
         before, order = self._newest.get(place, (0, 0, 0)), order_of(entry)
-        if order < before and self.world.strict and not self._excused(key, order, before):
+        if order < before and not self._excused(key, order, before):
             raise self.fail(f"shows {text_of(entry[:2])} after {text_of(before[1:])}", node=node.index, key=key)
         self._newest[place] = max(before, order)
 
@@ -359,8 +367,9 @@ class Monotonic(Check):
         older = world.oracle.by_version.get(order[1:])
         if lied and older is not None and newer is not None and older.kind == "load" and older.began > newer.at:
             return True
-        gone = older is not None and (world.nodes[older.node].process != older.process or world.alone(older))
-        if world.tuning.gc_hold_ms >= world.plan.calm_ms and not gone:
+        if not world.is_intact(key):
+            return True
+        if is_awaited(world, order[1:], str(key)):
             return False
         removals = world.oracle.removals.get(str(key), [])
         return any(d.order > order and not d.had_seen(order[1:]) for d in removals)

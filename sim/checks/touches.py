@@ -1,12 +1,14 @@
-"""The check of D2 and D3 for restarts: a process that comes back ends no entry that was touched meanwhile."""
+"""The check of D2 and D3 for restarts and cuts: a member that comes back ends no entry that was touched meanwhile."""
 
 from __future__ import annotations
 
 from itertools import pairwise
 
 from crdtcache.core.clock import stamp_ms
-from sim.checks.base import Check, latest_ms
+from sim.checks.base import Check, latest_ms, misdated
+from sim.checks.history import overlaps
 from sim.checks.oracle import Write
+from sim.engine.timeline import MS
 
 __all__ = ["Touched"]
 
@@ -16,21 +18,28 @@ _IN_TIME_MS = 1_000  # a touch that is made so long before the expiry reaches al
 class Touched(Check):
     """D3: in the end, an entry is there if a process that still runs has touched it in time.
 
-    This holds only if crashes are the only faults. Behind a cut, a node may let the entry die.
+    Exceptions: a clock was wrong, or a member was away for too long in its life. Crashes alone excuse nothing.
     """
 
     name = "D3"
 
+    def is_off(self) -> bool:
+        """Whether an entry that is touched now is not judged."""
+        return misdated(self.world, 0, self.world.now) or overlaps(self.world.long_absences, self.world.now / MS)
+
     def final(self) -> None:
         """Check the last write of each key on the full nodes."""
         world = self.world
-        if world.oracle.spaces or any(fault.kind != "crash" for fault in world.plan.faults):
-            return
+        if any(machine.upgrade_ms or machine.rollback_ms for machine in world.plan.machines):
+            return  # release 0.2.0 lets entries die behind a cut
+        absences = world.long_absences if any(fault.kind != "crash" for fault in world.plan.faults) else ()
         full = [(node, node.full) for node in world.nodes if node.full is not None]
         origins = [replica.origin for _, replica in full]
         for key, writes in world.oracle.writes.items():
             write = writes[-1]
             if not self._lives(write, origins) or write.version in world.oracle.waived or world.cleared(write.version):
+                continue
+            if misdated(world, 0, world.now) or overlaps(absences, write.at / MS, world.now / MS):
                 continue
             for node, replica in full:
                 if replica.operations.entry(key, node.reading()) is None:

@@ -73,7 +73,8 @@ class Stalled(Check):
 class StaysForgotten(Check):
     """I14: a tombstone that was forgotten is not stored again. Otherwise it would go round for ever (O4).
 
-    Exceptions: an older entry may have taken its place meanwhile. Then the tombstone has to remove that one. The
+    Exceptions: an older entry may have taken its place meanwhile. Then the tombstone has to remove that one. It
+    may be the same delete, which a misled clock has stamped again (T5). The
     delete of a counter has to remove the registers that came since, from a member that was away and kept adding.
     """
 
@@ -104,7 +105,8 @@ class StaysForgotten(Check):
                     version == dead[key]
                     and key not in self._counters
                     and not any(
-                        w.order < (version[0], *version) and max(w.at, w.applied_at) > since
+                        w.order < (version[0], *version)
+                        and (max(w.at, w.applied_at) > since or w.at == self._written_at(version))
                         for w in self.world.oracle.writes.get(str(key), ())
                     )
                 ):
@@ -113,6 +115,10 @@ class StaysForgotten(Check):
                         node=node.index,
                         key=key,
                     )
+
+    def _written_at(self, version: tuple[int, int]) -> int:
+        write = self.world.oracle.by_version.get(version)
+        return write.at if write is not None else -1
 
     def _nothing_older(self, replica: Replica, key: Key, version: tuple[int, int]) -> bool:
         covers = replica.map.context.covers

@@ -78,6 +78,7 @@ class Plan:
     jitter_percent: int = 20
     calm_ms: int = 30_000
     quiet_ms: int = 3_000
+    sample_ms: int = 100  # between two looks of the checks at all replicas
     core: tuple[int, ...] = ()
     expect: Expect | None = None
 
@@ -105,6 +106,7 @@ class Plan:
             "seed": self.seed,
             "calm_ms": self.calm_ms,
             "quiet_ms": self.quiet_ms,
+            "sample_ms": self.sample_ms,
             "core": self.core,
             "jitter_percent": self.jitter_percent,
             "matrix_ms": self.matrix_ms,

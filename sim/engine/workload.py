@@ -11,9 +11,20 @@ from collections.abc import Mapping, Sequence
 from itertools import accumulate
 
 from sim.checks.losses import FILLER
-from sim.engine.plan import Op
+from sim.engine.plan import Fault, Op
 
-__all__ = ["MIX", "filling", "increments", "loads", "of_all_sizes", "operations", "with_spaces"]
+__all__ = [
+    "MIX",
+    "across",
+    "filling",
+    "in_use",
+    "increments",
+    "loads",
+    "of_all_sizes",
+    "operations",
+    "sliding",
+    "with_spaces",
+]
 
 MIX: Mapping[str, int] = {"put": 50, "get": 20, "delete": 12, "ttl": 8, "touch": 6, "evict": 3, "clear": 0}
 """Weights. `ttl` is a put with an expiry. "clear_local" is allowed too."""
@@ -107,6 +118,39 @@ def filling(rng: random.Random, *, nodes: Sequence[int], start_ms: int, end_ms: 
     """`count` new keys that are written once and never read. Half of them expire in a day."""
     times = sorted(rng.randrange(start_ms * 1_000, end_ms * 1_000) for _ in range(count))
     return [Op(at, rng.choice(nodes), "fill", f"{FILLER}{n}", "x", n % 2 * 86_400_000) for n, at in enumerate(times)]
+
+
+def across(rng: random.Random, cut: Fault, count: int, apart_ms: int = 500) -> list[Op]:
+    """`count` keys that are written once on each side of a cut. No later write hides a stale value.
+
+    The first write is a set or a load. The second is a set or a delete, at least `apart_ms` later.
+    """
+    ops = []
+    for number in range(count):
+        (early, late), key = rng.sample(rng.choice(cut.pairs), 2), f"once{number}"
+        first_ms, second_ms = sorted(rng.randrange(cut.start_ms, cut.end_ms - apart_ms) for _ in range(2))
+        if rng.random() < 0.5:
+            ops.append(Op((cut.start_ms - apart_ms) * 1_000, late, "put", key, "before"))
+        if rng.random() < 0.3:
+            ops += [Op(first_ms * 1_000, early, "begin", key), Op(first_ms * 1_000 + 900, early, "load", key, "stale")]
+        else:
+            ops.append(Op(first_ms * 1_000, early, "put", key, "stale"))
+        kind, value = rng.choice((("delete", ""), ("delete", ""), ("put", "fresh")))
+        ops.append(Op((second_ms + apart_ms) * 1_000, late, kind, key, value))
+    return ops
+
+
+def sliding(rng: random.Random, key: str, nodes: Sequence[int], start_ms: int, end_ms: int, ttl_ms: int) -> list[Op]:
+    """A session that `nodes` extend in turn, about four times in each `ttl_ms`. The last touch is for a day."""
+    times = range(start_ms + rng.randrange(1, ttl_ms // 4), end_ms, ttl_ms // 4)
+    touches = [Op(at * 1_000, nodes[turn % len(nodes)], "touch", key, "", ttl_ms) for turn, at in enumerate(times)]
+    last = touches[-1]._replace(ttl_ms=86_400_000)
+    return [Op(start_ms * 1_000, nodes[0], "put", key, "signed in", ttl_ms), *touches[:-1], last]
+
+
+def in_use(key: str, nodes: Sequence[int], start_ms: int, end_ms: int, every_ms: int) -> list[Op]:
+    """Reads of `key` by each of `nodes`, which keep its value in memory (I20)."""
+    return [Op(at * 1_000 + node, node, "use", key) for at in range(start_ms, end_ms, every_ms) for node in nodes]
 
 
 def with_spaces(rng: random.Random, ops: Sequence[Op], count: int, nodes: Sequence[int]) -> list[Op]:

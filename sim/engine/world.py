@@ -8,9 +8,12 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, Entry, Key, Version
 from crdtcache.core.map.keys import space_of
 from crdtcache.core.outcome import Anew, Change
+from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Violation
 from sim.checks.ending import ENDING, Converges, latest_round
-from sim.checks.losses import is_unrecorded
+from sim.checks.excuses import long_absences, wrong_clocks
+from sim.checks.history import Span, merged, overlaps
+from sim.checks.losses import dropped_early, is_unrecorded
 from sim.checks.oracle import Oracle, Write
 from sim.checks.safety import SAFETY
 from sim.checks.settled import disagree_on_time, unsettled
@@ -25,7 +28,6 @@ from sim.engine.timeline import MS, SECOND, Code, Engine, Rank
 
 __all__ = ["PlannedWorld"]
 
-_SAMPLE = 100 * MS
 _STAYS = 1 * SECOND
 
 
@@ -54,11 +56,15 @@ class PlannedWorld:
             sorted({i for f in plan.faults if f.kind in ("rogue", "wrong") for i in f.nodes})
         )
         self.skew_ms = skew_ms(plan)
+        self.wrong_clocks: Sequence[Span] = wrong_clocks(plan)
+        self.long_absences: Sequence[Span] = long_absences(plan)
+        self._faults = merged([(fault.start_ms, fault.end_ms) for fault in plan.faults])
         self.calm_at = 0
         self.converged_ms: int | None = None
         self.counts: dict[str, int] = {}
         self.coverage: dict[str, int] = {}
         self._unsafe = 0
+        self.dropped_early: set[tuple[int, int]] = set()  # versions of tombstones
         self._alone: dict[tuple[int, int], int] = {}  # process -> until when no other one knew it
         self._thin: dict[tuple[int, int], int] = {}  # the same for processes that had also evicted entries
         self._value = ""
@@ -88,12 +94,19 @@ class PlannedWorld:
         """True time, Unix ms."""
         return EPOCH_MS + self.engine.now // MS
 
-    @property
-    def strict(self) -> bool:
-        """Whether no replica had to forget a tombstone too early."""
-        return not self._unsafe and not any(
-            n.replica.map.journal.unsafe_gc for n in self.nodes if n.replica is not None
-        )
+    def is_intact(self, key: Key) -> bool:
+        """Whether no replica has dropped a tombstone of `key` early, so far. Release 0.2.0 does not tell which."""
+        for node in self.nodes:
+            self._note_dropped(node)
+        writes = self.oracle.writes.get(str(key), ())
+        return not (self._unsafe or any(write.version in self.dropped_early for write in writes))
+
+    def _note_dropped(self, node: SimNode) -> None:
+        if isinstance(node.replica, Replica):
+            self.dropped_early |= dropped_early(node.replica.map)
+            dropped_early(node.replica.map).clear()
+        elif node.replica is not None:
+            self._unsafe += node.replica.map.journal.unsafe_gc
 
     # ---- reports of the nodes ---------------------------------------------------------------------------------
 
@@ -213,7 +226,7 @@ class PlannedWorld:
     def ended(self, node: SimNode) -> None:
         """A process ends. Its counters are kept."""
         if node.replica is not None:
-            self._unsafe += node.replica.map.journal.unsafe_gc
+            self._note_dropped(node)
             self._sum(node)
 
     # ---- the run ----------------------------------------------------------------------------------------------
@@ -223,7 +236,7 @@ class PlannedWorld:
         self.schedule_faults()
         for op in self.plan.ops:
             self.schedule(op)
-        self.engine.at(_SAMPLE, Rank.SAMPLE, self._sample)
+        self.engine.at(self.plan.sample_ms * MS, Rank.SAMPLE, self._sample)
         self.engine.at(1 * SECOND, Rank.SAMPLE, self._mark)
 
     def schedule_faults(self) -> None:
@@ -358,7 +371,11 @@ class PlannedWorld:
             self._note_thin(node)
         for check in self._on_sample:
             check.sample()
-        self.engine.at(self.now + _SAMPLE, Rank.SAMPLE, self._sample)
+        if overlaps(self._faults, self.now / MS):
+            self.count("fault time")
+            for name in dict.fromkeys(check.name for check in self.checks if check.is_off()):
+                self.count(f"off {name}")
+        self.engine.at(self.now + self.plan.sample_ms * MS, Rank.SAMPLE, self._sample)
 
     def _mark(self) -> None:
         self.engine.mark()

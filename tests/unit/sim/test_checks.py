@@ -12,6 +12,7 @@ from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, dead_entry, live_ent
 from crdtcache.core.exchange.pruning import prune
 from crdtcache.core.outcome import Change
 from sim.checks.base import Check, Violation
+from sim.checks.clients import Clients
 from sim.checks.counters import Counted, KeptLease
 from sim.checks.ending import ENDING, Arrived, Bounded, Converges, Digests, NothingLost, Quiet
 from sim.checks.followers import FOLLOWERS
@@ -438,6 +439,12 @@ def test_not_converged(world):
     forge(world, 1, "k", dead_entry(1, 2))
     assert world.unsettled() == "maps differ"
     assert "shows nothing" in str(Converges(world).failure())
+
+
+def test_a_value_that_only_a_client_can_tell_is_stale(world):
+    check(world, Clients).final()
+    world.nodes[1].record(1, "get", "gone", "", 0, live_entry(1, 2, 0, "old"))
+    expect("J3", check(world, Clients).final)
 
 
 def test_every_check_is_made_to_fail_here():

@@ -33,4 +33,4 @@ def test_restarts_without_end():
     assert max(held.values()) <= len(removed) // 2, "everything that was ever deleted is held"
     assert max(held[s] for s in range(18, 25)) <= 1.5 * max(held[s] for s in range(8, 15)), "it grows"
     assert not any(node.replica.map.tombstones.deleted or node.replica.map.tombstones.aged for node in world.nodes)
-    assert world.strict, "nothing was forced out"
+    assert all(map(world.is_intact, removed)), "nothing was forced out"

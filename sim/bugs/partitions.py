@@ -1,0 +1,51 @@
+"""Planted bugs that only a partition shows."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.exchange import tombstone_gc
+from crdtcache.core.exchange.absences import Absences
+from crdtcache.core.exchange.state import ReplicaState
+from crdtcache.core.map.horizon import Horizon
+from crdtcache.core.map.lapses import Cutoff
+from sim.bugs import Patch, bug
+
+
+def _nothing(*_: Any) -> None:
+    pass
+
+
+@bug("deploy-in-a-cut")
+def d2_clocks_extrapolated() -> list[Patch]:
+    """D2: an entry dies when the clock of an absent member must have passed its expiry. Its touches are lost."""
+    cutoff = Absences.cutoff
+
+    def broken(self: Absences, reading: Reading) -> Cutoff | None:
+        right = cutoff(self, reading)
+        return right._replace(unseen=0) if right is not None else None
+
+    return [Patch(Absences, "cutoff", broken)]
+
+
+@bug("deploy-in-a-cut")
+def g1_tombstones_forced_out() -> list[Patch]:
+    """G1: with memory to spare, tombstones do not wait for a member that is cut off."""
+
+    def broken(state: ReplicaState, now_ns: int) -> int:  # noqa: ARG001
+        return NEVER
+
+    return [Patch(tombstone_gc, "watermark", broken)]
+
+
+@bug("deploy-in-a-cut")
+def f5_horizon_not_inherited() -> list[Patch]:
+    """F5: a joiner adopts the rows without the horizon."""
+    return [Patch(Horizon, "inherit", _nothing)]
+
+
+@bug("deploy-in-a-cut")
+def f5_horizon_only_since_the_start() -> list[Patch]:
+    """F5: a process that starts during a partition refuses no write from before its start."""
+    return [Patch(Absences, "widen_horizon", _nothing)]

@@ -1,0 +1,163 @@
+"""What a plan excuses, and when: killed processes, wrong clocks, long absences and a full index.
+
+All of it follows from the plan alone. No function here looks at a replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator
+from itertools import permutations
+from math import inf
+from typing import NamedTuple
+
+from sim.checks.history import Circumstances, Span, merged, overlaps
+from sim.engine.plan import Plan, skew_ms
+
+__all__ = ["circumstances_of", "long_absences", "wrong_clocks"]
+
+_CLOCKS = ("step", "jump", "drift", "rogue", "wrong")
+_ENDS = ("crash", "power", "leave")
+_MISHAPS = ("freeze", "kill", "quit", "hang up", "swallow", "retire")
+_ENTRY_BYTES = 450  # of the index for one key, as a tombstone
+
+
+class _Life(NamedTuple):
+    """The replica on one machine, from a start to the next kill."""
+
+    node: int
+    begin_ms: float
+    end_ms: float
+
+
+def circumstances_of(plan: Plan, lifetimes: dict[Hashable, Span]) -> Circumstances:
+    """What `plan` excuses. `lifetimes` has the first and last call of each process: (machine, number)."""
+    tuning, lives = plan.tuned(), _lives(plan)
+    mishaps = [(op.at_us / 1_000, op.at_us / 1_000 + op.ttl_ms) for op in plan.ops if op.kind in _MISHAPS]
+    faults = _widened(plan, [*mishaps, *((fault.start_ms, fault.end_ms) for fault in plan.faults)])
+    faults += [(0, machine.start_ms + _settle_ms(plan)) for machine in plan.machines if machine.start_ms]
+    followers = frozenset(process for process in lifetimes if isinstance(process, tuple) and process[1] < 0)
+    replaced = any(machine.outgrows for machine in plan.machines) or any(op.kind == "retire" for op in plan.ops)
+    until = _safe_until(plan, lives)
+    safe_until: dict[Hashable, float] = {}
+    for process, (first_ms, last_ms) in lifetimes.items():
+        assert isinstance(process, tuple)
+        if process in followers or replaced:
+            safe_until[process] = -inf if overlaps(faults, first_ms, inf) else inf
+            continue
+        own = [
+            life for life in lives if life.node == process[0] and life.begin_ms <= first_ms <= last_ms <= life.end_ms
+        ]
+        safe_until[process] = min((until[life] for life in own), default=-inf)
+    honest = plan.but(faults=tuple(fault for fault in plan.faults if fault.kind not in _CLOCKS))
+    return Circumstances(
+        tuning=tuning,
+        skew_ms=skew_ms(honest) + 1,
+        safe_until=safe_until,
+        wrong_clocks=wrong_clocks(plan),
+        long_absences=long_absences(plan),
+        faults=faults,
+        full_ms=_full_ms(plan),
+        followers=followers,
+    )
+
+
+def wrong_clocks(plan: Plan) -> list[Span]:
+    """When a clock was wrong, and until the others had time to be set right."""
+    tuning, spans = plan.tuned(), []
+    for fault in plan.faults:
+        if fault.kind in _CLOCKS:
+            end_ms = inf if fault.kind == "jump" else fault.end_ms + tuning.reject_ms
+            spans.append((fault.start_ms - tuning.max_drift_ms, end_ms))
+    if 2 * skew_ms(plan.but(faults=())) > tuning.max_drift_ms:
+        spans.append((0, inf))
+    return merged(spans)
+
+
+def long_absences(plan: Plan) -> list[Span]:
+    """The faults that may keep a member away for longer than `gc_hold`, or in which a process starts without a peer."""
+    tuning, lives, settle_ms = plan.tuned(), _lives(plan), _settle_ms(plan)
+    spans: list[Span] = [(f.start_ms, f.end_ms) for f in plan.faults if f.kind not in (*_CLOCKS, "memory", "leave")]
+    spans += [(op.at_us / 1_000, op.at_us / 1_000 + op.ttl_ms) for op in plan.ops if op.kind == "freeze"]
+    strangers = [
+        life.begin_ms
+        for life in lives
+        if life.begin_ms
+        and not any(
+            other.begin_ms < life.begin_ms and first <= life.begin_ms and life.begin_ms + settle_ms <= last
+            for other in lives
+            for first, last in _together(plan, life, other)
+        )
+    ]
+    return [
+        (first, last)
+        for first, last in _widened(plan, spans)
+        if last - first > tuning.gc_hold_ms or any(first - settle_ms <= at_ms <= last for at_ms in strangers)
+    ]
+
+
+def _settle_ms(plan: Plan) -> float:
+    """The time to notice a dead link, to dial again, and to exchange what is missing."""
+    tuning = plan.tuned()
+    return tuning.silent_ms + 2 * tuning.redial_ms + tuning.session_idle_ms + 10 * max(map(max, plan.matrix_ms))
+
+
+def _widened(plan: Plan, spans: Iterable[Span]) -> list[Span]:
+    settle_ms = _settle_ms(plan)
+    return merged([(first, last + settle_ms) for first, last in spans])
+
+
+def _lives(plan: Plan) -> list[_Life]:
+    lives = []
+    for machine in plan.machines:
+        own = [fault for fault in plan.faults if machine.index in fault.nodes]
+        ends = [(f.start_ms, inf if f.kind == "leave" else f.end_ms) for f in own if f.kind in _ENDS]
+        ends += [(fault.end_ms, fault.end_ms) for fault in own if fault.kind == "rogue"]
+        begin_ms = 0.0 if any(down < machine.start_ms for down, _ in ends) else machine.start_ms
+        for down_ms, up_ms in merged(ends):
+            lives.append(_Life(machine.index, begin_ms, down_ms))
+            begin_ms = up_ms
+        if begin_ms < inf:
+            lives.append(_Life(machine.index, begin_ms, inf))
+    return lives
+
+
+def _together(plan: Plan, one: _Life, other: _Life) -> Iterator[Span]:
+    """The spans in which both run, and no fault is on them or between them."""
+    pair = min(one.node, other.node), max(one.node, other.node)
+    between = [f for f in plan.faults if f.kind not in _ENDS and (pair in f.pairs or {*pair} & {*f.nodes})]
+    begin_ms, end_ms = max(one.begin_ms, other.begin_ms), min(one.end_ms, other.end_ms)
+    for first, last in [*merged([(fault.start_ms, fault.end_ms) for fault in between]), (inf, inf)]:
+        if one.node != other.node and begin_ms < min(first, end_ms):
+            yield begin_ms, min(first, end_ms)
+        begin_ms = max(begin_ms, last)
+
+
+def _safe_until(plan: Plan, lives: list[_Life]) -> dict[_Life, float]:
+    """Until when the entries of each process had time to be handed on, step by step, to one that runs at the end."""
+    until = {life: inf if life.end_ms == inf and life.node in (plan.core or [life.node]) else -inf for life in lives}
+    full = [life for life in lives if not plan.machines[life.node].partial]
+    spans = [(one, other, span) for one, other in permutations(full, 2) for span in _together(plan, one, other)]
+    settle_ms, changed = _settle_ms(plan), True
+    while changed:
+        changed = False
+        for one, other, (first, last) in spans:
+            latest = min(last, until[other]) - settle_ms
+            if latest >= first and latest > until[one]:
+                until[one], changed = latest, True
+    return until
+
+
+def _full_ms(plan: Plan) -> float:
+    """When the writes of the plan fill the smallest memory."""
+    if any(machine.partial or machine.queue_bytes for machine in plan.machines):
+        return 0
+    room = min(machine.max_bytes or inf for machine in plan.machines)
+    sizes: dict[str, int] = {}
+    for op in plan.ops:
+        if op.kind not in ("get", "use", "touch", "evict", "fetch"):
+            size = _ENTRY_BYTES * (3 * len(plan.machines) if op.kind == "incr" else 1) + len(op.value)
+            room -= max(0, size - sizes.get(op.key, 0))
+            sizes[op.key] = max(size, sizes.get(op.key, 0))
+            if room < 0:
+                return op.at_us / 1_000
+    return inf

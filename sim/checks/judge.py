@@ -1,0 +1,209 @@
+"""The guarantees of `docs/guarantees.md`, judged by calls and their results alone.
+
+J1  A read gives only what was written.
+J2  In the end all replicas give the same.
+J3  A process never goes back: it reads nothing older than what it has read, written or deleted.
+J4  In the end nothing is older than a write or delete that has outlived its process.
+J5  Nothing is read after its expiry.
+J6  An entry is there until it is removed or expires, however long touches extend it.
+J7  A counter is at least the increments that have outlived their processes, and at most all.
+
+Decision: only `Circumstances` excuse a result, and only for the calls that they touch. Refused: to ask the core whether
+it had to give something up. A fault of the core would then excuse itself.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterable, Iterator
+from math import inf
+from typing import NamedTuple
+
+from sim.checks.history import EVICTED, Call, Circumstances, overlaps
+
+__all__ = ["Finding", "Judge"]
+
+_VALUES = ("put", "load")
+_REMOVALS = ("delete", "clear", "clear_space")
+_READS = ("get", "use", "final")
+
+
+class Finding(NamedTuple):
+    """A broken guarantee, and the call that shows it."""
+
+    guarantee: str
+    call: Call
+    text: str
+
+
+class Judge:
+    """Judges one history. `excused` counts, by guarantee and reason, the results that only an exception allows."""
+
+    def __init__(self, calls: Iterable[Call], circumstances: Circumstances) -> None:
+        self._given, self._tuning, self._skew_ms = circumstances, circumstances.tuning, circumstances.skew_ms
+        self._by_key: dict[str, list[Call]] = defaultdict(list)
+        self._clears: list[Call] = []
+        self.excused: Counter[tuple[str, str]] = Counter()
+        for call in calls:
+            (self._clears if call.kind in ("clear", "clear_space") else self._by_key[call.key]).append(call)
+
+    def findings(self) -> list[Finding]:
+        """All broken guarantees, the earliest first."""
+        found = []
+        for key, own in self._by_key.items():
+            clears = [clear for clear in self._clears if clear.kind == "clear" or key.startswith(f"{clear.key}:")]
+            calls = sorted([*own, *clears], key=lambda call: call.end_ms)
+            counts = any(call.kind == "incr" for call in calls)
+            for guarantee, call, text, excuse in self._counter(calls) if counts else self._register(calls):
+                if excuse:
+                    self.excused[guarantee, excuse] += 1
+                else:
+                    found.append(Finding(guarantee, call, text))
+        return sorted(found, key=lambda finding: finding.call.end_ms)
+
+    # ---- the order of writes ----------------------------------------------------------------------------------------
+
+    def _earliest(self, write: Call) -> float:
+        """No clock can date `write` earlier. A load also loses to changes from shortly before it (A1)."""
+        return write.begin_ms - self._skew_ms - (self._tuning.max_drift_ms if write.kind in ("load", "begin") else 0)
+
+    def _latest(self, write: Call) -> float:
+        loads = write.kind == "load"
+        return (max(write.begin_ms, write.end_ms - self._tuning.load_ms()) if loads else write.end_ms) + self._skew_ms
+
+    def _is_before(self, first: Call, second: Call) -> bool:
+        """Whether `second` must win over `first`, whatever correct clocks say."""
+        in_turn = first.process == second.process and second.kind != "load" and first.end_ms < second.begin_ms
+        return in_turn or self._latest(first) < self._earliest(second)
+
+    def _expiries(self, write: Call, calls: list[Call], until_ms: float) -> list[float]:
+        """The expiry of `write`, and of each touch that may have found it."""
+        touches = [c for c in calls if c.kind == "touch" and c.value and write.begin_ms <= c.end_ms <= until_ms]
+        return [call.end_ms + call.ttl_ms if call.ttl_ms else inf for call in (write, *touches)]
+
+    # ---- exceptions -------------------------------------------------------------------------------------------------
+
+    def _may_return(self, old: Call, read: Call, calls: list[Call]) -> str:
+        """The reason why `read` may give the value of `old` after a later write; "" if there is none."""
+        given = self._given
+        writes = [c for c in calls if c.kind in _VALUES + _REMOVALS and c.begin_ms <= read.end_ms]
+        if any(overlaps(given.wrong_clocks, c.begin_ms, c.end_ms) for c in writes if not self._is_before(c, old)):
+            return "wrong clock"
+        later = [c for c in writes if c is not old and c.kind in _VALUES and not self._is_before(c, old)]
+        ends = [min(self._expiries(c, calls, read.end_ms)) for c in later]
+        wrong = overlaps(given.wrong_clocks, old.begin_ms, read.end_ms)
+        if any(end < inf if wrong else end <= read.end_ms + 2 * self._skew_ms for end in ends):
+            return "the later write has expired"
+        if overlaps(given.long_absences, old.begin_ms, read.end_ms):
+            return "long absence"
+        if read.process in given.followers and overlaps(given.faults, old.begin_ms, read.end_ms):
+            return "a follower has lost its upstream"
+        return ""
+
+    def _may_miss(self, write: Call, read: Call, calls: list[Call]) -> str:
+        """The reason why `read` may miss `write`, which has not expired; "" if there is none."""
+        given = self._given
+        in_use = any(c.kind == "use" for c in calls) and not overlaps(given.faults, 0, write.end_ms)
+        if given.full_ms <= read.end_ms and not in_use:
+            return "full index"
+        if overlaps(given.wrong_clocks, 0, read.end_ms) and (len(calls) > 1 and any(c.ttl_ms for c in calls)):
+            return "wrong clock"
+        if any(overlaps(given.wrong_clocks, c.begin_ms, c.end_ms) for c in calls if c.kind not in _READS):
+            return "wrong clock"
+        if overlaps(given.long_absences, write.begin_ms, read.end_ms):
+            return "long absence"
+        if write.process in given.followers and overlaps(given.faults, write.begin_ms, write.end_ms):
+            return "a follower has lost its upstream"
+        return ""
+
+    # ---- the guarantees: each yields (guarantee, call, text, excuse) ------------------------------------------------
+
+    def _register(self, calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
+        written: dict[object, list[Call]] = defaultdict(list)
+        known: dict[Hashable, Call] = {}  # the latest write that each process has made or read
+        lasting: list[Call] = []  # writes that have outlived all killed processes
+        for call in calls:
+            sources = [call] if call.kind in _VALUES + _REMOVALS else []
+            if call.kind in _VALUES:
+                written[call.value].append(call)
+            elif call.kind in _READS and call.value not in (None, EVICTED):
+                sources = written[call.value]
+                if not sources:
+                    yield "J1", call, f"reads {call.value!r:.40}, which was never written", ""
+                    continue
+                yield from self._is_fresh(call, sources, [known[call.process]] if call.process in known else [], calls)
+                yield from self._is_alive(call, sources, calls)
+            if len(sources) == 1:
+                known[call.process] = max(sources[0], known.get(call.process, sources[0]), key=self._earliest)
+                if self._given.is_safe(call) and sources[0] not in lasting:
+                    lasting.append(sources[0])
+        finals = [call for call in calls if call.kind == "final"]
+        yield from self._are_equal(finals, calls)
+        for final in finals:
+            if final.value not in (None, EVICTED) and written[final.value]:
+                yield from self._is_fresh(final, written[final.value], lasting, calls, "J4")
+        yield from self._is_kept(calls, lasting)
+
+    def _is_fresh(
+        self, read: Call, sources: list[Call], later: list[Call], calls: list[Call], guarantee: str = "J3"
+    ) -> Iterator[tuple[str, Call, str, str]]:
+        new = next((each for each in reversed(later) if all(self._is_before(old, each) for old in sources)), None)
+        if new is not None:
+            text = f"reads {read.value!r:.40} of {_when(sources[-1])} after the {new.kind} of {_when(new)}"
+            yield guarantee, read, text, self._may_return(sources[-1], read, calls)
+
+    def _is_alive(self, read: Call, sources: list[Call], calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
+        if not all(source.ttl_ms for source in sources):
+            return
+        late_ms = read.begin_ms - max(max(self._expiries(source, calls, read.end_ms)) for source in sources)
+        if late_ms > 2 * self._skew_ms:
+            wrong = overlaps(self._given.wrong_clocks, sources[0].begin_ms, read.end_ms)
+            yield "J5", read, f"reads {read.value!r:.40} {late_ms:.0f} ms after its expiry", "wrong clock" * wrong
+
+    def _are_equal(self, finals: list[Call], calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
+        for final in finals[1:]:
+            pair = finals[0].value, final.value
+            if pair[0] != pair[1] and (None in pair or EVICTED not in pair):
+                margin_ms = inf if self._given.wrong_clocks else 2 * self._skew_ms + final.end_ms - finals[0].begin_ms
+                expires = any(c.ttl_ms and abs(c.end_ms + c.ttl_ms - final.end_ms) <= margin_ms for c in calls)
+                yield "J2", final, f"reads {pair[1]!r:.40}, another one {pair[0]!r:.40}", "it expires now" * expires
+
+    def _is_kept(self, calls: list[Call], lasting: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
+        """J6 for the last write of a key: on each replica that has found it, and in the end on all."""
+        writes = [call for call in calls if call.kind in (*_VALUES, *_REMOVALS, "begin")]
+        last = writes[-1] if writes else None
+        if last is None or last.kind != "put" or not all(self._is_before(each, last) for each in writes[:-1]):
+            return
+        given, leases = self._given, [last]
+        # The lease that each process knows for sure, and under None the one that all know in the end.
+        own: dict[Hashable, Call] = {last.process: last} | ({None: last} if last in lasting else {})
+        for call in calls[calls.index(last) + 1 :]:
+            if call.kind == "touch" and call.value:
+                leases.append(call)
+                if call.process not in given.followers and (len(writes) == 1 or call.process in own):
+                    own |= {call.process: call} | ({None: call} if given.is_safe(call) else {})
+                continue
+            sure = own.get(None if call.kind == "final" else call.process)
+            if sure is None or call.value or call.kind not in (*_READS, "touch") or call.process in given.followers:
+                continue
+            rivals = [each for each in leases if each is sure or not self._is_before(each, sure)]
+            expiry_ms = min(each.begin_ms + each.ttl_ms if each.ttl_ms else inf for each in rivals)
+            if call.end_ms + 2 * self._skew_ms < expiry_ms:
+                text = f"misses the put of {_when(last)}, although the {sure.kind} of {_when(sure)} lets it live"
+                yield "J6", call, text, self._may_miss(last, call, calls)
+
+    def _counter(self, calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
+        added = [call for call in calls if call.kind == "incr"]
+        if any(call.kind in _VALUES for call in calls):
+            return
+        plain = not any(call.ttl_ms or call.kind in (*_REMOVALS, "touch") for call in calls)
+        least = sum(self._given.is_safe(c) and c.process not in self._given.followers for c in added) if plain else 0
+        for final in calls:
+            total = final.value or 0
+            if final.kind == "final" and isinstance(total, int) and not least <= total <= len(added):
+                excuse = self._may_miss(added[0], final, calls) if total < least else ""
+                yield "J7", final, f"reads {total}, of {least} to {len(added)} increments", excuse
+
+
+def _when(call: Call) -> str:
+    return f"{call.begin_ms / 1_000:.3f} s by {call.process}"

@@ -1,0 +1,105 @@
+"""The judge finds each broken guarantee in a short history, and an exception excuses only the calls that it touches."""
+
+from __future__ import annotations
+
+from math import inf
+
+import pytest
+
+from crdtcache.tuning import Tuning
+from sim import bugs
+from sim.checks.clients import Clients
+from sim.checks.excuses import circumstances_of, long_absences
+from sim.checks.history import EVICTED, Call, Circumstances
+from sim.checks.judge import Judge
+from sim.engine.faults import between, cut
+from sim.engine.plan import Fault
+from sim.engine.runs import run
+from sim.scenarios import find
+from sim.scenarios.making import make
+
+
+def call(second, process, kind, value=None, ttl=0, key="k"):
+    return Call(process, kind, key, second * 1_000, second * 1_000, value, ttl * 1_000)
+
+
+def broken(calls, **circumstances):
+    given = Circumstances(**{"tuning": Tuning(), "safe_until": {"a": inf, "b": inf}} | circumstances)
+    return sorted({finding.guarantee for finding in Judge(calls, given).findings()})
+
+
+UNDONE = [call(10, "a", "put", "stale"), call(20, "b", "delete"), call(90, "a", "final", "stale")]
+SESSION = [call(0, "a", "put", "in", 30), call(20, "a", "touch", True, 30)]
+LOAD = Call("a", "load", "k", 10_000, 30_000, "stale")
+
+
+@pytest.mark.parametrize(
+    ("guarantees", "calls"),
+    [
+        (["J1"], [call(1, "a", "put", "v"), call(2, "b", "get", "w")]),
+        (["J2"], [call(1, "a", "put", 1), call(1, "b", "put", 2), call(9, "a", "final", 1), call(9, "b", "final", 2)]),
+        (["J3"], [call(1, "a", "put", 1), call(2, "a", "put", 2), call(3, "b", "get", 2), call(4, "b", "get", 1)]),
+        (["J3"], [call(1, "a", "put", 1), call(2, "b", "clear"), call(3, "b", "get", 1)]),
+        (["J4"], UNDONE),
+        (["J4"], [LOAD, *UNDONE[1:]]),
+        (["J5"], [*SESSION, call(51, "b", "get", "in")]),
+        (["J6"], [*SESSION, call(40, "a", "touch", False, 30)]),
+        (["J6"], [*SESSION, call(40, "b", "final")]),
+        (["J7"], [call(1, "a", "incr"), call(1, "b", "incr"), call(9, "a", "final", 1)]),
+        (["J7"], [call(1, "a", "incr"), call(9, "a", "final", 2)]),
+        ([], [call(1, "a", "put", 1), call(2, "a", "put", 2), call(3, "b", "get", 1), call(9, "b", "final", EVICTED)]),
+        ([], [*SESSION, call(40, "b", "get"), call(49, "b", "get", "in"), call(51, "a", "get")]),
+    ],
+)
+def test_each_guarantee(guarantees, calls):
+    assert broken(calls) == guarantees
+
+
+@pytest.mark.parametrize(
+    ("excuses", "does_not"),
+    [
+        ({"safe_until": {"a": inf, "b": 15_000}}, {"safe_until": {"b": 25_000}}),
+        ({"wrong_clocks": [(19_000, 21_000)]}, {"wrong_clocks": [(12_000, 18_000), (22_000, 99_000)]}),
+        ({"long_absences": [(5_000, 80_000)]}, {"long_absences": [(1_000, 9_000)]}),
+        ({"skew_ms": 5_000}, {"skew_ms": 4_000, "full_ms": 0, "faults": [(0, inf)]}),
+    ],
+)
+def test_an_exception_holds_for_its_time_only(excuses, does_not):
+    assert broken(UNDONE, **excuses) == []
+    assert broken(UNDONE, **does_not) == ["J4"]
+
+
+def test_an_exception_holds_for_its_key_only():
+    expired = call(30, "b", "put", "new", 5)
+    assert broken([*UNDONE, expired]) == []
+    assert broken([*UNDONE, expired._replace(key="other")]) == ["J4"]
+
+
+def test_a_write_is_safe_as_long_as_each_process_had_time_to_hand_it_on():
+    deploy = [Fault("crash", 20_000, 20_100, nodes=(0,)), Fault("crash", 25_000, 25_100, nodes=(1,))]
+    deploy += [Fault("crash", 10_000, 10_100, nodes=(2,)), cut(between([2], [0, 1]), 5_000, 15_000)]
+    plan = make("test", 0, nodes=3, calm_ms=30_000, count=0, faults=deploy)
+    until = circumstances_of(plan, {(0, 1): (0, 19_000), (2, 1): (0, 9_000), (2, 2): (11_000, 29_000)}).safe_until
+    assert {process: ms if ms == inf else round(ms, -3) for process, ms in until.items()} == {
+        (0, 1): 17_000,
+        (2, 1): 2_000,
+        (2, 2): inf,
+    }
+    assert long_absences(plan) != [], "a process has started behind the cut, and knows no member"
+    assert long_absences(plan.but(faults=(*deploy[:2], deploy[3]))) == []
+
+
+@pytest.mark.parametrize(
+    ("bug", "seed", "guarantees"),
+    [
+        ("d2-clocks-extrapolated", 0, "J6"),
+        ("f5-horizon-only-since-the-start", 1, "J3 J4"),
+        ("g1-tombstones-forced-out", 0, "J3 J4"),
+    ],
+)
+@pytest.mark.slow
+def test_the_judge_alone_finds_what_a_partition_used_to_break(bug, seed, guarantees):
+    with bugs.planted(bug):
+        found = run(find("deploy-in-a-cut").draw(seed, None), (Clients,)).violation
+    assert found is not None
+    assert found.invariant in guarantees.split()
