@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import os
+import re
 from types import ModuleType
 from typing import NoReturn
 
@@ -14,6 +15,11 @@ def missing(what: str) -> NoReturn:
     if os.environ.get("TEST_DATA_INSTALLED"):
         pytest.fail(what)
     pytest.skip(what, allow_module_level=True)
+
+
+def without_warnings(stderr: str) -> str:
+    """The output of a process without the warnings of its nodes. Errors and tracebacks stay."""
+    return re.sub(r"(?m)^crdtcache\[\d+] WARNING: .*\n", "", stderr)
 
 
 def needed(name: str) -> ModuleType:

@@ -9,18 +9,15 @@ from __future__ import annotations
 import io
 import json
 import os
-import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final, TextIO
+from typing import Any, TextIO
 
 from crdtcache.network.local_nodes import hot_keys_of
+from crdtcache.process.log import harmless
 
 __all__ = ["harmless", "node_line", "prepare_output", "status_lines", "text_of", "top_lines", "write_lines"]
-
-# Control characters, separators of lines, and the marks that turn the direction of the following text.
-_STEERING: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 
 
 def prepare_output() -> None:
@@ -30,11 +27,6 @@ def prepare_output() -> None:
             setattr(sys, name, Path(os.devnull).open("w", encoding="utf-8"))  # noqa: SIM115 - until the process ends
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a key may have letters that the locale lacks
-
-
-def harmless(text: str) -> str:
-    """`text`, with an escape as in JSON for each character that would steer a terminal."""
-    return _STEERING.sub(lambda found: json.dumps(found[0])[1:-1], text)
 
 
 def write_lines(out: TextIO, lines: Iterable[str]) -> None:
@@ -51,7 +43,7 @@ def text_of(value: object) -> str:
     """
     if not isinstance(value, str):
         return json.dumps(value)
-    return harmless(json.dumps(value, ensure_ascii=False)) if _STEERING.search(value) else value
+    return harmless(json.dumps(value, ensure_ascii=False)) if harmless(value) != value else value
 
 
 def node_line(node: dict[str, Any]) -> str:

@@ -12,27 +12,17 @@ import trio
 
 from crdtcache import Node
 from crdtcache.cli.named_socket import answering_at
-from crdtcache.cli.output import harmless
 from crdtcache.config.settings import ARGUMENTS
 from crdtcache.node import parts_of
+from crdtcache.process.log import HarmlessFormatter
 
 __all__ = ["serve"]
-
-
-class _Harmless(logging.Formatter):
-    """A message may quote a stranger, and stays one line. Only a traceback has more."""
-
-    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - the name is that of `logging`
-        return harmless(super().formatMessage(record))
-
-    def format(self, record: logging.LogRecord) -> str:
-        return "\n".join(map(harmless, super().format(record).split("\n")))
 
 
 def serve(options: argparse.Namespace) -> int:
     """Run the node that the environment and `options` describe."""
     handler = logging.StreamHandler()
-    handler.setFormatter(_Harmless("%(asctime)s %(levelname)s %(message)s"))
+    handler.setFormatter(HarmlessFormatter("%(asctime)s %(levelname)s %(message)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     given = {name: value for name, value in vars(options).items() if name in ARGUMENTS and value is not None}
     node: Node = Node.from_env(**given)

@@ -7,6 +7,7 @@ names the package nor stops a cause that repeats with each request from filling 
 
 from __future__ import annotations
 
+import json
 import logging
 import re
 import sys
@@ -15,13 +16,30 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-__all__ = ["ConditionLog", "speak_on_stderr"]
+__all__ = ["ConditionLog", "HarmlessFormatter", "harmless", "speak_on_stderr"]
 
 _AGAIN_S: Final = 3_600.0  # a cause is printed again after this time
 _MOST_CAUSES: Final = 1_024
 _LOOK_S: Final = 1.0
+# Control characters, separators of lines, and the marks that turn the direction of the following text.
+_STEERING: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 
 _log = logging.getLogger("crdtcache")
+
+
+def harmless(text: str) -> str:
+    """`text`, with an escape as in JSON for each character that would steer a terminal."""
+    return _STEERING.sub(lambda found: json.dumps(found[0])[1:-1], text)
+
+
+class HarmlessFormatter(logging.Formatter):
+    """A message may quote a stranger, and stays one line. Only a traceback has more."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802, D102 - the name is that of `logging`
+        return harmless(super().formatMessage(record))
+
+    def format(self, record: logging.LogRecord) -> str:  # noqa: D102
+        return "\n".join(map(harmless, super().format(record).split("\n")))
 
 
 def _cause(text: str) -> str:
@@ -34,7 +52,7 @@ class _Fallback(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
-        self.setFormatter(logging.Formatter("crdtcache[%(process)d] %(levelname)s: %(message)s"))
+        self.setFormatter(HarmlessFormatter("crdtcache[%(process)d] %(levelname)s: %(message)s"))
         self._printed_s: dict[str, float] = {}
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -55,7 +73,7 @@ class _Fallback(logging.Handler):
 def speak_on_stderr() -> None:
     """Give the logger "crdtcache" its fallback, unless it has a handler."""
     if not _log.handlers:
-        _log.addHandler(logging.NullHandler())
+        _log.addHandler(_Fallback())
 
 
 class ConditionLog:

@@ -12,6 +12,7 @@ import time
 import pytest
 
 from crdtcache import Node
+from tests.extras import without_warnings
 from tests.ports import free_port
 from tests.unit.demo.test_cli import VERSION
 
@@ -21,7 +22,7 @@ LOCAL = "127.0.0.1:0"
 def script(code: str, *, limit_s: float = 120.0) -> str:
     command = [sys.executable, "-X", "dev", "-W", "error", "-c", textwrap.dedent(code)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=limit_s, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, without_warnings(done.stderr)) == (0, "")
     return done.stdout.strip()
 
 

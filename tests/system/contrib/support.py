@@ -6,6 +6,8 @@ import subprocess
 import sys
 import textwrap
 
+from tests.extras import without_warnings
+
 DJANGO = """
     import asyncio
     from django.conf import settings
@@ -25,5 +27,5 @@ DJANGO = """
 def script(code: str) -> str:
     command = [sys.executable, "-W", "error", "-c", textwrap.dedent(code)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert (done.returncode, done.stderr) == (0, ""), done.stderr
+    assert (done.returncode, without_warnings(done.stderr)) == (0, ""), done.stderr
     return done.stdout

@@ -11,6 +11,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.contrib.locations import moved
+from tests.extras import without_warnings
 from tests.ports import free_port
 from tests.system.frameworks.stage import TOP
 
@@ -26,7 +27,7 @@ def test_in_a_configured_django():
 def python(code, *arguments, **more):
     command = [sys.executable, "-W", "error", "-c", textwrap.dedent(code), *arguments]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False, **more)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, without_warnings(done.stderr)) == (0, "")
     return done.stdout
 
 

@@ -23,6 +23,7 @@ from crdtcache.errors import ConfigError
 from crdtcache.network import supervisor
 from crdtcache.network import transport as discovery
 from crdtcache.network.thread import NetworkThread
+from tests.extras import without_warnings
 from tests.ports import free_port
 from tests.system.network.support import QUICK, Party
 from tests.waiting import eventually
@@ -429,7 +430,7 @@ def run(more, send=None):
     if send is not None:
         process.send_signal(send)
     _, errors = process.communicate(timeout=10)
-    return process.returncode, errors, time.monotonic() - began
+    return process.returncode, without_warnings(errors), time.monotonic() - began
 
 
 def test_a_process_that_never_closes_ends_cleanly_and_quickly():
