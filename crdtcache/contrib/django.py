@@ -264,23 +264,25 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     async def adelete(self, key: str, version: int | None = None) -> bool:
         """As `delete`, in an event loop."""
         await self._first_use.aready()
-        existed = self._delete_all([key], version)
+        existed = self._delete_all([key], version) > 0
         await self._await()
         return existed
 
-    def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
-        """As `delete` for each key, with one wait for all."""
-        self._delete_all(keys, version)
+    def delete_many(self, keys: Iterable[str], version: int | None = None) -> int:
+        """As `delete` for each key, with one wait for all. Returns how many existed, as django-redis does."""
+        count = self._delete_all(keys, version)
         self._wait()
+        return count
 
-    async def adelete_many(self, keys: Iterable[str], version: int | None = None) -> None:
+    async def adelete_many(self, keys: Iterable[str], version: int | None = None) -> int:
         """As `delete_many`, in an event loop."""
         await self._first_use.aready()
-        self._delete_all(keys, version)
+        count = self._delete_all(keys, version)
         await self._await()
+        return count
 
-    def _delete_all(self, keys: Iterable[str], version: int | None) -> bool:
-        return self._first_use.node().delete_many([self.make_and_validate_key(key, version) for key in keys]) > 0
+    def _delete_all(self, keys: Iterable[str], version: int | None) -> int:
+        return self._first_use.node().delete_many([self.make_and_validate_key(key, version) for key in keys])
 
     def clear(self) -> None:
         """Remove everything in this cluster, on every node, whichever alias wrote it."""

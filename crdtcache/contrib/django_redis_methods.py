@@ -78,8 +78,8 @@ class DjangoRedisMethods(Adapter):
         return self.touch(key, timeout, version)
 
     def pexpire(self, key: str, timeout: float | timedelta, version: int | None = None, **_: object) -> bool:
-        """As `touch`, in milliseconds."""
-        return self.touch(key, timeout if isinstance(timeout, timedelta) else timeout / 1_000, version)
+        """As `touch`, with a number in milliseconds."""
+        return self.touch(key, timeout / 1_000 if isinstance(timeout, int | float) else timeout, version)
 
     def expire_at(self, key: str, when: float | datetime, version: int | None = None, **_: object) -> bool:
         """Let `key` expire at a moment, or at Unix seconds. Returns whether it exists."""
