@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import threading
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 try:
     from celery.concurrency.prefork import TaskPool as Prefork
@@ -20,17 +20,19 @@ try:
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.celery needs Celery ({error}): pip install celery") from error
 
-from crdtcache import ConfigError, Node
+from crdtcache import ConfigError, JoinRefused, Node
 from crdtcache.contrib.first_use import FirstUse
 
 __all__ = ["use"]
 
 N = TypeVar("N", bound=Node[Any, Any])
 
+_READY_S: Final = 10.0
+
 
 def use(node: N) -> N:
     """Start `node` in each process that runs tasks, and close it at the end of that process. Returns `node`."""
-    first_use = FirstUse(node, timeout=10)
+    first_use = FirstUse(node, _READY_S)
     works = threading.Event()  # this process runs tasks; a web process may run one itself, without a running node
 
     def wait(**_: object) -> None:
@@ -51,8 +53,11 @@ def use(node: N) -> N:
             return
         works.set()
         try:
-            node.start()
-        except ConfigError as error:  # Celery would log the error, and run tasks with a node that has no peers
+            node.start().wait_ready(_READY_S)
+        except (
+            ConfigError,
+            JoinRefused,
+        ) as error:  # Celery would log the error, and run tasks with a node that has no peers
             raise SystemExit(f"crdtcache: {error}") from None
 
     def close(**_: object) -> None:

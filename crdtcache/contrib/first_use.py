@@ -6,18 +6,21 @@ that request would find no session, and a user who is logged in would be logged 
 
 from __future__ import annotations
 
+import logging
 import os
+import sys
 import time
-from collections.abc import Iterable, Mapping, Sequence
+import traceback
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager
 from math import inf
 from typing import Any
 from weakref import WeakValueDictionary
 
 from crdtcache import JoinRefused, Node
 from crdtcache.config.units import MISSING
-from crdtcache.contrib.locations import Location, moved
+from crdtcache.contrib.locations import Location, inherited, moved
 from crdtcache.node import parts_of
 from crdtcache.process.loops import event_loop
 from crdtcache.process.wait import await_until
@@ -35,7 +38,7 @@ class FirstUse:
     """Starts `node` when it is first used; calls then wait until it is ready, `timeout` seconds at most.
 
     The time counts from the first use in this process, for all threads together. If no peer answers, the node works
-    alone from then on. A refusal by a peer is logged, and shown in `status()["conditions"]`.
+    alone from then on. If its peers refuse it, that is logged as an error; in `wsgi.py` it raises `JoinRefused`.
 
         first_use = FirstUse(Node.from_env(), timeout=10)
         first_use.node().get("session:42")
@@ -57,7 +60,7 @@ class FirstUse:
             self._begin()
             self._node.start()
             if event_loop() is None:
-                with suppress(JoinRefused):
+                with _refusal_logged():
                     self._node.wait_ready(self._left())
                 self._over = True
         return self._node
@@ -81,7 +84,7 @@ class FirstUse:
                     starting = aside.submit(self._node.start)
                     await await_until(starting.done, inf)
                 starting.result()
-            with suppress(JoinRefused):
+            with _refusal_logged():
                 await self._node.aready(self._left())
             self._over = True
 
@@ -139,6 +142,19 @@ class FirstUse:
         return max(0.0, self._end - now)
 
 
+@contextmanager
+def _refusal_logged() -> Iterator[None]:
+    """Let `JoinRefused` fail a deploy, but no request: a site without its cache is better than none."""
+    try:
+        yield
+    except JoinRefused as refusal:
+        frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()) if frame.f_code.co_name == "<module>")  # noqa: SLF001
+        if any(frame.f_globals.get("__name__", "").rpartition(".")[2] == "wsgi" for frame in frames):
+            raise
+        text = "this process serves from a cache of its own, and its writes and deletes reach no other: %s"
+        logging.getLogger("crdtcache").error(text, refusal)  # noqa: TRY400 - the traceback tells nothing
+
+
 def adapted_nodes() -> list[Node[str, Any]]:
     """The nodes behind the adapters of this process. Other threads may add one meanwhile."""
     return [node for reference in _adapted.valuerefs() if (node := reference()) is not None]
@@ -155,7 +171,7 @@ def shared(url: str | None, options: Mapping[str, Any], timeout: float, beside: 
     """
     name = repr((url, sorted(options.items())))
     if name not in _shared:
-        arguments = {**options, **moved((url, options), beside)}
+        arguments = {**inherited((url, options), beside), **options, **moved((url, options), beside)}
         made = Node.from_url(url, **arguments) if url else Node.from_env(**arguments)
         first_use = FirstUse(made, timeout)
         parts_of(made).roles.adapted = arguments.get("one_copy_per_host") is not False

@@ -1,11 +1,17 @@
-"""Several caches of one application at the same hosts, as the databases /0 and /1 of Redis.
+"""Caches that an application names by URLs: what they take from the CRDTCACHE_ variables, and which ports they get.
 
-One port serves one cluster. So the first cluster of an application keeps its ports, and each further one adds an offset
-to all of them. The offset comes from the name of the cluster, so every process computes the same.
+An operator sets the variables for the whole process. A URL takes those that concern one node alone, such as its disk.
+It does not take those that decide who its peers are, such as the secret: during a rolling deploy, the new processes
+would not meet the old ones. These are logged.
+
+Several caches may be at the same hosts, as the databases /0 and /1 of Redis. One port serves one cluster.
+So the first cluster of an application keeps its ports, and each further one adds an offset to all of them. The offset
+comes from the name of the cluster, so every process computes the same.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
@@ -16,8 +22,9 @@ from urllib.parse import quote
 from crdtcache.config.addresses import ANY, DEFAULT_PORT, Address, parse, parse_peers
 from crdtcache.config.settings import ARGUMENTS
 from crdtcache.config.sources import from_env, from_url
+from crdtcache.errors import ConfigError
 
-__all__ = ["PRIVATE", "Location", "moved"]
+__all__ = ["PRIVATE", "Location", "inherited", "moved"]
 
 Location: TypeAlias = tuple[str | None, Mapping[str, Any]]
 """A URL, or None for the CRDTCACHE_ variables, and the arguments of `Node` that override it."""
@@ -31,6 +38,53 @@ PRIVATE: Final = {
 """The arguments that keep a cache inside its process."""
 
 _OFFSETS: Final = range(2, 202)  # 1 would be the usual web port
+_OF_ONE_NODE: Final = (
+    *("path", "durability", "max_disk_bytes", "one_copy_per_host", "maxsize", "max_bytes", "policy"),
+    *("compress", "control", "switch_interval", "sweep_interval"),
+)
+_OF_ONE_CACHE: Final = ("peers", "cluster", "name", "listen", "advertise", "resp", "http")
+_SECURITY: Final = {"secret", "tls", "insecure"}
+
+_log = logging.getLogger("crdtcache")
+
+
+def inherited(location: Location, all_locations: Sequence[Location]) -> dict[str, Any]:
+    """The arguments that a URL takes from the variables. Logs the variables that are set, and that it does not take.
+
+    A URL without peers is a cache of one process, and takes none.
+    """
+    url, options = location
+    own = {**from_url(url), **options} if url else {}
+    if not own.get("peers"):
+        return {}
+    cluster = own.get("cluster", "default")
+    overridden = {*own, *(_SECURITY if _SECURITY & own.keys() else ())}
+    if any(not url for url, _ in all_locations):  # they are meant for that one
+        overridden.update(_OF_ONE_CACHE)
+    try:
+        found = from_env("CRDTCACHE_", os.environ, overridden)
+        taken = {name: value for name, value in found.items() if name in _OF_ONE_NODE}
+        namesakes = [each for each in map(_arguments, all_locations) if each["cluster"] == cluster]
+    except ConfigError as error:
+        _log.warning("the cache %r has a URL, and ignores the CRDTCACHE_ variables: %s", cluster, error)
+        return {}
+    if taken.get("path") and any(_seeds(each) != _seeds(namesakes[0]) for each in namesakes):
+        del taken["path"]  # another cluster of the same name would have the same folder
+    elif taken.get("path"):
+        taken["path"] = _subfolder(taken["path"], cluster)
+    merged = {**taken, **own}
+    if merged.get("durability") == "safe" and (
+        merged.get("follow") or merged.get("one_copy_per_host") or not merged.get("path")
+    ):
+        taken.pop("durability" if "durability" in taken else "one_copy_per_host", None)
+    if ignored := ", ".join(f"CRDTCACHE_{name.upper()}" for name in found if name not in taken):
+        text = "the cache %r has a URL, and ignores %s: give it these settings in its URL or its options"
+        _log.warning(text, cluster, ignored)
+    return taken
+
+
+def _subfolder(path: str, cluster: str) -> Path:
+    return Path(path, f"cluster-{quote(cluster, safe='')}")
 
 
 def moved(location: Location, all_locations: Sequence[Location]) -> dict[str, Any]:
@@ -85,5 +139,5 @@ def _shifted(own: Mapping[str, Any], offset: int, others: Sequence[Mapping[str, 
         found["advertise"] = shift(parse(own["advertise"], "advertise="))
     for name in ("path", "resp", "http"):  # each belongs to one cluster
         if own.get(name) is not None and any(other.get(name) == own[name] for other in others):
-            found[name] = Path(own[name], f"cluster-{quote(own['cluster'], safe='')}") if name == "path" else None
+            found[name] = _subfolder(own[name], own["cluster"]) if name == "path" else None
     return found
