@@ -344,8 +344,9 @@ class TestLookups:
         for _ in range(100):
             node.get("hot"), node.get("absent", MISSING), "hot" in node
         assert node.cache_info()[:2] == (100, 100)
-        assert (node.stats()["hits"], parts_of(node).state.hits) == (100, 8)
-        assert dict(parts_of(node).reader.hot_keys.top(5)) == {"hot": 0.5, "absent": 0.5}
+        assert node.stats()["hits"] == 100
+        assert 0 < parts_of(node).state.hits < 100  # Python takes the samples, at random gaps
+        assert dict(parts_of(node).reader.hot_keys.top(5)).keys() == {"hot", "absent"}
 
     @pytest.mark.parametrize("lookup", [lambda node: node.get("k"), lambda node: node["k"], lambda node: "k" in node])
     def test_a_key_that_is_hidden_in_the_middle_of_a_change_is_no_miss(self, lookup):
@@ -369,7 +370,7 @@ class TestLookups:
     def test_the_first_one_starts_a_lazy_node(self):
         node, begun = Node(), []
         node["k"] = 1
-        parts_of(node).start_later(lambda: begun.append(True))
+        parts_of(node).life.start_later(lambda: begun.append(True))
         assert (node.get("k"), begun) == (1, [True])
 
     def test_a_disabled_node(self):
