@@ -85,7 +85,7 @@ class Lock:
     ) -> Self: ...
 
 class Front:
-    is_sampling: bool
+    until_sample: int
     @property
     def hits(self) -> int: ...
     @property
