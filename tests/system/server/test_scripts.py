@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import signal
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import hiredis
@@ -185,6 +187,39 @@ class TestLimits:
         assert reason in str(client.ask("EVAL", script, 0))
         monkeypatch.undo()
         assert client.ask("EVAL", "return 1", 0) == 1
+
+    @pytest.mark.parametrize("keeps_gil", [True, False])
+    def test_a_busy_thread_of_the_application_ends_no_script(self, client, monkeypatch, keeps_gil):
+        """Each command waited a switch interval for the GIL, and that counted as the time of the script."""
+        monkeypatch.setattr("crdtcache.server.redis.lua.runner.TIME_S", 0.3)
+        monkeypatch.setattr("crdtcache.server.redis.lua.runner._MOST_WAITS", 200)
+        if not keeps_gil:
+            monkeypatch.setattr("crdtcache.server.redis.lua.runner.ask_with_gil", lambda *_: (0, b""))
+        done = threading.Event()
+        client.ask("EVAL", "return 1", 0)
+        threading.Thread(target=lambda: all(not done.is_set() for _ in itertools.count()), daemon=True).start()
+        try:
+            assert client.ask("EVAL", "for i = 1, 100 do redis.call('set', i, i) end return 1", 0) == 1
+        finally:
+            done.set()
+
+    def test_the_limit_stops_one_slow_command(self, monkeypatch):
+        looked_at = []
+
+        def slow_match(name):
+            looked_at.append(name)
+            end_s = time.thread_time() + 0.001
+            while time.thread_time() < end_s:
+                pass
+
+        monkeypatch.setattr("crdtcache.server.redis.lua.runner.TIME_S", 0.1)
+        monkeypatch.setattr("crdtcache.server.redis.key_commands.matcher", lambda _: slow_match)
+        with door() as (cache, port), Peer(port) as peer:
+            cache.set_many({f"key:{number}": "x" for number in range(5_000)})
+            for command in ("'keys', '*'", "'scan', 0, 'count', 5000, 'match', '*'"):
+                looked_at.clear()
+                assert "ended after" in str(peer.ask("EVAL", f"return redis.pcall({command})", 0))
+                assert len(looked_at) < 300
 
     def test_the_scripts_of_a_transaction_share_their_time(self, client, monkeypatch):
         monkeypatch.setattr("crdtcache.server.redis.lua.runner.TIME_S", 0.2)
