@@ -92,21 +92,40 @@ class _Batch(Call):
         self._function, self._args, self._kwargs = function, args, kwargs
         #: Each id that was asked for, with its key. Two ids may have one key, as 7 and "7".
         self._keys: dict[Hashable, Hashable] = {}
+        #: Each key, with its first id.
         self._ids: dict[Hashable, Hashable] = {}
-        loads, key_of, tags_of = [], function.key_of, function.tags_of
-        for each in function.ids.of(args, kwargs):
-            call = function.ids.replaced(args, kwargs, each)
-            key = self._keys[each] = function.rule.stored_key(key_of(*call))
-            if key not in self._ids:
-                self._ids[key] = each
-                loads.append(Load(key, tags_of(*call) if tags_of else ()))
+        #: The values of the keys that have needed no load.
+        self._hits: dict[Hashable, Any] = {}
+        ids, key_of, stored_key = function.ids, function.key_of, function.rule.stored_key
+        for each in ids.of(args, kwargs):
+            key = self._keys[each] = stored_key(key_of(*ids.replaced(args, kwargs, each)))
+            self._ids.setdefault(key, each)
         produce = functools.partial(function.__wrapped__, *args, **kwargs)
-        super().__init__(function._loader, loads, produce, plain=not function.is_async)  # noqa: SLF001
+        super().__init__(function._loader, [], produce, plain=not function.is_async)  # noqa: SLF001
 
     def lookups(self) -> Steps:
         """The steps of a call: look up all keys, in a follower with one round trip, and load the others."""
-        cache = self._cache
-        return self.steps([cache.mapping.get(key, MISSING) for key in cache.reader.prefetched(self._ids)])
+        cache, found = self._cache, []
+        for key in cache.reader.prefetched(self._ids):
+            value = cache.mapping.get(key, MISSING)
+            if self._loader.is_hit(key, value):
+                self._hits[key] = value
+            else:
+                self._add_load(key)
+                found.append(value)
+        return self.steps(found)
+
+    def reloads(self) -> Steps:
+        """The steps of a `refresh`."""
+        for key in self._ids:
+            self._add_load(key)
+        return self.steps(None)
+
+    def _add_load(self, key: Hashable) -> None:
+        ids, tags_of = self._function.ids, self._function.tags_of
+        self.loads.append(
+            Load(key, tags_of(*ids.replaced(self._args, self._kwargs, self._ids[key])) if tags_of else ())
+        )
 
     def bind(self, loads: list[Load]) -> Callable[[], Any]:
         args, kwargs = self._function.ids.replaced(self._args, self._kwargs, [self._ids[load.key] for load in loads])
@@ -129,7 +148,7 @@ class _Batch(Call):
 
     def result(self) -> dict[Any, Any]:
         self.raise_error()
-        values = {load.key: load.value for load in self.loads}
+        values = self._hits | {load.key: load.value for load in self.loads}
         return {each: values[key] for each, key in self._keys.items() if values[key] is not None}
 
 
@@ -168,7 +187,7 @@ class CachedMany(Cached[P, R]):
     def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Run the function for all these ids whatever is cached, and store what it returns."""
         batch = _Batch(self._declared, self.args + args, kwargs)
-        return (_await_result if self.is_async else _result)(batch, batch.steps(None))
+        return (_await_result if self.is_async else _result)(batch, batch.reloads())
 
 
 def _result(batch: _Batch, steps: Steps) -> dict[Any, Any]:
