@@ -11,8 +11,9 @@ passes the session, or one of its objects, to the decorated function. For a `Con
 
 from __future__ import annotations
 
+import functools
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 try:
@@ -63,12 +64,24 @@ def follow_sessions() -> None:
         for mapper in registry.mappers:
             for attribute in mapper.class_manager.values() if mapper.configured else ():
                 _watch(attribute)
+    Session.delete = _entering(Session.delete)  # type: ignore[method-assign]
 
 
 def _watch(attribute: Any) -> None:
     """A caller that changes an object works in its session, also if it runs no statement."""
     for kind in ("set", "append", "remove", "modified"):
         event.listen(attribute, kind, _changed, raw=True)
+
+
+def _entering(method: Callable[..., None]) -> Callable[..., None]:
+    """For a method of sessions that causes no event before the flush."""
+
+    @functools.wraps(method)
+    def entering(session: Any, *args: Any, **kwargs: Any) -> None:
+        method(session, *args, **kwargs)
+        _enter(session)
+
+    return entering
 
 
 def _changed(state: Any, *_: object) -> None:

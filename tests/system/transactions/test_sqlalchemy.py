@@ -118,14 +118,18 @@ def test_async_sessions(sessions, cache):
     assert "price" not in cache
 
 
-def test_a_change_without_a_statement_joins_the_session_of_its_object(sessions, cache):
+@pytest.mark.parametrize("deletes", [False, True])
+def test_a_change_without_a_statement_joins_the_session_of_its_object(sessions, cache, deletes):
     @cache.invalidates("price")
-    def raise_price():
-        item.price += 1
+    def change():
+        if deletes:
+            session.delete(item)
+        else:
+            item.price += 1
 
     with sessions() as session:
         item = apart(session.get, Item, 1)
-        apart(raise_price)
+        apart(change)
         cache["price"] = 7
         apart(session.commit)
     assert "price" not in cache
@@ -141,8 +145,8 @@ def test_the_session_of_a_plain_dependency_is_that_of_its_endpoint(sessions, cac
 
     @app.delete("/")
     def delete(item=fastapi.Depends(item)):  # noqa: B008
-        orm.object_session(item).delete(item)
         cache.invalidates("price")(bool)()
+        orm.object_session(item).delete(item)
         cache["price"] = 7
 
     assert status(app, "DELETE", "/") == 200
