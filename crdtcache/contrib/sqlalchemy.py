@@ -64,7 +64,7 @@ def follow_sessions() -> None:
         for mapper in registry.mappers:
             for attribute in mapper.class_manager.values() if mapper.configured else ():
                 _watch(attribute)
-    Session.delete = _entering(Session.delete)  # type: ignore[method-assign]
+    Session.delete = _entering(Session.delete)
 
 
 def _watch(attribute: Any) -> None:
