@@ -33,7 +33,7 @@ from crdtcache.core.entry import (
     key_bytes,
 )
 from crdtcache.core.map.source_lag import SourceLag
-from crdtcache.core.wire.regional import home_of
+from crdtcache.core.wire.regional import home_of, regional_key
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.format import size
 from crdtcache.values.tagged import Marks, is_tagged, unwrap, wrap
@@ -207,7 +207,7 @@ class Loads:
             state = self._state
             state.change(lambda reading: tagging.invalidate(state.backend, keys, reading, keep_stale=keep_stale), None)
 
-    def marks_now(self, tags: Sequence[Key]) -> Marks:
+    def marks_now(self, tags: Sequence[Key], lasting_ms: int | None = 0) -> Marks:
         """The marks that the tags with these keys have now; a void one if no value can be stored with them."""
         if not tags:
             return ()
@@ -215,7 +215,7 @@ class Loads:
         if state.interrupts():
             return (tagging.VOID,)
         lag_ms = self.forms.longest_lag_ms
-        marks = state.change_now(lambda now: tagging.marks_of(state.backend, known, now, lag_ms), None)
+        marks = state.change_now(lambda now: tagging.marks_of(state.backend, known, now, lag_ms, lasting_ms), None)
         return marks or (tagging.VOID,)
 
     def moment(self) -> Moment:
@@ -242,7 +242,9 @@ class Loads:
         """The key under which a load of `key` is announced: itself, unless it has a value that is being replaced."""
         if self.reader.visible(key) is None:
             return key
-        beside = _RENEWAL, hashlib.blake2b(key_bytes(self.forms.as_key(key)), digest_size=16).digest()
+        beside: Key = _RENEWAL, hashlib.blake2b(key_bytes(self.forms.as_key(key)), digest_size=16).digest()
+        if (home := home_of(key)) is not None:
+            beside = regional_key(home, beside)
         self._state.recall(beside, patient=False)
         return beside
 

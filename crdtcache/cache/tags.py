@@ -42,6 +42,7 @@ from crdtcache.core.entry import (
     version_of,
 )
 from crdtcache.core.map.source_lag import SourceLag
+from crdtcache.core.wire.regional import GUARD
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.tagged import Marks, is_tagged, unwrap, wrap
 
@@ -62,8 +63,8 @@ __all__ = [
 PREFIX: Final = "__tag__:"
 VOID: Final = (PREFIX, 0, 0)
 """A mark that is never valid, because no tag has an empty name."""
-_HIDDEN: Final = (("", 0, 0),)  # the marks of a guard: never valid, and not those of a value that `keep_stale` has kept
-_HIDDEN_END: Final = cast("bytes", wrap(None, _HIDDEN))[3:]
+_HIDDEN: Final = unwrap(GUARD)[1]  # the marks of a guard: never valid, and not those of a value that is kept as stale
+_HIDDEN_END: Final = GUARD[3:]
 _SPARE_MS: Final = 3_600_000  # a tag outlives its values by at least so long, and a load may take so long
 
 
@@ -121,11 +122,14 @@ def _kept_since(tag: Entry) -> int:
     return value if type(value) is int else 0
 
 
-def marks_of(backend: Backend, tags: Mapping[Key, Entry | None], reading: Reading, lag_ms: int) -> Marks | None:
+def marks_of(
+    backend: Backend, tags: Mapping[Key, Entry | None], reading: Reading, lag_ms: int, lasting_ms: int | None = 0
+) -> Marks | None:
     """The marks of `tags`. A tag without an entry is created. None if the backend refuses that.
 
     `tags`: each key with the entry that the upstream has told, or None. `lag_ms`: a creation is ordered so much
-    earlier, or `SourceLag` would take it for an invalidation.
+    earlier, or `SourceLag` would take it for an invalidation. `lasting_ms`: the probable life of the value, or None for
+    ever. A guard is created for longer than that, because a touch would cross to all regions.
     """
     marks = []
     for key, recalled in tags.items():
@@ -134,7 +138,8 @@ def marks_of(backend: Backend, tags: Mapping[Key, Entry | None], reading: Readin
             version: Version | None = version_of(entry)
         else:
             as_of = SourceLag(lag_ms, reading.wall_ms).as_of(backend, key, backend.began(key, reading))
-            version = backend.put_loaded(key, _content(key), reading.wall_ms + _SPARE_MS, as_of, reading)
+            needed = reading.wall_ms if is_tag(key) else 0 if lasting_ms is None else reading.wall_ms + lasting_ms
+            version = backend.put_loaded(key, _content(key), _beyond(needed, reading), as_of, reading)
         if version is None:
             return None
         marks.append((key, *version))

@@ -15,7 +15,7 @@ from crdtcache.core.map import clearing, expiry
 from crdtcache.core.map.keys import named, space_key
 from crdtcache.core.members.claims import Standing
 from crdtcache.core.outcome import Event
-from crdtcache.core.wire.regional import is_foreign
+from crdtcache.core.wire.regional import home_of, is_foreign
 
 __all__ = ["Operations"]
 
@@ -179,7 +179,7 @@ class Operations:
         if tells:
             self._held.loads.announce(key, expires_at, reading)
             if begins:
-                self._receipts.ask(reading)
+                self._receipts.ask(reading, region=home_of(key))
         return bool(tells)
 
     def is_announced(self, key: Key) -> bool:

@@ -447,10 +447,18 @@ class Call:
         tags = cache.forms.guards(load.key, load.tags)
         if transactions and not load.is_private:
             load.is_private = self._is_private([load.key, *tags], transactions)
-        load.as_of, load.marks = cache.began(load.key), cache.marks_now(tags) if tags else ()
+        load.as_of, load.marks = cache.began(load.key), cache.marks_now(tags, self._lasting_ms()) if tags else ()
         if load.leads and load.flight is not None:
             load.flight.as_of, load.flight.marks = load.as_of, load.marks
         return cache.marks_now([mark[0] for mark in load.old_marks if mark != VOID and mark[0] not in tags])
+
+    def _lasting_ms(self) -> int | None:
+        """For how long a regional result will probably be kept; None for ever."""
+        rule = self._loader.rule
+        if rule.home is None or callable(rule.ttl):
+            return 0
+        ttl_ms = self._cache.forms.expiry(rule.ttl, None, 0)
+        return ttl_ms + rule.stale_ms if ttl_ms else None
 
     def _succeed(self, loads: list[Load], run: Run) -> None:
         loader, cache, transactions = self._loader, self._cache, current()

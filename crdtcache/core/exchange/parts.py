@@ -30,7 +30,7 @@ class Exchange:
         self.joining = Joining(
             state.directory, state.links, backlog.has_all, self.outbox.say_after_rows, backlog.missing
         )
-        self.forwarding = Forwarding(state)
+        self.forwarding = Forwarding(state, self.outbox.deferral)
         self.receipts = ReceiptBook(state, self.forwarding)
         self.sessions = Sessions(state, self.outbox)
         self.rounds = Rounds(state)

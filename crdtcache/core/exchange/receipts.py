@@ -49,8 +49,11 @@ class ReceiptBook:
 
     # ---- the writer -----------------------------------------------------------------------------------------------
 
-    def ask(self, reading: Reading, origin: int = 0) -> None:
-        """Request from all members at once how far they have accounted for the own writes, or for a follower's."""
+    def ask(self, reading: Reading, origin: int = 0, *, region: str | None = None) -> None:
+        """Request from all members at once how far they have accounted for the own writes, or for a follower's.
+
+        `region`: only its members are asked for the own writes.
+        """
         own = self._held.origin
         if origin not in (0, own):
             self._ask_for(origin)
@@ -59,7 +62,7 @@ class ReceiptBook:
         # same.
         self._held.context.advance(own, self._held.clock.announce(reading.wall_ms))
         for number, link in self._links.items():
-            if own in link.feed.cursors:
+            if own in link.feed.cursors and region in (None, link.hello.region):
                 link.feed.asks[own] = None
                 self._ready[number] = None
 

@@ -18,13 +18,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, cast
 
-from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key
+from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key, Packed
 from crdtcache.core.wire.messages import ItemColumns, Message, Part, Push, Slice
 
-__all__ = ["ABSENT", "exported", "home_of", "is_foreign", "plain_key_of", "regional_key", "restricted"]
+__all__ = ["ABSENT", "GUARD", "exported", "home_of", "is_foreign", "plain_key_of", "regional_key", "restricted"]
 
 ABSENT: Final = 255
 """The kind of a PART that says: the value is not here."""
+
+GUARD: Final = Packed(b"\x03\x93\xc0\xc2\x91\x93\xa0\x00\x00")
+"""The value under the plain key of regional values: None, with a tag that is never valid (`cache.tags`)."""
 
 _MARK: Final = b"@region"
 
