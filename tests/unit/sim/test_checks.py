@@ -11,6 +11,7 @@ from crdtcache.core.clock import Clock
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, dead_entry, live_entry
 from crdtcache.core.exchange.pruning import prune
 from crdtcache.core.outcome import Change
+from sim.bugs import planted
 from sim.checks.base import Check, Violation
 from sim.checks.clients import Clients
 from sim.checks.counters import Counted, KeptLease
@@ -31,6 +32,7 @@ from sim.checks.safety import (
     NoThinAir,
     Stamps,
 )
+from sim.checks.slow_links import CatchesUp, CrossesOnce, NotStale
 from sim.checks.touches import Touched
 from sim.checks.upkeep import FrameAge, Readable, Stalled, StaysForgotten
 from sim.checks.useful import Flat, KeptInUse, Outgrown
@@ -108,6 +110,21 @@ def test_a_container_that_grows(world):
     check(world, Flat).final()
     world.nodes[0].replica.map.lapses.overdue.update(dict.fromkeys(range(100), 0))
     expect("I21", check(world, Flat).final)
+
+
+@pytest.mark.parametrize(
+    ("bug", "kind"),
+    [
+        ("second-member-gets-a-copy", CrossesOnce),
+        ("versions-wait-for-values", NotStale),
+        ("window-never-grows", CatchesUp),
+    ],
+)
+def test_a_slow_link_that_repeats_writes_serves_old_values_or_stays_behind(bug, kind):
+    plan = find("slow-link").draw(int(kind is not CatchesUp), None)  # seed 0 has one writer
+    assert run(plan, [kind]).violation is None
+    with planted(bug):
+        assert run(plan, [kind]).violation.invariant == kind.name
 
 
 def test_frames_that_are_too_old(world):
