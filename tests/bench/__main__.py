@@ -26,6 +26,7 @@ SECTIONS = {
     "features": "a node in use, beside a plain one",
     "fallback": "the Python table, beside release 0.2.0",
     "repair": "bytes until two nodes are equal again",
+    "links": "two regions, 160 ms apart",
     "frameworks": "Django's cache with two workers",
     "hits": "lookups that miss, with room for some of 20,000 keys",
     "tags": "hits with three tags, and invalidations",
