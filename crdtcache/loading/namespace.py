@@ -141,6 +141,10 @@ class Namespace(MutableMapping[K, V]):
         pairs = items.items() if isinstance(items, Mapping) else items
         return self._cache.mapping.set_many([(self.key(k), v) for k, v in pairs], self._ttl if ttl is DEFAULT else ttl)
 
+    def update(self, items: Any = (), /, **named: V) -> None:
+        """As `Node.update`."""
+        self.set_many(dict(items.items() if isinstance(items, Mapping) else items, **named))
+
     def __ior__(self, items: Any) -> Self:
         self.update(items)
         return self
