@@ -6,6 +6,7 @@ import hashlib
 import logging
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from math import inf
 from typing import Any, Final, TypeAlias
 
@@ -19,6 +20,7 @@ from crdtcache.config.units import DEFAULT, MAX_MS, MISSING, Default, Seconds, s
 from crdtcache.core.clock import NEVER, Reading, stamp_ms
 from crdtcache.core.entry import (
     AS_OF,
+    DEAD,
     EXPIRES,
     LIVE,
     ORIGIN,
@@ -141,14 +143,19 @@ class Loads:
         fresh_ms = entry[EXPIRES] - written_ms - stale_ms
         return fresh_ms <= 0 or self._state.wall_ms() - written_ms < fresh_ms * share
 
+    def left_s(self, key: Any) -> float:
+        """The time until `key` expires; 0 if it is gone, or never does."""
+        entry = self.reader.visible(key)
+        return max(0, entry[EXPIRES] - self._state.wall_ms()) / 1_000 if entry is not None else 0.0
+
     def is_unknown(self, key: Any) -> bool:
-        """Whether `key` certainly has no entry: no value here, on the disk or upstream, and no announcement."""
+        """Whether `key` certainly has no value, here, on the disk or on another node, and no announcement."""
         state = self._state
         table = state.table
         if state.line is not None or state.overflow is not None:
             return False
         own = self.forms.as_key(key)
-        return own not in table.entries and own not in table.pinned
+        return ((entry := table.entries.get(own)) is None or entry[STATE] == DEAD) and own not in table.pinned
 
     def value_with_marks(self, key: Any, found: object) -> tuple[object, Marks, bool]:
         """The value of `key` or MISSING, its marks, and whether it is valid. `found`: what a lookup has just returned.
@@ -274,11 +281,28 @@ class Loads:
             lambda now: self._state.backend.announce(own, now.wall_ms + lasting_ms, now), False
         )
 
-    def is_announced(self, key: Any) -> bool:
-        """Whether all connected nodes know that this one loads `key`."""
+    def announce_new(self, keys: list[Any], lasting_ms: int) -> list[Any]:
+        """Announce those of `keys` that no other node is loading, and return them.
+
+        The check shares its turn of the lock, because an announcement replaces one that is already here.
+        """
+        state, step = self._state, self._state.backend.tuning.step_entries
+
+        def announce(part: list[Key], now: Reading) -> list[Key]:
+            free = [key for key in part if not state.backend.loads_elsewhere(key, now)]
+            return [key for key in free if state.backend.announce(key, now.wall_ms + lasting_ms, now)]
+
+        own = list(map(self.forms.as_key, keys))
+        sent: list[Key] = []
+        for start in range(0, len(own), step):
+            sent += state.change_now(partial(announce, own[start : start + step]), sent[:0])
+        return sent
+
+    def is_announced(self, key: Any, *, near: bool = False) -> bool:
+        """Whether all connected nodes know that this one loads `key`; with `near`, all of this region."""
         own = self.forms.as_key(key)
         with self._state.lock:
-            return self._state.backend.is_announced(own)
+            return self._state.backend.is_announced(own, near=near)
 
     def loads_elsewhere(self, key: Any) -> bool:
         """Whether another node is loading `key` now."""

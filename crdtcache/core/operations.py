@@ -182,14 +182,15 @@ class Operations:
                 self._receipts.ask(reading, region=home_of(key))
         return bool(tells)
 
-    def is_announced(self, key: Key) -> bool:
+    def is_announced(self, key: Key, *, near: bool = False) -> bool:
         """Whether every connected member has answered since this node announced that it loads `key`.
 
-        Then an earlier announcement of theirs is here, too.
+        Then an earlier announcement of theirs is here, too. `near`: only the members of this region count.
         """
         entry = self.table.entries.get(key)
         stamp = entry[STAMP] if entry is not None else 0
         links = [link for link in self._links.values() if not is_foreign(key, link.hello.region)]
+        links = [link for link in links if not near or link.hello.region == self._state.region]
         return all(link.rows.get(self.origin, 0) >= stamp for link in links if link.feed.carries is not None)
 
     def announces(self, key: Key) -> bool:

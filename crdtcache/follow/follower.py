@@ -351,10 +351,13 @@ class Follower:
         """Whether this process has announced a load of `key`, and not its end."""
         return key in self.announcing
 
-    def is_announced(self, key: Key) -> bool:
-        """Whether the connected members know that this process loads `key`."""
+    def is_announced(self, key: Key, *, near: bool = False) -> bool:
+        """Whether the connected members know that this process loads `key`.
+
+        `near`: only those of this region count. The upstream answers for all at once, so with other regions it is True.
+        """
         call = self.announcing.get(key)
-        return call is None or call.done
+        return call is None or call.done or (near and bool(self.far))
 
     def loads_elsewhere(self, key: Key, reading: Reading) -> bool:
         """Whether another process is loading `key`. The upstream shows a follower no announcement of its own."""

@@ -129,8 +129,8 @@ class Call:
     A call has one load, unless a subclass says in `bind`, `split`, `calls` and `result` how a run gives several values.
     """
 
-    #: The share of the function's time for which a load waits for the earlier announcements of other nodes.
-    pause_share = 0.1
+    #: For how long a load waits at most until the nodes of this region have acknowledged its announcement.
+    near_s = 0.0
     _error: Exception | None = None
     _is_detached = False
 
@@ -255,7 +255,7 @@ class Call:
             loader.hits += 1
         elif not self._is_detached:
             loader.misses += 1
-        return load.value is MISSING and (load.old is MISSING or self._may_try(load))
+        return load.value is MISSING and (load.old is MISSING or self._is_detached or self._may_try(load))
 
     def _may_try(self, load: Load) -> bool:
         """Whether the source shall be asked for a key with an old value. If not, that value is served."""
@@ -372,9 +372,9 @@ class Call:
         is_slow = took_s >= SLOW_S or self._is_detached
         if is_slow or any(load.is_stale for load in loads):
             joins = is_slow and may_wait and not any(run.flights for run in running())
-            pause_s = (inf if self._is_detached else took_s * self.pause_share) if may_wait and is_slow else 0.0
             announced = [load for load in loads if load.leads and (joins or load.is_stale)]
-            yield from other_nodes.announce(cache, name, announced, pause_s)
+            pauses = (self._pause_s(loads), self.near_s) if may_wait and is_slow else (0.0, 0.0)
+            yield from other_nodes.announce(cache, name, announced, *pauses)
             # In this order: a node stores its result before it withdraws its announcement.
             theirs = {load for load in loads if other_nodes.is_loaded_elsewhere(cache, load)}
             loads = self._still_needed(loads)
@@ -388,6 +388,14 @@ class Call:
             yield from other_nodes.await_loads(cache, name, loads, took_s)
             if loads := self._still_needed(loads):
                 yield from self._run(loads)
+
+    def _pause_s(self, loads: list[Load]) -> float:
+        """For how long the acks of all nodes are worth waiting for. A renewal ahead of time has half of its slack."""
+        took_s = self._loader.pace.took_s
+        if not (self._is_detached and loads[0].is_early):
+            return took_s / 10
+        fresh_s = self._cache.left_s(loads[0].key) - self._loader.rule.stale_ms / 1_000
+        return max(took_s / 10, (fresh_s - took_s) / 2)
 
     def _still_needed(self, loads: list[Load]) -> list[Load]:
         """Those of `loads` whose value has not arrived since the caller missed it."""

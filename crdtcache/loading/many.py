@@ -86,7 +86,7 @@ class _Ids:
 class _Batch(Call):
     """One call of a function of `cached_many`."""
 
-    pause_share = 0.5  # a collision costs a whole batch
+    near_s = 0.5  # hundreds of announcements take a while, and a collision loads as many ids twice
 
     def __init__(self, function: CachedMany[Any, Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         self._function, self._args, self._kwargs = function, args, kwargs

@@ -53,24 +53,28 @@ def fetch(cache: Loads, name: str, loads: list[Load], far_s: float) -> Generator
     return bool(asked)
 
 
-def announce(cache: Loads, name: str, loads: list[Load], pause_s: float) -> Steps:
-    """Announce those `loads` that no other node has announced, and wait `pause_s` at most for earlier announcements."""
+def announce(cache: Loads, name: str, loads: list[Load], pause_s: float, near_s: float) -> Steps:
+    """Announce those `loads` that no other node has announced, and wait until earlier announcements would be here.
+
+    The wait is at most `pause_s`. For the nodes of this region it is `near_s`, if that is longer.
+    """
     for load in loads:
         load.announced = cache.announcement_key(load.key)
-    keys = [load.announced for load in loads]
-    yield from _announce(cache, name, [key for key in keys if not cache.loads_elsewhere(key)], pause_s)
+    sent, end_s = cache.announce_new([load.announced for load in loads], _LONGEST_MS), now() + near_s
+    yield from _await_acks(cache, name, sent, min(pause_s, _PAUSE_S))
+    yield from _await_acks(cache, name, sent, end_s - now(), near=True)
 
 
-def _announce(cache: Loads, name: str, keys: list[Hashable], pause_s: float) -> Steps:
-    sent = [key for key in keys if cache.announce(key, _LONGEST_MS)]
+def _await_acks(cache: Loads, name: str, sent: list[Hashable], most_s: float, *, near: bool = False) -> Steps:
+    """Wait until each announcement in `sent` is acknowledged or has lost. Those are taken out of the list."""
 
     def is_settled() -> bool:
-        while sent and (cache.loads_elsewhere(sent[-1]) or cache.is_announced(sent[-1])):
+        while sent and (cache.loads_elsewhere(sent[-1]) or cache.is_announced(sent[-1], near=near)):
             sent.pop()
         return not sent
 
-    if sent and pause_s:
-        yield Until(name, is_settled, min(pause_s, _PAUSE_S))
+    if sent and most_s > 0:
+        yield Until(name, is_settled, most_s)
 
 
 def is_loaded_elsewhere(cache: Loads, load: Load) -> bool:
@@ -83,7 +87,8 @@ def await_loads(cache: Loads, name: str, loads: list[Load], far_s: float) -> Ste
     keys = [load.announced for load in loads if load.announced is not None]
     end_s, most_s = now() + far_s, _LONGEST_MS / 1_000
     yield Until(name, lambda: not any(map(cache.loads_elsewhere, keys)), min(far_s * (1 - _TAKEOVER_SHARE), most_s))
-    yield from _announce(cache, name, list(filter(cache.loads_far, keys)), far_s * _TAKEOVER_SHARE)
+    taken = [key for key in keys if cache.loads_far(key) and cache.announce(key, _LONGEST_MS)]
+    yield from _await_acks(cache, name, taken, min(far_s * _TAKEOVER_SHARE, _PAUSE_S))
     yield Until(name, lambda: not any(cache.loads_elsewhere(key) and not cache.loads_far(key) for key in keys), most_s)
     yield from fetch(cache, name, loads, max(0.0, end_s - now()))  # a large value follows its write
 

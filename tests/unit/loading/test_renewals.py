@@ -273,6 +273,17 @@ def test_a_quick_renewal_gives_its_caller_the_result_or_the_error():
     assert source.load.peek() is MISSING
 
 
+def test_a_renewal_in_the_background_ends_an_outage_of_all_keys():
+    source = Source(stale_ttl="1h", soft_timeout=60)
+    first = list(map(source.load, range(4)))
+    source.clock.tick(11)
+    source.error = TimeoutError()
+    assert (list(map(source.load, range(4))), len(source.threads)) == (first, 7)
+    source.clock.tick(1)
+    source.error = None
+    assert list(map(source.load, range(4))) == [8, 9, 10, 11]
+
+
 def test_a_renewal_has_the_variables_of_its_caller_but_not_its_transaction():
     clock, tenant = FakeClock(), contextvars.ContextVar("tenant")
     cache = Node(clock=clock)
