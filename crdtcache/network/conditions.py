@@ -128,7 +128,9 @@ class Conditions:
         if isinstance(event, Anew) and event.back_ms:
             _log.warning("the clock was set back by %d ms: %d writes moved", event.back_ms, len(event.moved))
         elif isinstance(event, PeerGone) and event.reason == "down":
-            _log.info("%s (%s) is down: no member hears it", event.member.name, event.member.region)
+            text = f"{event.member.name} ({event.member.region}) is down: no member hears it"
+            self.begin(f"down {event.member.name}", text, lasts_s=0)  # one warning a minute, and no condition
+            _log.info("%s", text)
         elif isinstance(event, PeerUp):
             hello = event.hello
             _log.info("%s (%s) is connected", hello.name, hello.region)

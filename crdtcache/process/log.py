@@ -21,6 +21,7 @@ __all__ = ["ConditionLog", "HarmlessFormatter", "harmless", "speak_on_stderr"]
 _AGAIN_S: Final = 3_600.0  # a cause is printed again after this time
 _MOST_CAUSES: Final = 1_024
 _LOOK_S: Final = 1.0
+_OVER_S: Final = 30.0  # a condition that returns sooner is not logged again
 # Control characters, separators of lines, and the marks that turn the direction of the following text.
 _STEERING: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 
@@ -81,7 +82,7 @@ class ConditionLog:
 
     def __init__(self, current: Callable[[], list[str]]) -> None:
         self._current = current
-        self._lines: dict[str, str] = {}  # by their cause
+        self._seen: dict[str, tuple[str, float]] = {}  # by cause: the line, and when it last held
         self._looked_s = -inf
 
     def look(self) -> None:
@@ -90,10 +91,12 @@ class ConditionLog:
         if now - self._looked_s < _LOOK_S:
             return
         self._looked_s = now
-        before, self._lines = self._lines, {_cause(re.sub(r"\(.*\)", "", line)): line for line in self._current()}
-        for cause, line in self._lines.items():
-            if cause not in before:
+        for line in self._current():
+            cause = _cause(re.sub(r"\(.*\)", "", line))
+            if cause not in self._seen:
                 _log.warning("%s", line)
-        for cause, line in before.items():
-            if cause not in self._lines:
+            self._seen[cause] = line, now
+        for cause, (line, seen_s) in list(self._seen.items()):
+            if now - seen_s > _OVER_S:
                 _log.info("no longer so: %s", line)
+                del self._seen[cause]
