@@ -61,6 +61,7 @@ class Crowd:
     def started(self, node: SimNode) -> None:
         """A replica has started. So do the followers of its machine, unless they run."""
         self.servers.pop(node.index, None)
+        self.shifts.started(node, self._heir)
         if isinstance(node.replica, Replica):
             self.servers[node.index] = server = UpstreamProcess(self, node, node.replica)
             self.past.append(server)
@@ -112,7 +113,8 @@ class Crowd:
         """Start a follower, unless one runs at that place."""
         if (node.index, place) not in self.processes and node.powered and not node.left:
             self._numbers += 1
-            self.processes[node.index, place] = Process(self, node, place, self._numbers)
+            role = self.shifts.machine_of(node, place)
+            self.processes[node.index, place] = Process(self, node, place, self._numbers, role)
 
     def end(self, process: Process, *, power: bool = False, leave: bool = False) -> None:
         """End a follower."""
@@ -124,7 +126,7 @@ class Crowd:
         here = process.node
         if process.beside:
             server = self.servers.get(here.index)
-            if here.replica is None:
+            if process.review(has_host_lock=here.replica is None):
                 self.promote(process)
         else:
             found = self.reachable(process)

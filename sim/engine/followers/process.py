@@ -1,4 +1,4 @@
-"""A process that follows, as `crdtcache.roles.line` and `crdtcache.roles.following` run it."""
+"""A process that follows, as `crdtcache.roles.connection` and `follower_driver` run it."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from crdtcache.follow.calls import Call
 from crdtcache.follow.follower import Follower
 from crdtcache.follow.messages import WRITE, Broken, Identity
 from crdtcache.follow.queue import QueuedWrite
+from crdtcache.follow.role import RoleMachine
 from sim.engine.adapter import LONGEST_LOAD_MS, SimNode
 from sim.engine.followers.serving import Made, UpstreamProcess
 from sim.engine.followers.stream import DOWN, UP, Stream
@@ -63,8 +64,8 @@ class Process:
     frame that was echoed.
     """
 
-    def __init__(self, crowd: Surroundings, node: SimNode, place: int, number: int) -> None:
-        self.crowd, self.node, self.place, self.number = crowd, node, place, number
+    def __init__(self, crowd: Surroundings, node: SimNode, place: int, number: int, role: RoleMachine) -> None:
+        self.crowd, self.node, self.place, self.number, self.role = crowd, node, place, number, role
         machine = node.machine
         self.beside = 0 < place <= machine.workers
         self.stream: Stream | None = None
@@ -82,8 +83,6 @@ class Process:
         )
         self._asking: list[tuple[Call, int, Op]] = []
         self._loads: dict[Key, tuple[int, int]] = {}  # key -> as of, and true time when its load began
-        self.is_between = False  # it is building a replica
-        self.alone_at = node.engine.now  # since when it has no connection
         self._began = self._alarm = self._dial_at = 0
         self._receiving = self._restamped = False
         self._enqueue = self.follower.enqueue
@@ -126,7 +125,7 @@ class Process:
         self._read()
         if self.attachment.retiring and self.stream is not None:
             self.crowd.move_on(self)
-        if not self.is_between and self.stream is None and now >= self._dial_at:
+        if not self.role.is_changing and self.stream is None and now >= self._dial_at:
             self._dial_at = now + _REDIAL
             self.crowd.connect(self)
         if not self.running:  # it has taken over
@@ -148,6 +147,12 @@ class Process:
         """Go on with a new connection."""
         self.stream, self.server, self.trusted = stream, server, True
         self.attachment.connected(self.reading())
+        self.review()
+
+    def review(self, *, has_host_lock: bool = False, orphaned: bool = False) -> bool:
+        """Ask the role machine. Returns whether this process begins to become a replica."""
+        now, connected = self.node.engine.now, self.stream is not None
+        return self.role.review_follower(now, connected=connected, has_host_lock=has_host_lock, orphaned=orphaned)
 
     def _read(self) -> None:
         stream, engine = self.stream, self.node.engine
@@ -195,7 +200,8 @@ class Process:
         """End the connection, if there is one."""
         if self.stream is not None:
             self.stream.send(UP, None)
-            self.stream, self.alone_at = None, self.node.engine.now
+            self.stream = None
+            self.review()
             self.attachment.lost(self.reading())
             self.crowd.heard(self, None)
 

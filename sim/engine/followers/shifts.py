@@ -1,4 +1,4 @@
-"""Changes of role for want of memory (F9, F10), and replicas that leave in order, as in `crdtcache.roles.shifts`."""
+"""Carries out what `crdtcache.follow.role` decides, as `crdtcache.roles.lifecycle` does in a real process."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from crdtcache.core.entry import Version
-from crdtcache.follow.from_replica import confirmed_until, unsent_writes
+from crdtcache.follow.from_replica import unsent_writes
+from crdtcache.follow.role import Retirement, Role, RoleMachine
 from sim.engine.adapter import SimNode
 from sim.engine.followers.process import Process
 from sim.engine.followers.serving import Made, UpstreamProcess
@@ -17,6 +18,7 @@ __all__ = ["RoleChanges"]
 
 _LOOK = 100 * MS
 _STEP = 5 * MS
+_STOP = 8_800 * MS  # the budget of a replica that leaves
 _BUILD = 300 * MS  # until a follower that takes over runs as a replica
 
 
@@ -48,8 +50,7 @@ class RoleChanges:
 
     def __init__(self, crowd: Cast) -> None:
         self._crowd, self._engine = crowd, crowd.world.engine
-        self._long = 10 * crowd.world.tuning.silent_ms * MS  # 30 seconds by default
-        self._stays: dict[int, int] = {}  # machine -> until when it stays a replica
+        self._machines: dict[int, RoleMachine] = {}  # of the first process of each machine
         self._leaving: dict[int, bool] = {}  # machine -> whether its process then ends
         self._small = [node for node in crowd.world.nodes if node.machine.outgrows]
         if self._small:
@@ -58,9 +59,24 @@ class RoleChanges:
     def _outgrown(self) -> list[SimNode]:
         return [node for node in self._small if node.replica is not None and node.replica.report.outgrown()]
 
+    def machine_of(self, node: SimNode, place: int) -> RoleMachine:
+        """The role machine for a follower that starts. At place 0 it goes on with that of its replica."""
+        machine = RoleMachine(Role.FOLLOWER, node.tuning, may_demote=False) if place else self._machines[node.index]
+        machine.become_follower()
+        return machine
+
+    def started(self, node: SimNode, promoted: Process | None) -> None:
+        """A replica runs, in a new process or in a follower that was `promoted`."""
+        machine = RoleMachine(Role.REPLICA, node.tuning, may_demote=node.machine.outgrows)
+        self._machines[node.index] = machine = machine if promoted is None else promoted.role
+        machine.become_replica(self._engine.now)
+
     def _look(self) -> None:
-        for node in self._outgrown():
-            if self._engine.now >= self._stays.get(node.index, 0) and node.index not in self._leaving:
+        for node in self._small:
+            runs = node.replica is not None and node.index not in self._leaving
+            if runs and self._machines[node.index].review_replica(
+                self._crowd.servers[node.index].replica, self._engine.now
+            ):
                 self._leave(node, ends=False)
         self._engine.at(self._engine.now + _LOOK, Rank.TIMER, self._look)
 
@@ -110,12 +126,8 @@ class RoleChanges:
             node.served(replica)
             return done
 
-        confirmed = confirmed_until(replica)
-        upstream.retire()
-        yield from self._until(lambda: upstream.succession("") != "awaited", 1_760 * MS)
-        yield from self._until(lambda: upstream.succession("") != "filling", 2_640 * MS)
-        upstream.retire(dismiss=True)
-        yield from self._until(lambda: not upstream.served, 500 * MS)
+        confirmed, retirement = self._machines[node.index].confirmed, Retirement(upstream, self._engine.now, _STOP)
+        yield from self._until(lambda: retirement.step(self._engine.now), _STOP)
         yield from self._until(is_done, 4 * SECOND)
         node.stop(leave=True)
         if not self._leaving.pop(node.index):
@@ -144,20 +156,18 @@ class RoleChanges:
         others = [each for each in self._crowd.reachable(process) if each.replica.origin not in attachment.retired]
         if any(each.replica.joining.ready for each in others) or attachment.dismissed:
             process.detach()
-        elif not process.place:
+        elif process.review(orphaned=True):
             process.detach()
             self._build(process)
 
     def look_alone(self, process: Process) -> None:
         """F10: it has found no upstream."""
-        if not process.place and (process.attachment.retiring or self._engine.now - process.alone_at > self._long):
+        if process.review(orphaned=process.attachment.retiring):
             self._build(process)
 
     def _build(self, process: Process) -> None:
-        process.is_between = True
         self._engine.at(self._engine.now + _BUILD, Rank.TIMER, self._lead, process)
 
     def _lead(self, process: Process) -> None:
         if process.running:
-            self._stays[process.node.index] = self._engine.now + self._long
             self._crowd.promote(process)
