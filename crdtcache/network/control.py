@@ -76,6 +76,7 @@ class Control:
             conditions.begin("control", _FAILED, warn=False, error=error)
             return False
         self.listener.setblocking(False)
+        close_in_children(self.listener)
         conditions.end("control", "the control socket is open now")
         return True
 

@@ -26,7 +26,7 @@ from collections.abc import Callable, MutableSequence
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
-from crdtcache.process.system import close_here
+from crdtcache.process.system import close_here, missing_poller
 
 __all__ = [
     "abandon",
@@ -124,12 +124,21 @@ def notice() -> None:
         rng.seed()
         free(unforked)
         for sock in list(_sockets):
-            close_here(sock)
+            _close_in_child(sock)
         for hook in _hooks:
             hook()
         for node in list(_nodes):
             node.after_fork()
         same_process[0] = 1
+
+
+def _close_in_child(sock: Any) -> None:
+    """Greenlets survive a fork, and gevent aborts if one waits for a closed descriptor. So there it gets /dev/null."""
+    if not missing_poller():
+        close_here(sock)
+    elif (number := sock.detach()) >= 0:
+        with open(os.devnull, "rb") as nothing:  # noqa: PTH123
+            os.dup2(nothing.fileno(), number, inheritable=False)
 
 
 def free(lock: Any) -> bool:

@@ -249,12 +249,8 @@ class FollowerDriver:
             try:
                 self._step()
             except Exception as error:  # noqa: BLE001 - a bug, or no memory or file descriptor for a moment
-                with suppress(Exception):
-                    if not self._forked:
-                        text = "the network of this node failed and is started again"
-                        self.conditions.begin("network", text, lasts_s=PASSING_S, error=error)
-                        self._connection.detach("the follower has failed")
-                time.sleep(_REVIEW_S)
+                if not self._forked:
+                    time.sleep(self.failed(error))
         if self._forked:  # only a greenlet survives a fork, and `threading` fails when it ends in the child
             threading.Event().wait()
         try:
@@ -263,6 +259,14 @@ class FollowerDriver:
         finally:
             self._release()
             self._on_end()
+
+    def failed(self, error: Exception) -> float:
+        """As `Supervisor.failed`. The connection may be in any state, so it ends."""
+        with suppress(Exception):  # there may be no memory left to say it
+            text = "the network of this node failed and is started again"
+            self.conditions.begin("network", text, lasts_s=PASSING_S, error=error)
+            self._connection.detach("the follower has failed")
+        return _LONGEST_SLEEP_S
 
     def _release(self) -> None:
         self._source.close()

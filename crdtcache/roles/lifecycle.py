@@ -33,12 +33,12 @@ from typing import TYPE_CHECKING, Any, Final
 from crdtcache.cache.state import State
 from crdtcache.errors import ConfigError, WouldBlock
 from crdtcache.loading.single_flight import Flights
-from crdtcache.network.conditions import PASSING_S, Conditions
+from crdtcache.network.conditions import Conditions
 from crdtcache.network.control import is_answering
 from crdtcache.network.run import Phase, Run, Running
 from crdtcache.process.exits import needed_at_exit
 from crdtcache.process.forks import free, notice, watch_forks
-from crdtcache.process.host import check_host
+from crdtcache.process.host import check_host, is_green
 from crdtcache.process.loops import aside, event_loop
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.process.wake import Waiter
@@ -56,7 +56,6 @@ if TYPE_CHECKING:  # these import trio
 __all__ = ["Lifecycle"]
 
 _RESUME_S: Final = 1.0  # the first call in a forked process waits so long until it listens; nearly always some ms
-_RETRY_S: Final = 1.0  # after the system gave a follower no thread
 _STEP_S: Final = 0.005
 
 _log = logging.getLogger("crdtcache")
@@ -170,7 +169,8 @@ class Lifecycle:
     def before_fork(self) -> list[Any]:
         """Returns the locks of this node. While they are held, none of its data is half changed."""
         roles = self._roles
-        if roles.sharing != "process" and (roles.settings.secret or roles.may_follow):
+        # Under gevent, `subprocess` forks in Python, and the import of trio itself runs a subprocess.
+        if roles.sharing != "process" and not is_green() and (roles.settings.secret or roles.may_follow):
             import crdtcache.network.driver  # what forty workers need not do each
             import crdtcache.network.thread  # noqa: F401
 
@@ -268,9 +268,7 @@ class Lifecycle:
         except (RuntimeError, MemoryError) as error:
             # The system gives no thread. So no task can try again later; the next write or miss does it.
             self._run.phase = Phase.RESTARTING
-            if isinstance(thread, FollowerDriver):
-                thread.conditions.begin("network", "this node has no thread", lasts_s=PASSING_S, error=error)
-            pause_s = _RETRY_S if isinstance(thread, FollowerDriver) else thread.supervisor.failed(error)
+            pause_s = thread.failed(error) if isinstance(thread, FollowerDriver) else thread.supervisor.failed(error)
             self._again_s = time.monotonic() + pause_s
             self._state.attach(Waiter(self._start_again))
             return
