@@ -16,7 +16,7 @@ from crdtcache.cluster.receipts import Reach, Receipts, Stalled, check_reach
 from crdtcache.cluster.repair import Repairing
 from crdtcache.cluster.view import Trace
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import Key, Value, Version
+from crdtcache.core.entry import Key, Value, Version, version_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer
 from crdtcache.follow.messages import check_numbers, checked_key, checked_value, portable
@@ -106,12 +106,14 @@ class Local:
             return scan(self._replica, cursor, count, prefix)
 
     def trace(self, key: Key) -> Trace:
-        """The state of `key`. The followers that are connected stand among the peers only to name a writer."""
+        """The state of `key`. If a follower has written it, that one is the last of the peers."""
         replica = self._replica
         with self._lock:
+            entry, mark, seen = replica.report.trace(key)
             peers = replica.report.peers(self._clock.reading().mono_ns)
-            peers += self.upstream.writers() if self.upstream is not None else []
-            return Trace(*replica.report.trace(key), peers, replica.map.journal.evicted, replica.report.bytes_here(key))
+            writer = self.upstream.writer_of(*version_of(entry)) if self.upstream is not None and entry else None
+            peers += [writer] if writer is not None else []
+            return Trace(entry, mark, seen, peers, replica.map.journal.evicted, replica.report.bytes_here(key))
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:
         """The latest concurrent writes: key, winner, loser."""
@@ -258,10 +260,13 @@ class Local:
         check_numbers(cursor, count, bits=64)
         return self._swept(partial(self.scan, cursor, count, str(prefix)))
 
-    def _trace_for(self, _served: Served, key: Key) -> Wait[object]:
+    def _trace_for(self, served: Served, key: Key) -> Wait[object]:
+        assert self.upstream is not None
+        assert served.identity is not None
         entry, mark, seen, peers, *rest = self.trace(checked_key(key))
-        own = self.upstream.peers(0)[0]._replace(connected=False, standing="left") if self.upstream else None
-        return Done((portable(entry), mark, seen, [*peers, own], *rest))
+        own, caller = self.upstream.peers(0)[0]._replace(connected=False, standing="left"), served.identity.name
+        others = [peer for peer in peers if (peer.name, peer.origin) != (caller, served.origin)]
+        return Done((portable(entry), mark, seen, [own, *others], *rest))
 
     def _replicated_for(
         self, served: Served, version: tuple[int, int] | None, logged: tuple[int, int], to: Any, skips: bool
@@ -297,6 +302,8 @@ class Local:
 
         def change(function: Callable[[Reading], T], _instead: T) -> T:
             result = function(self._clock.reading())
+            if isinstance(result, Bid) and self.upstream is not None and served.identity is not None:
+                self.upstream.adds.append((result.version.stamp, served.identity))
             self._replica.take_events()
             served.versions[self._replica.origin] = self._replica.operations.written.stamp
             return result

@@ -204,7 +204,7 @@ def sentence(
     """
 
     def written(version: tuple[int, int]) -> str:
-        known = {peer.origin: f"{peer.name} in {peer.region}" for peer in peers} | {own: "this node"}
+        known = {own: "this node"} | {peer.origin: f"{peer.name} in {peer.region}" for peer in peers}
         by = known.get(version[1], f"a follower, or a node that is gone ({version[1]:016x})")
         return f"{_span(now_ms - stamp_ms(version[0]))} ago by {by}"
 

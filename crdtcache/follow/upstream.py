@@ -70,6 +70,9 @@ class Upstream:
         self._holders = Holders(self._make_due)
         self.intake = Intake(replica, self._holders)
         self._lent: deque[tuple[int, int]] = deque(maxlen=_MOST_LENT)  # returned origins, each with the replica's
+        #: The stamps of the latest confirmed adds, which the replica writes for its followers.
+        self.adds: deque[tuple[int, Identity]] = deque(maxlen=_MOST_LENT)
+        self._loans: deque[tuple[int, int, Identity]] = deque(maxlen=_MOST_LENT)  # origin, its stamp before, borrower
         self._roster: list[Peer] = []
         self._retiring = False
         self._look_ns = 0
@@ -152,10 +155,12 @@ class Upstream:
         found = [served.identity for served in self.served.values() if served.beside and served.identity is not None]
         return [Peer(*who[1:4], who.number, who.generation, "", True, 0, "alive", True) for who in found]
 
-    def writers(self) -> list[Peer]:
-        """All followers under the origins that they write as, to name them. They count as gone."""
-        found = [(served.identity, served.origin) for served in self.served.values() if served.identity is not None]
-        return [Peer(*who[1:4], origin, who.generation, "", False, None, "left", True) for who, origin in found]
+    def writer_of(self, stamp: int, origin: int) -> Peer | None:
+        """The follower that made this version, as a peer that is gone, only to name it. None if it is not known."""
+        loans = (who for lent, after, who in reversed(self._loans) if lent == origin and after < stamp)
+        adds = (who for added, who in self.adds if added == stamp and origin == self._replica.origin)
+        who = next(loans, None) or next(adds, None)
+        return who and Peer(*who[1:4], origin, who.generation, "", False, None, "left", True)
 
     def peers(self, now_ns: int) -> list[Peer]:
         """The peers of a follower: this replica first, its peers, and the followers of its host."""
@@ -258,6 +263,7 @@ class Upstream:
         served.identity, served.upstream = identity, self._replica.origin
         served.origin = origin if lender == served.upstream else fresh
         last = self._replica.map.context.frontier.get(served.origin, 0)
+        self._loans.append((served.origin, last, identity))
         profile = self._replica.profile
         self.notify(served, (messages.WELCOME, served.origin, last, profile.limits.value_bytes, profile.region))
         self.showing.arrived(identity.number)
