@@ -1,11 +1,11 @@
-"""Hosts with one copy each, in real processes, under faults. No log-out may be undone.
+"""Hosts with one copy each, in real processes, under faults. No log-out may be undone, and no lock granted twice.
 
 python -m tests.system.chaos.shared_hosts logouts --rounds 1000      two hosts on loopback; replicas are killed
 python -m tests.system.chaos.shared_hosts soak --minutes 2 --seed 1  three hosts in namespaces (needs root), with disks
                                                               and a full cache, under cuts, kills and stops
 
-In the soak, the replica and one follower of one host are never killed. Their memory and open files must not grow in the
-second half.
+With `--process`, each replica is a process of its own. In the soak, the replica and one follower of one host are never
+killed. Their memory and open files must not grow in the second half.
 """
 
 from __future__ import annotations
@@ -24,13 +24,17 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from crdtcache import Tuning
+from crdtcache.network.local_nodes import ask
+from crdtcache.process.identity import command_line
 from tests.ports import free_port
 from tests.system.chaos.growth import Usage, growth, usage
 from tests.system.chaos.network import Network, unavailable
 from tests.system.chaos.shared_worker import HOT
+from tests.system.followers.support import replicas_in
 from tests.waiting import eventually
 
 __all__ = ["logouts", "soak"]
@@ -58,50 +62,79 @@ class Process:
     def is_replica(self) -> bool:
         return not self("cache.status()['partial']")
 
+    def stats(self) -> dict[str, int]:
+        return self("cache.stats()")
+
     def kill(self) -> None:
         self.process.kill()
         self.process.communicate()
 
 
+class Replica:
+    """The replica of a host as a process of its own. It stands in for a `Process`."""
+
+    def __init__(self, host: str, folder: Path, pid: int) -> None:
+        self.host, self.frozen, self._folder = host, False, folder
+        self.process = SimpleNamespace(pid=pid, send_signal=partial(os.kill, pid))
+
+    def stats(self) -> dict[str, int]:
+        [path] = self._folder.glob(f"{self.host}/*/{self.process.pid}-*.sock")
+        return ask(path, {"do": "status"}, _PATIENCE_S)["stats"]
+
+    def kill(self) -> None:
+        self.process.send_signal(signal.SIGKILL)
+        eventually(lambda: not command_line(self.process.pid))
+
+
 class Hosts:
     """`settings` has those of the workers of each host."""
 
-    def __init__(self, folder: Path, settings: dict[str, dict[str, Any]]) -> None:
+    def __init__(self, folder: Path, settings: dict[str, dict[str, Any]], *, process: bool) -> None:
         self.all: list[Process] = []
-        self._folder, self._settings = folder, settings
+        self._folder, self._process = folder, process
+        sharing = {"one_copy_per_host": "process" if process else True, "control": process}
+        self._settings = {host: own | sharing for host, own in settings.items()}
 
     def launch(self, host: str) -> Process:
         (self._folder / host).mkdir(exist_ok=True)
         self.all.append(Process(host, self._folder, self._settings[host]))
         return self.all[-1]
 
-    def kill(self, worker: Process) -> None:
-        self.all.remove(worker)
+    def kill(self, worker: Process | Replica) -> None:
+        if isinstance(worker, Process):
+            self.all.remove(worker)
         worker.kill()
+
+    def replace(self, killed: Process | Replica) -> None:
+        """Start a worker for one that was killed. The workers start a replica process by themselves."""
+        if isinstance(killed, Process):
+            self.launch(killed.host)
 
     def awake(self) -> list[Process]:
         return [worker for worker in self.all if not worker.frozen]
 
-    def replica_of(self, host: str) -> Process:
-        return eventually(
-            lambda: next((each for each in self.awake() if each.host == host and each.is_replica()), None)
-        )
+    def replica_of(self, host: str) -> Process | Replica:
+        def find() -> Process | Replica | None:
+            workers = [each for each in self.awake() if each.host == host]
+            if not self._process:
+                return next((each for each in workers if each.is_replica()), None)
+            pid = workers[0]("cache.status()['host']['full_node']").rpartition("-")[2]
+            return Replica(host, self._folder, int(pid)) if pid.isdecimal() and command_line(int(pid)) else None
+
+        return eventually(find)
 
     def wait_connected(self) -> None:
         """Until each replica is ready and linked to all others, and each worker is ready."""
-        members = "sum(peer.connected and not peer.indirect for peer in cache.peers)"
-        eventually(
-            lambda: all(self.replica_of(host)(members) == len(self._settings) - 1 for host in self._settings),
-            _PATIENCE_S,
-        )
+        members = "sum(peer.connected and not peer.indirect for peer in cache.peers) - cache.status()['partial']"
+        eventually(lambda: all(worker(members) == len(self._settings) - 1 for worker in self.all), _PATIENCE_S)
         assert all(worker(f"cache.wait_ready({_PATIENCE_S})") for worker in self.all)
 
 
 @contextmanager
-def _hosts(settings: Callable[[Path], dict[str, dict[str, Any]]]) -> Iterator[Hosts]:
+def _hosts(settings: Callable[[Path], dict[str, dict[str, Any]]], process: bool) -> Iterator[Hosts]:
     with tempfile.TemporaryDirectory() as folder:
         chosen = settings(Path(folder))
-        hosts = Hosts(Path(folder), chosen)
+        hosts = Hosts(Path(folder), chosen, process=process)
         try:
             for host in [*chosen] * _WORKERS:
                 hosts.launch(host)
@@ -110,9 +143,10 @@ def _hosts(settings: Callable[[Path], dict[str, dict[str, Any]]]) -> Iterator[Ho
         finally:
             for worker in hosts.all:
                 worker.kill()
+            eventually(lambda: not replicas_in(Path(folder)))
 
 
-def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None]) -> list[str]:
+def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None], *, process: bool = False) -> list[str]:
     """All workers hold a session. One deletes it and waits for the region. Returns where it was still shown then.
 
     Before some log-outs a replica is killed. In half of these a follower stands still meanwhile, and runs again only
@@ -120,13 +154,16 @@ def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None]) -> l
     """
     rng, wrong, addresses = random.Random(seed), [], {host: f"127.0.0.1:{free_port()}" for host in "ab"}
     faulty = rng.sample(range(rounds), kills)
-    with _hosts(lambda _: {h: {"listen": at, "peers": [*addresses.values()]} for h, at in addresses.items()}) as hosts:
+    settings = {host: {"listen": at, "peers": [*addresses.values()]} for host, at in addresses.items()}
+    with _hosts(lambda _: settings, process) as hosts:
         for number in range(rounds):
             key, killed = f"session:{number}", None
             assert rng.choice(hosts.all)(
                 f"cache.set({key!r}, 'Ada') and cache.wait_replicated(to='region', timeout=60).ok"
             )
             assert [worker(f"cache.fetch({key!r})") for worker in hosts.all] == ["Ada"] * len(hosts.all)
+            take_lock = f"cache.add('lock:{number}', 'mine', 600, confirm='region', timeout=%s)"
+            assert rng.choice(hosts.all)(take_lock % 60)
             began = time.monotonic()
             if number in faulty:
                 killed = hosts.replica_of(rng.choice("ab"))
@@ -136,6 +173,9 @@ def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None]) -> l
                     os.waitid(os.P_PID, asleep.process.pid, os.WSTOPPED)
                     asleep.frozen = True
                 hosts.kill(killed)
+                beside = [each for each in hosts.awake() if each.host == killed.host]
+                if faulty.index(number) % 4 < 2 and any(_tries_until_ready(each, take_lock) for each in beside):
+                    wrong.append(f"round {number}: a lock that is held was granted again")
             ok, *_, why = rng.choice(hosts.awake())(f"(cache.delete({key!r}), {_CONFIRMED})[1]")
             assert ok, why
             # Whether it shows the session after its thaw is a race, so this looks at the cause.
@@ -148,10 +188,22 @@ def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None]) -> l
                 if json.loads(worker.process.stdout.readline()) is not None:
                     wrong.append(f"round {number}: a worker of host {worker.host} shows the session")
             if killed is not None:
-                hosts.launch(killed.host)
+                hosts.replace(killed)
                 hosts.wait_connected()
-    say(f"{rounds} log-outs, {kills} of them after a replica was killed: {len(wrong)} sessions were still shown")
+    say(f"{rounds} log-outs, {kills} of them after a replica was killed: {len(wrong)} faults")
     return wrong
+
+
+def _tries_until_ready(worker: Process, take_lock: str) -> bool:
+    """Whether `worker` gets the lock at any time until its host has a filled replica again."""
+    end = time.monotonic() + _PATIENCE_S
+    while time.monotonic() < end:
+        ready = worker("cache.wait_ready(0)")
+        if any(worker(take_lock % 0.05) for _ in range(5)):
+            return True
+        if ready:
+            break
+    return False
 
 
 class _Soak:
@@ -172,7 +224,7 @@ class _Soak:
 
     def forgotten(self) -> int:
         """The keys that the steady replica has forgotten to make room."""
-        return self._steady["the steady replica"]("cache.stats()['forgotten']")
+        return self._steady["the steady replica"].stats()["forgotten"]
 
     def live(self, least_s: float, most_s: float) -> None:
         """Users log in, are served by some workers, and log out at any."""
@@ -202,8 +254,12 @@ class _Soak:
     def kill_any(self) -> None:
         self._kill(self._rng.choice([each for each in self._hosts.all if each not in self._steady.values()]))
 
-    def _kill(self, worker: Process) -> None:
+    def _kill(self, worker: Process | Replica) -> None:
         """The log-outs of the last two seconds may die with their process, unless it has had them confirmed."""
+        if isinstance(worker, Replica):
+            self._hosts.kill(worker)
+            self.live(0.5, 3)
+            return
         self.counted += worker("load.counted") + 10
         if not worker("cache.wait_replicated(to='one', timeout=0.2).ok"):
             for key in [key for key in list(self.logged_out)[-20:] if self.logged_out[key] is worker]:
@@ -233,7 +289,7 @@ class _Soak:
         worker.frozen = False
 
 
-def soak(seconds: float, seed: int, say: Callable[[str], None]) -> list[str]:
+def soak(seconds: float, seed: int, say: Callable[[str], None], *, process: bool = False) -> list[str]:
     """Returns everything that was wrong after the last fault had ended."""
     rng = random.Random(seed)
 
@@ -244,7 +300,7 @@ def soak(seconds: float, seed: int, say: Callable[[str], None]) -> list[str]:
         }
         return {host: {**common, **own[host], "region": "us" if host == "c" else "eu"} for host in own}
 
-    with Network(*"abc") as network, _hosts(settings) as hosts:
+    with Network(*"abc") as network, _hosts(settings, process) as hosts:
         assert hosts.all[0](
             "cache.set_many(dict.fromkeys(HOT, 'on')) and cache.wait_replicated(to='all', timeout=60).ok"
         )
@@ -277,16 +333,20 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("run", choices=("logouts", "soak"))
     parser.add_argument("--rounds", type=int, default=1_000)
+    parser.add_argument("--kills", type=int, help="of replicas; by default in one round of 50")
+    parser.add_argument("--process", action="store_true")
     parser.add_argument("--minutes", type=float, default=2)
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
     given = parser.parse_args()
     print(f"seed {given.seed}", flush=True)
     if given.run == "logouts":
-        wrong = logouts(given.rounds, max(1, given.rounds // 50), given.seed, print)
+        wrong = logouts(
+            given.rounds, given.kills or max(1, given.rounds // 50), given.seed, print, process=given.process
+        )
     elif (reason := unavailable()) is not None:
         sys.exit(reason)
     else:
-        wrong = soak(60 * given.minutes, given.seed, partial(print, flush=True))
+        wrong = soak(60 * given.minutes, given.seed, partial(print, flush=True), process=given.process)
     print("\n".join([*wrong[:20], "FAILED" if wrong else "PASSED"]))
     return 1 if wrong else 0
 

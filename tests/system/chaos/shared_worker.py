@@ -43,7 +43,7 @@ def main() -> None:
     settings = json.loads(sys.argv[1])
     if namespace := settings.pop("namespace", ""):
         enter(namespace)
-    with Node(one_copy_per_host=True, control=False, **settings) as cache:
+    with Node(**settings) as cache:
         names = {"cache": cache, "load": Load(cache), "time": time, "HOT": HOT}
         for line in sys.stdin:
             print(json.dumps(eval(line, names)), flush=True)

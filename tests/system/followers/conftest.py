@@ -10,6 +10,7 @@ import pytest
 
 from crdtcache import assembly
 from crdtcache.roles import connection
+from tests.system.followers.support import eventually, replicas_in
 
 
 @pytest.fixture
@@ -17,6 +18,7 @@ def host() -> Iterator[Path]:
     """A folder with a short name, because the path of a Unix socket has about a hundred characters at most."""
     with tempfile.TemporaryDirectory() as folder:
         yield Path(folder)
+        eventually(lambda: not replicas_in(Path(folder)))  # each ends by itself after its workers
 
 
 @pytest.fixture

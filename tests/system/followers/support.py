@@ -10,7 +10,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -22,7 +22,7 @@ from crdtcache.testing.proxy import Relay
 from tests.ports import free_port
 from tests.waiting import eventually
 
-__all__ = ["Worker", "address_of", "distant", "eventually", "following", "led", "upstream_of"]
+__all__ = ["Worker", "address_of", "distant", "eventually", "following", "led", "replicas_in", "upstream_of"]
 
 PROGRAM = """
 import json, os, sys, time
@@ -75,6 +75,17 @@ class Worker:
     def role(self) -> str:
         """Its part in sharing the copy."""
         return str(self("cache.status()['host']['role']"))
+
+
+def replicas_in(folder: Path) -> list[int]:
+    """The pids of the replica processes whose TMPDIR is in `folder`. Linux only."""
+    found = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            is_replica = b"crdtcache replica-" in (process / "cmdline").read_bytes()
+            if is_replica and f"TMPDIR={folder}".encode() in (process / "environ").read_bytes():
+                found.append(int(process.name))
+    return found
 
 
 def address_of(node: Node) -> str:
