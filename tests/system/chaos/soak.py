@@ -6,7 +6,8 @@ all the time. Each also has a Redis client that writes, and an open dashboard. M
 restarted, stopped, or get a wrong clock. After a quarter of a longer run, all nodes get another secret.
 
 At the end the network is whole. Then no write may be lost that had left its node, no deleted value may be back, all
-nodes must be equal, memory and open files must not have grown, and no condition may be left.
+nodes must be equal, memory and open files must not have grown, and no condition may be left. The judge of the
+simulator must accept the calls of one more client in each process.
 
 From then on one node is never ended. It shows whether a process grows.
 """
@@ -20,16 +21,21 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from math import inf
 from pathlib import Path
 from typing import Any
 
 import trio
 
 from crdtcache.demo.ledger import Ledger
+from crdtcache.tuning import Tuning
+from sim.checks.history import Circumstances, Span
+from sim.checks.judge import Judge
 from tests.system.chaos.clients import PORTS
 from tests.system.chaos.crew import Worker, Workers
 from tests.system.chaos.growth import Usage, growth
 from tests.system.chaos.network import Network, unavailable
+from tests.system.chaos.witness import KEYS, calls_in, now_ms
 from tests.system.chaos.worker import SOAK_TTL_S
 
 __all__ = ["Soak", "main"]
@@ -44,6 +50,7 @@ _CLIENTS_RATE = 2.0  # requests of the clients of each node in a second
 _PATIENCE_S = 120.0  # until all nodes are connected, or equal; a busy machine may take long
 _CONDITIONS_S = 75.0  # a past problem is shown for a minute
 _UNREPORTED = 100  # increments that a process may have made between its last report and its end
+_UNSENT_MS = 30_000  # the last writes of a process may have been behind a cut for so long
 _TUNING = {"log_records": 2_000, "max_frame_age_ms": 10_000, "min_dead_age_ms": 25_000}
 
 Report = dict[str, Any]
@@ -69,6 +76,8 @@ class Soak:
         self._faults: Counter[str] = Counter()
         self._first: Report = {}  # of the steady node, when all were connected
         self._wrong: list[str] = []
+        self._safe_until: dict[str, float] = {}  # as in `Circumstances`
+        self._wrong_clocks: list[Span] = []
         self._secrets = [f"the secret of soak {seed}, and the first one"]
 
     # ---- processes ------------------------------------------------------------------------------------------------
@@ -93,6 +102,8 @@ class Soak:
         self._lives[name] += 1
         await node.child.tell("soak", seed=self._life(name), rate=_RATE, spread=_SPREAD)
         await node.child.tell("clients", seed=self._life(name), rate=_CLIENTS_RATE, spread=_SPREAD)
+        await node.child.tell("witness", life=self._life(name), rate=_RATE, folder=str(self._folder))
+        self._safe_until[self._life(name)] = inf
         self._nodes[name] = node
 
     def _life(self, name: str) -> str:
@@ -104,6 +115,7 @@ class Soak:
         await self._workers.kill(node)
         self._ledger.forget_own(name)
         self._killed[self._life(name)] = None
+        self._safe_until[self._life(name)] = now_ms() - _UNSENT_MS
 
     async def _end(self, name: str) -> None:
         """As a deploy does: no more requests, and then the end."""
@@ -111,6 +123,7 @@ class Soak:
         await trio.sleep(0.5)
         await self._report(name)
         await self._workers.end(self._nodes.pop(name))
+        self._safe_until[self._life(name)] = now_ms() - _UNSENT_MS
 
     # ---- reports --------------------------------------------------------------------------------------------------
 
@@ -202,15 +215,19 @@ class Soak:
     async def clock(self) -> None:
         """The clock of one machine is wrong for some seconds."""
         node = self._nodes[self._rng.choice(NAMES)]
+        began = now_ms()
         await node.ask("shift", ahead_ms=self._rng.choice((-60_000, -3_000, -700, 700, 3_000, 60_000)))
         await self._wait(2, 10)
         await node.ask("shift", ahead_ms=0)
+        self._wrong_clocks.append((began, now_ms() + 5_000))
 
     async def start_with_a_wrong_clock(self) -> None:
         """A process starts on a machine with a wrong clock."""
         name = self._some()
         await self._end(name)
+        began = now_ms()
         await self._launch(name, ahead_ms=self._rng.choice((-5_000, 5_000)))
+        self._wrong_clocks.append((began, now_ms() + 10_000))
 
     async def roll(self) -> None:
         """A deploy: all processes end and start again, one after the other."""
@@ -282,6 +299,7 @@ class Soak:
         reports = await self._until("the nodes are not equal", equal, _PATIENCE_S)
         finals = {name: await node.ask("contents", within=_PATIENCE_S) for name, node in self._nodes.items()}
         self._wrong += self.compare(finals)
+        await self._judge()
         if long:
             calm = await self._until(
                 "conditions are left", lambda all_: not any(each["conditions"] for each in all_.values()), _CONDITIONS_S
@@ -289,6 +307,17 @@ class Soak:
             reports = calm
         self._measure(reports)
         self._say(f"faults: {dict(self._faults)}")
+
+    async def _judge(self) -> None:
+        for node in self._nodes.values():
+            await node.ask("testify", keys=KEYS + [f"session:{life}" for life in self._safe_until])
+        tuning, calls = Tuning(**_TUNING), list(calls_in(self._folder))
+        given = Circumstances(
+            tuning=tuning, skew_ms=tuning.max_drift_ms / 2, safe_until=self._safe_until, wrong_clocks=self._wrong_clocks
+        )
+        judge = Judge(calls, given)
+        self._wrong += [f"{name}: {call.process} {text}, key {call.key}" for name, call, text in judge.findings()[:5]]
+        self._say(f"the judge has seen {len(calls):,} calls, and excused {dict(judge.excused)}")
 
     def compare(self, finals: dict[str, dict[str, Any]]) -> list[str]:
         """Compare what the nodes show with what they have written and seen. Returns what is wrong."""
@@ -304,6 +333,7 @@ class Soak:
         first = finals[STEADY]["contents"]
         for name, each in finals.items():
             different = [key for key, found in each["contents"].items() if first.get(key) != found]
+            different = [key for key in different if not key.startswith("session:")]  # they expire meanwhile
             if different:
                 wrong.append(f"{name} and {STEADY} show different values of {different[:5]}")
         wrong += [f"{key} has not expired" for key in first if key.startswith("ttl:")]

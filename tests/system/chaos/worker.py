@@ -2,9 +2,9 @@
 
     fill, set, lease, delete, count     write
     pace, churn, come_and_go            go on writing
-    soak, clients                       go on writing, as many programs at once
+    soak, clients, witness              go on writing, as many programs at once
     get, numbers, state, ledger, seen   look
-    report, contents                    look at what `soak` has done
+    report, contents, testify           look at what `soak` has done
     ready, replicated, until            wait
 
 Times are of CLOCK_MONOTONIC, which all processes of a machine share, so a writer's time can be a value and its
@@ -24,6 +24,7 @@ import sys
 import time
 from collections.abc import Iterable
 from functools import partial
+from pathlib import Path
 from typing import Any, TypeAlias
 
 import trio
@@ -231,6 +232,22 @@ class _Worker:
                 self._counted += added
                 self._write(f"made:{seed}", self._counted)
             await trio.to_thread.run_sync(clients.look)
+        return {}
+
+    async def witness(self, life: str, rate: float, folder: str) -> Order:
+        """Make calls for the judge, `rate` times a second until `halt`."""
+        from tests.system.chaos.witness import Witness
+
+        self._witness = Witness(self._cache, life, Path(folder))
+        while self._going:
+            self._witness.step()
+            await trio.sleep(1 / rate)
+        return {}
+
+    async def testify(self, keys: list[str]) -> Order:
+        """Make the final reads for the judge."""
+        for key in keys:
+            self._witness.read("final", key)
         return {}
 
     def _write(self, key: str, value: Any) -> None:
