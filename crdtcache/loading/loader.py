@@ -26,7 +26,7 @@ from crdtcache.core.clock import stamp_ms
 from crdtcache.loading import other_nodes
 from crdtcache.loading.background import is_connection
 from crdtcache.loading.django_transactions import follow_django
-from crdtcache.loading.failures import has_broken, watch_sqlalchemy
+from crdtcache.loading.failures import Failures, has_broken
 from crdtcache.loading.keys import Call as Arguments
 from crdtcache.loading.keys import KeyOf
 from crdtcache.loading.other_nodes import SLOW_S, Pace
@@ -188,6 +188,11 @@ class Call:
                 for load in joined:
                     yield from self._join(load)
                 loads = joined and [load for load in joined if load.value is MISSING]
+        except GeneratorExit:  # cancelled, as by the caller's deadline: the next caller would wait as long
+            for load in self.loads:
+                if load.old is not MISSING and load.value is MISSING and (load.leads or load.as_of):
+                    loader.pace.outages.failed(load.key, self._cache.latest(load.key), self._cache.now_ms())
+            raise
         finally:
             for load in self.loads:
                 self._release(load)
@@ -424,14 +429,9 @@ class Call:
         run = Run(cache, loader.rule.name, self.bind(loads), [load.flight for load in loads if load.leads])
         run.expected = tuple(expected)
         if any(load.old is not MISSING for load in loads):
-            watch_sqlalchemy(run, self._arguments())
+            run.failures = Failures(self._arguments())
         try:
             yield run
-        except GeneratorExit:  # cancelled, as by the caller's deadline: the next caller would wait as long
-            for load in loads:
-                if load.old is not MISSING:
-                    loader.pace.outages.failed(load.key, cache.latest(load.key), cache.now_ms())
-            raise
         finally:
             loader.pace.note(now() - run.began_s)
         self._finish(loads, run, transactions)
@@ -447,7 +447,7 @@ class Call:
             self._succeed(loads, run)
         elif run.error is not None:
             self._fail(loads, run, run.error, transactions)
-        run.result = run.error = None
+        run.result = run.error = run.failures = None
 
     def _begin(self, load: Load, transactions: tuple[Transaction, ...]) -> Marks:
         """Note the state of the key and its tags. Returns that of the further tags of the former result."""

@@ -86,10 +86,8 @@ class Run:
     learned: dict[Any, None] | None = None
     #: The marks, taken before the run, of the tags that the former result had. The run will probably add them again.
     expected: Marks = ()
-    #: The transactions of SQLAlchemy in which a statement of this run has failed (`failures`).
-    failed_in: tuple[Any, ...] = ()
-    #: The sessions and connections of SQLAlchemy among the arguments, each with its transaction at the beginning.
-    given: tuple[tuple[Any, object], ...] = ()
+    #: If an old value may stand in for the result, the `Failures` that say whether it must not.
+    failures: Any = None
 
     def __init__(self, cache: Loads, name: str, produce: Callable[[], Any], flights: list[Any]) -> None:
         self.cache = cache

@@ -3,7 +3,7 @@
 import asyncio
 import contextvars
 import gc
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
@@ -188,3 +188,21 @@ def test_a_stale_result_hides_only_errors_that_leave_the_transaction_whole(sessi
                 load(runner)
         else:
             assert load(runner) == "old"
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_stale_result_hides_no_failed_flush_of_the_caller(sessions, is_own):
+    """The end of `begin()` says nothing of a transaction that a flush has rolled back."""
+
+    def renew():
+        with sessions() if is_own else nullcontext(session) as used:
+            used.add(Item(id=1))
+            used.flush()
+
+    clock, runs = FakeClock(), [renew, lambda: "old"]
+    load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60)(lambda: runs.pop()())  # noqa: PLW0108
+    load()
+    clock.tick(2)
+    with nullcontext() if is_own else pytest.raises(sa.exc.IntegrityError), sessions.begin() as session:
+        session.add(Item(id=2))
+        assert load() == "old"
