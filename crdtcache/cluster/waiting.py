@@ -239,12 +239,15 @@ class Waiting:
                 return True
             return line.follower.holds(self._forms.as_key(key), state.wall_ms())
 
-    def fetch_missing(self, key: Any, default: object, timeout: Seconds, *, strict: bool = False) -> object:
+    def fetch_missing(
+        self, key: Any, default: object, timeout: Seconds, *, strict: bool = False, far_s: float = inf
+    ) -> object:
         """The rest of `fetch`, after `get` has found nothing.
 
         `strict`: the whole lookup of a session, for which no answer is no miss. It raises TimeoutError then.
+        `far_s`: how long it waits for another region; 0 to stay in the own one.
         """
-        steps = self._fetch(key, default, seconds(timeout), strict=strict)
+        steps = self._fetch(key, default, seconds(timeout), far_s, strict=strict)
         try:
             while True:
                 wait_until(*next(steps))
@@ -253,9 +256,17 @@ class Waiting:
         finally:
             steps.close()
 
-    async def afetch_missing(self, key: Any, default: object, timeout: Seconds, *, strict: bool = False) -> object:  # noqa: ASYNC109
+    async def afetch_missing(
+        self,
+        key: Any,
+        default: object,
+        timeout: Seconds,  # noqa: ASYNC109
+        *,
+        strict: bool = False,
+        far_s: float = inf,
+    ) -> object:
         """As `fetch_missing`, in trio or asyncio."""
-        steps = self._fetch(key, default, seconds(timeout), strict=strict)
+        steps = self._fetch(key, default, seconds(timeout), far_s, strict=strict)
         try:
             while True:
                 await await_until(*next(steps))
@@ -264,7 +275,7 @@ class Waiting:
         finally:
             steps.close()
 
-    def _fetch(self, key: Any, default: object, timeout_s: float, *, strict: bool) -> _Steps:
+    def _fetch(self, key: Any, default: object, timeout_s: float, far_s: float, *, strict: bool) -> _Steps:
         end_s, is_sure, looks = now() + timeout_s, partial(self._is_sure, strict=strict), strict
 
         def gives_up() -> bool:
@@ -278,10 +289,10 @@ class Waiting:
                 looks = True
             if looks and (value := self._mapping.get(key, MISSING)) is not MISSING:
                 return value
-            if self._loads.begin_fetch(key):
+            if self._loads.begin_fetch(key, far_s):
                 with span("fetch"):
-                    yield lambda: not self._loads.is_fetching(key) or gives_up(), end_s - now()
-            known = is_sure() and self._has_entry(key) and not self._loads.is_fetching(key)
+                    yield lambda: not self._loads.is_fetching(key, far_s) or gives_up(), end_s - now()
+            known = is_sure() and self._has_entry(key) and not self._loads.is_fetching(key, far_s)
             if (value := self._mapping.peek(key, MISSING)) is not MISSING:  # also if it came by itself a moment ago
                 return value
             if known and is_sure() and self._has_entry(key):

@@ -86,7 +86,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     # ---- reading --------------------------------------------------------------------------------------------------
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        """The value, or `default`. An evicted value is read from the disk, or another node is asked for it."""
+        """The value, or `default`. An evicted value is read from the disk, or from a node of this region."""
         own = self.make_and_validate_key(key, version)
         if is_session(key):
             try:

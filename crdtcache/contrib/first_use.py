@@ -94,20 +94,22 @@ class FirstUse:
             self._end, self._over = None, False
 
     def fetch(self, key: str, default: object) -> Any:
-        """The value, or `default`. An evicted value is read from the disk, or another node is asked for it.
+        """The value, or `default`. An evicted value is read from the disk, or from another node of this region.
 
-        So a user stays logged in after this node has evicted the session.
+        Another region is not asked: the application's own source is probably quicker.
         """
         node = self._node if self._over and self._process == os.getpid() else self.node()
-        if self._is_behind() and event_loop() is None:
-            return node.fetch(key, default, _FETCH_S)
+        left_s = parts_of(node).waiting.catch_up(_FETCH_S) if self._is_behind() and event_loop() is None else _FETCH_S
         value = node.get(key, MISSING)
         if value is not MISSING:
             return value
-        return parts_of(node).waiting.fetch_missing(key, default, _FETCH_S) if event_loop() is None else default
+        return parts_of(node).waiting.fetch_missing(key, default, left_s, far_s=0) if event_loop() is None else default
 
     def fetch_session(self, key: str, default: object) -> Any:
-        """As `fetch`, for a key whose miss logs a user out. Raises TimeoutError if the replica does not answer."""
+        """As `fetch`, for a key whose miss logs a user out. So other regions are asked, too.
+
+        Raises TimeoutError if the replica does not answer.
+        """
         waiting = parts_of(self.node()).waiting
         return waiting.fetch_missing(key, default, _SESSION_S if waiting.can_wait() else 0, strict=True)
 
@@ -122,12 +124,15 @@ class FirstUse:
         with sealed():  # or each pickle would be loaded twice
             missing = [key for key in keys if key not in node]
         for key in missing:
-            parts_of(node).loads.begin_fetch(key)
+            parts_of(node).loads.begin_fetch(key, 0)
 
     async def afetch(self, key: str, default: object) -> Any:
         """As `fetch`, in an event loop."""
         await self.aready()
-        return await self._node.afetch(key, default, _FETCH_S)
+        waiting = parts_of(self._node).waiting
+        left_s = await waiting.acatch_up(_FETCH_S) if self._is_behind() else _FETCH_S
+        value = self._node.get(key, MISSING)
+        return await waiting.afetch_missing(key, default, left_s, far_s=0) if value is MISSING else value
 
     def _begin(self) -> None:
         """A forked process waits anew: its parent may have used the cache, as with `gunicorn --preload`."""

@@ -116,7 +116,7 @@ class CrdtCache(Adapter, BaseCache):
         return isinstance(key, str) and key.startswith(self._config.get("SESSION_KEY_PREFIX") or "session:")
 
     def get(self, key: Any) -> Any:
-        """The value, or None. An evicted value is read from the disk, or another node is asked for it."""
+        """The value, or None. An evicted value is read from the disk, or from a node of this region."""
         return (self._get_session if self._is_session(key) else self._get)(self._key(key), None)
 
     def get_many(self, *keys: Any) -> list[Any]:

@@ -96,12 +96,12 @@ def test_a_fetch_that_is_under_way_outlives_the_full_node(host, monkeypatch, in_
     monkeypatch.setattr(tempfile, "tempdir", str(host))
     begin_fetch, is_settled = Loads.begin_fetch, Waiting.is_settled
 
-    def begin_and_kill(loads, key):
+    def begin_and_kill(loads, key, far_s):
         if first.process.returncode is not None:
-            return begin_fetch(loads, key)
+            return begin_fetch(loads, key, far_s)
         far.freeze()
         first.freeze()
-        comes = begin_fetch(loads, key)
+        comes = begin_fetch(loads, key, far_s)
         first.process.kill()
         first.process.wait()
         return comes
