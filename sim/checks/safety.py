@@ -26,6 +26,7 @@ from sim.checks.loads import FreshLoads
 from sim.checks.losses import is_unrecorded
 from sim.checks.oracle import Write
 from sim.checks.pruning import Prunes
+from sim.checks.regions import REGIONS
 from sim.checks.upkeep import UPKEEP
 from sim.engine.adapter import SimNode
 from sim.engine.released import hidden
@@ -432,6 +433,7 @@ SAFETY: tuple[type[Check], ...] = (
     Expiry,
     Monotonic,
     *UPKEEP,
+    *REGIONS,
 )
 
 
