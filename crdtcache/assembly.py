@@ -94,6 +94,16 @@ class Assembly:
         """The arguments in force. A forked child has another name."""
         return self.roles.settings
 
+    def regional_conditions(self) -> list[str]:
+        """A line if processes that could leak regional values keep this node from sharing them."""
+        replica, line = self.roles.replica, self.roles.line
+        with self.state.lock:
+            if line is not None and line.follower.attached and line.follower.home != self.settings.region:
+                why = "is in another region" if line.follower.home else "runs an older release"
+                return [f"regional values are not stored beyond this process: its replica {why}"]
+            names = replica.links.without_home() if replica is not None else []
+        return [f"regional values are not stored on {name}: it runs an older release" for name in names[:1]]
+
     def _tick(self) -> None:
         self.reader.sample_lookups()
         self._condition_log.look()

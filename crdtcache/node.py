@@ -69,7 +69,7 @@ from crdtcache.loading.keys import Tags, flattened, listed
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.many import CachedMany, make_cached_many
 from crdtcache.loading.names import Names
-from crdtcache.loading.namespace import Namespace
+from crdtcache.loading.namespace import Namespace, RegionalNamespace
 from crdtcache.loading.other_nodes import Pace
 from crdtcache.loading.outages import Errors, checked_errors
 from crdtcache.loading.readers import Readers
@@ -148,6 +148,7 @@ class Node(MutableMapping[K, V]):
     `loader`: a function of a key. `[]` and `get_or_set(key)` call it for a missing key, `await aget_or_set(key)` also
     if it is async. It raises KeyError if there is no value. `stale_ttl`: how long a loaded value is served beyond its
     `ttl`, while one caller loads it again or if that fails. `negative_ttl`: the time to live of a loaded None.
+    `source_lag`: how far the database may be behind, as in `cached`; it is the default of all that load.
 
     `codec`: how values other than scalars become bytes (`crdtcache.values.custom_codec`); MessagePack by default.
     `pickle_key`: a secret of the application, not that of the cluster. Values that have no other encoding are then
@@ -217,6 +218,7 @@ class Node(MutableMapping[K, V]):
         loader: Callable[[K], V | Awaitable[V]] | None = None,
         stale_ttl: Seconds = 0.0,
         negative_ttl: Seconds | None = None,
+        source_lag: Seconds = 0.0,
         sweep_interval: Seconds | None = None,
         codec: Codec | None = None,
         pickle_key: str | bytes | Sequence[str | bytes] | Callable[[], Sequence[str | bytes]] | None = None,
@@ -931,9 +933,10 @@ class Node(MutableMapping[K, V]):
     def fetch(self, key: K, default: object = None, timeout: Seconds = 10.0) -> object:
         """As `get`, but an evicted value is read from the disk (`path=`), or another node is asked for it.
 
-        Waits for at most `timeout`. The nearest node is asked first. The value is then kept in memory again. Cached
-        functions, `get_or_set` and loaders fetch before they load. Raises `WouldBlock` inside an event loop: use `await
-        node.afetch(...)` there. If this process stood still, it first waits until the node has caught up.
+        Waits for at most `timeout`. The own region is asked first, then all others at once. The value is then kept in
+        memory again. Cached functions, `get_or_set` and loaders fetch before they load. Raises `WouldBlock` inside an
+        event loop: use `await node.afetch(...)` there. If this process stood still, it first waits until the node has
+        caught up.
 
         >>> cache["user:42"] = "Ada"
         >>> cache.fetch("user:42")
@@ -1015,6 +1018,7 @@ class Node(MutableMapping[K, V]):
         stale_ms = span_ms(settings.stale_ttl if isinstance(stale_ttl, Default) else stale_ttl, "stale_ttl")
         errors = checked_errors(stale_on, stale_ms)
         rule = Rule("get_or_set", ttl, stale_ms, settings.negative_ttl, None, single_flight, errors)
+        rule = rule._replace(lag_ms=self._loads.lag_ms(DEFAULT))
         return Loader(self._loads, self._flights, rule, self._pace)
 
     def namespace(
@@ -1025,10 +1029,13 @@ class Node(MutableMapping[K, V]):
         loader: Callable[[Any], Any] | None = None,
         stale_ttl: Seconds = 0,
         negative_ttl: Seconds | None = None,
+        regional: bool = False,
+        source_lag: Seconds | Default = DEFAULT,
     ) -> Namespace[Any, Any]:
         """The keys that begin with `name`, as a mapping of its own with its own `ttl` and `loader`.
 
-        Keys that are not text become tuples: `users[42]` is `cache["user", 42]`.
+        Keys that are not text become tuples: `users[42]` is `cache["user", 42]`. `regional` and `source_lag` are as in
+        `cached`. The values of a regional namespace are read and written only through it, and it has no counters.
 
         >>> users = cache.namespace("user", ttl="1h")
         >>> users["42"] = "Ada"
@@ -1037,7 +1044,9 @@ class Node(MutableMapping[K, V]):
         """
         check_times(ttl=ttl, negative_ttl=negative_ttl)
         rule = Rule(f"namespace {name}", ttl, span_ms(stale_ttl, "stale_ttl"), negative_ttl)
-        space: Namespace[Any, Any] = Namespace(self._loads, self._flights, name, ttl, rule, loader)
+        rule = rule._replace(lag_ms=self._loads.lag_ms(source_lag), home=self._loads.home(regional))
+        kind = RegionalNamespace if regional else Namespace
+        space: Namespace[Any, Any] = kind(self._loads, self._flights, name, ttl, rule, loader)
         self._readers.add_namespace(name, rule)
         return space
 
@@ -1065,6 +1074,8 @@ class Node(MutableMapping[K, V]):
         tags: Tags = (),
         single_flight: bool = True,
         version: int = 0,
+        regional: bool = False,
+        source_lag: Seconds | Default = DEFAULT,
     ) -> _Decorator: ...
     def cached(
         self,
@@ -1083,6 +1094,8 @@ class Node(MutableMapping[K, V]):
         tags: Tags = (),
         single_flight: bool = True,
         version: int = 0,
+        regional: bool = False,
+        source_lag: Seconds | Default = DEFAULT,
     ) -> Any:
         """Decorator: keep the results of a function in the cache. For `def` and `async def`, also of a class.
 
@@ -1103,6 +1116,10 @@ class Node(MutableMapping[K, V]):
         `refresh_ahead`: the share of `ttl`, such as 0.8, after which a hit starts a renewal in the background.
         `soft_timeout`: for how long a caller with a stale result waits for its renewal, which then goes on in the
         background. With either, a renewal runs outside of the caller's thread or task, and of its transaction.
+
+        `regional`: each region loads and keeps its own results, and they never leave it. Invalidations reach all.
+        `source_lag`: how far the function's database may be behind. A result that was loaded within that time after a
+        change of its key or tags is kept only until that time is over.
 
         The result is called as the function is, and has the methods `key`, `peek`, `invalidate`, `refresh`, `put`,
         `cache_info` and `cache_clear`. Raises `ConfigError` for a function that cannot be cached.
@@ -1137,6 +1154,8 @@ class Node(MutableMapping[K, V]):
         tags: Tags = (),
         single_flight: bool = True,
         version: int = 0,
+        regional: bool = False,
+        source_lag: Seconds | Default = DEFAULT,
     ) -> Callable[[Callable[P, R]], CachedMany[P, R]]:
         """Decorator: as `cached`, for a function from a list of ids to a mapping. It gets only the missing ids.
 
@@ -1600,6 +1619,8 @@ class Node(MutableMapping[K, V]):
         handlers += [*self._parts.roles.cluster.conditions(), *filter(None, [self._parts.roles.apart])]
         if (line := self._parts.roles.line) is not None:
             handlers += line.attachment.host.get("conditions", ())
+        if self._loads.has_regional:
+            handlers += self._parts.regional_conditions()
         if (disk := self._life.disk) is not None:
             handlers += disk.conditions.texts()
         if driver is None:

@@ -68,7 +68,7 @@ class Forms:
         self.ttl_jitter: Final = settings.ttl_jitter
         self._pickles: Final = Pickles(settings.pickle_key) if settings.pickle_key is not None else NO_KEY
         self.region: Final = settings.region
-        self.source_lag_ms: Final = 0
+        self.source_lag_ms: Final = milliseconds(settings.source_lag, "source_lag")
         self.longest_lag_ms = self.source_lag_ms  # of all `source_lag=` that were given to this node and its functions
         self._seed = seed
         self._other_seeds = [digest_seed(settings.cluster, secret) for secret in settings.secret[1:]]

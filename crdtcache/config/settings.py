@@ -24,7 +24,7 @@ from crdtcache.config.ports import PortAddress, read_http, read_redis
 from crdtcache.config.program import program_name
 from crdtcache.config.secret import read_secrets
 from crdtcache.config.security import TLS, exposed
-from crdtcache.config.units import byte_count, milliseconds
+from crdtcache.config.units import byte_count, milliseconds, source_lag_ms
 from crdtcache.config.xdist import own_cluster
 from crdtcache.core.table.budget import INDEX_BYTES, weight
 from crdtcache.errors import ConfigError
@@ -124,6 +124,7 @@ class Settings:
     loader: Callable[[Any], Any] | None = argument(checks.loader, read=None, none=None)
     stale_ttl: float = argument(checks.not_negative)
     negative_ttl: float | None = argument(checks.positive, none=None)
+    source_lag: float = argument(checks.not_negative)
     sweep_interval: float | None = argument(checks.positive, none=None)  # `of` copies it into `tuning`
     codec: Any = argument(checks.codec, read=None, none=None, show=None)
     pickle_key: Callable[[], Iterable[str | bytes]] | None = argument(checks.pickle_key, none=None, show=_masked)
@@ -159,6 +160,7 @@ class Settings:
         tuning = given.tuning
         if given.sweep_interval is not None:
             tuning = replace(tuning, sweep_ms=milliseconds(given.sweep_interval, "sweep_interval"))
+        source_lag_ms(given.source_lag, tuning.load_ms())  # raises above the limit
         largest = given.max_value_bytes
         if given.max_bytes is not None:
             # As the store counts it; text that is not ASCII weighs up to four times as much.

@@ -27,7 +27,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, cast, overload
 
 from crdtcache.cache.loads import Loads
-from crdtcache.config.units import DEFAULT, MISSING, Default, Seconds, milliseconds, span_ms
+from crdtcache.config.units import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ConfigError
 from crdtcache.loading.keys import KeyOf, Tags, TagsOf, key_maker, tag_maker
@@ -323,13 +323,13 @@ class Options(NamedTuple):
     tags: Tags
     single_flight: bool
     version: int
-    regional: bool = False
-    source_lag: Seconds | Default = DEFAULT
+    regional: bool
+    source_lag: Seconds | Default
 
     @classmethod
     def of(cls, arguments: Mapping[str, Any]) -> Options:
         """The options among the `locals()` of a method."""
-        return cls(**{name: arguments[name] for name in cls._fields if name in arguments})
+        return cls(*[arguments[name] for name in cls._fields])
 
     def rule(self, cache: Loads, name: str) -> Rule:
         """The rule of the function `name`. Raises `ConfigError`, the caller's fault, for options that cannot hold."""
