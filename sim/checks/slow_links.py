@@ -70,7 +70,8 @@ class CrossesOnce(_SlowLink):
         """Compare them with the bytes that were sent."""
         world = self.world
         connections = sum(a.region < b.region for a in world.nodes for b in world.nodes)
-        besides = (world.now + 10 * SECOND) * _IDLE_BYTES * connections + len(self.crashes) * _TAKEOVER * self.rate
+        repeated = SECOND + len(self.crashes) * _TAKEOVER  # a comparison may repeat the writes that are in flight
+        besides = (world.now + 10 * SECOND) * _IDLE_BYTES * connections + repeated * self.rate
         for (source, _), crossed in world.network.crossed.items() if self.rate else ():
             # Marks and requests go the other way.
             allowed = self._allowed[source] + self._allowed[1 - source] // 16 + besides // SECOND
