@@ -23,6 +23,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from datetime import datetime
 from types import TracebackType
 from typing import Any, Self, TypeAlias, overload
@@ -72,6 +73,27 @@ class FakeClock:
         self._ticked_ms += span_ms(seconds, "tick")
 
 
+class _ClusterClock(FakeClock):
+    """The running clock of `nodes`. A frame that is in flight during a tick does not count as delayed by it.
+
+    Otherwise a tick of more than `max_frame_age_ms` would close those links that happen to carry a keepalive.
+    """
+
+    def __init__(self, nodes: Sequence[Node[Any, Any]]) -> None:
+        super().__init__(running=True)
+        self._nodes = nodes
+
+    def tick(self, seconds: Seconds) -> None:
+        states = [parts_of(node).state for node in self._nodes]
+        with ExitStack() as locks:
+            for state in states:
+                locks.enter_context(state.lock)
+            super().tick(seconds)
+            for replica in filter(None, (state.replica for state in states)):
+                for link in replica._state.links.values():  # noqa: SLF001 - only a test can move all clocks at once
+                    link.times.age_ms = None
+
+
 class LocalCluster(Sequence[Node[Any, Any]]):
     """`n` nodes that know each other, dealt out to `regions` in turn; started and closed by `with`.
 
@@ -85,11 +107,11 @@ class LocalCluster(Sequence[Node[Any, Any]]):
             raise ValueError(f"LocalCluster({n}, regions={regions!r}): at least one node, and a list of regions")
         if own := ", ".join(sorted(_OWN & settings.keys())):
             raise TypeError(f"LocalCluster gives each node its own {own}; regions=[...] says where they are")
-        self.clock = FakeClock(running=True)
         self._settings = {"cluster": f"test-{secrets.token_hex(4)}", "tuning": _QUICK, **settings}
         dealt = [regions[i % len(regions)] for i in range(n)]
         self._regions = {f"{region}-{dealt[: i + 1].count(region)}": region for i, region in enumerate(dealt)}
         self._nodes: list[Node[Any, Any]] = []
+        self.clock: FakeClock = _ClusterClock(self._nodes)
         self._cuts: set[frozenset[str]] = set()
         self._latency: dict[frozenset[str], float] = {}
         self._relay = Relay(

@@ -137,6 +137,17 @@ def test_its_clock_goes_on_and_can_be_moved():
         assert other["b"] == 1
 
 
+def test_a_tick_closes_no_link_that_has_a_frame_in_flight():
+    with LocalCluster(2) as cluster:
+        one, other = cluster
+        cluster.latency("200ms")
+        one["a"] = 1
+        one.wait_replicated(timeout=0.05)  # it is sent now, and cannot have arrived
+        cluster.clock.tick(61)
+        eventually(lambda: "a" in other)
+        assert [node.stats()["frames_old"] for node in cluster] == [0, 0]
+
+
 def test_a_node_that_was_closed_comes_back_and_is_told_what_it_missed():
     with LocalCluster(3) as cluster:
         cluster[2].close()
