@@ -782,22 +782,16 @@ def test_a_fork_while_another_thread_makes_a_node():
     ) == [{"ended": 0}]
 
 
-def test_a_child_collects_garbage_although_its_parent_was_being_watched_for_reloads():
+def test_the_watch_for_a_reloader_never_switches_the_garbage_collector_off():
+    """A child that was forked in such a moment never collected garbage."""
     assert run("""
-        node, begun, frames = Node(listen="127.0.0.1:0"), threading.Event(), sys._current_frames
+        from crdtcache.process import reloads
 
-        def slow():
-            begun.set()
-            time.sleep(0.2)
-            return frames()
-
-        sys._current_frames = slow
-        sys.modules["django"] = sys  # so that it is watched
-        node.start()
-        begun.wait()
-        joined(fork(lambda: say(collects=gc.isenabled())))
-        node.close()
-    """) == [{"collects": True}]
+        switched = []
+        gc.disable = lambda: switched.append("off")
+        sys.modules["django.utils.autoreload"] = sys  # so that the frames are searched
+        say(restarts=reloads._only_restarts(), switched=switched)
+    """) == [{"restarts": False, "switched": []}]
 
 
 def test_a_child_whose_node_cannot_listen_at_first_joins_later():

@@ -114,10 +114,10 @@ def test_entries_that_expired_while_the_machine_was_suspended_are_gone_at_once(m
     hour_ns, boot, wall = 3_600_000_000_000, time.clock_gettime_ns, time.time_ns
     with Node(listen="127.0.0.1:0") as peer, Node([peer.status()["address"]], listen="127.0.0.1:0") as node:
         assert node.wait_ready()
-        while not node._parts.roles.replica.correction.holds:
-            time.sleep(0.01)
+        eventually(lambda: node._parts.roles.replica.correction.holds)
         node.set("brief", 1, ttl=60)
         node["lasting"] = 1
+        assert node.wait_replicated(timeout=60).ok  # or these writes would have waited for an hour
         peer._life.driver.soon(lambda: time.sleep(1))  # it does not answer for a moment
         suspended = {time.CLOCK_BOOTTIME: hour_ns}
         monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: boot(clock) + suspended.get(clock, 0))
