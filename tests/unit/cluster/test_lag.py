@@ -1,0 +1,62 @@
+"""What the callers and operators of two regions see while the connection between them is too slow."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from crdtcache.core.exchange.window import Window
+from crdtcache.server.http.metrics import exposition
+from tests.memory import MemoryCluster
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    """Two regions between which about 50 kB a second cross, until `monkeypatch.undo()`."""
+    monkeypatch.setattr(Window, "full", property(lambda self: self.size and self._sent - self._arrived > 2_000))
+    monkeypatch.setattr(Window, "frame_bytes", lambda self: 4_000)
+    with MemoryCluster(2, regions=["eu", "ap"]) as cluster:
+        cluster.latency("80ms")
+        yield cluster
+
+
+def test_a_backlog_is_a_condition_on_both_sides_until_it_ends(cluster, monkeypatch):
+    eu, ap = cluster
+    eu.update({number: os.urandom(3_000) for number in range(400)})
+    cluster.advance("9s")
+    assert eu.status()["conditions"] == ap.status()["conditions"] == []
+    cluster.advance("3s")
+    [sending], [receiving] = eu.status()["conditions"], ap.status()["conditions"]
+    assert sending == f"writes for {ap.name} in ap wait to be sent, the oldest for 12 s"
+    assert receiving.startswith(f"writes of {eu.name} in eu arrive late: this node is 1")
+    assert f'crdtcache_send_lag_seconds{{node="{eu.name}",region="ap"}} 12\n' in exposition([eu.status()])
+    assert ap.status()["regions"]["eu"]["lag_ms"] > 10_000
+    assert ap.status()["ready"]
+    monkeypatch.undo()
+    cluster.advance("5s")
+    assert len(ap) == 400
+    assert eu.status()["conditions"] == ap.status()["conditions"] == []
+
+
+def test_a_subscriber_gets_one_event_with_the_value_of_an_overtaken_write(cluster):
+    (eu, ap), events = cluster, []
+    eu["price"] = "old"
+    cluster.advance("1s")
+    with ap.on(prefix="price", call=events.append):
+        eu.update({number: os.urandom(3_000) for number in range(60)} | {"price": "new" * 100})
+        cluster.advance("1s")
+        assert ap.get("price") is None
+        cluster.advance("5s")
+        assert ap.wait_handled()
+    assert [(event.kind, event.old, event.value) for event in events] == [("set", "old", "new" * 100)]
+
+
+def test_a_batch_leaves_in_one_slice():
+    with MemoryCluster(2) as cluster:
+        node, items = cluster[0], {str(number): number for number in range(300)}
+        for write in (node.set_many, node.update, node.namespace("n").update):
+            before = node.stats()["slices_made"]
+            write(items)
+            cluster.advance()
+            assert node.stats()["slices_made"] == before + 1
