@@ -10,6 +10,7 @@ on all nodes would have to wait for them, and no write of this cache ever waits.
 
 from __future__ import annotations
 
+import time
 from collections.abc import (
     Container,
     Iterable,
@@ -315,7 +316,14 @@ class Writer:
 
     def clear_space(self, name: str) -> None:
         """Remove every key of one namespace that was written until now, on every node."""
-        self._state.change(lambda reading: self._state.backend.clear_space(name, reading), None)
+        state = self._state
+        state.use()
+        while len(state.table.entries) <= state.table.scans_above and not state.interrupts():
+            with state.lock:  # the first clear builds the index in steps, and other threads go on meanwhile
+                if not state.backend.index_step(f"{name}:"):
+                    break
+            time.sleep(0)
+        state.change(lambda reading: state.backend.clear_space(name, reading), None)
 
     def incr(self, key: Any, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
         """As `Node.incr`."""

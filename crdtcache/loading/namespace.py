@@ -211,9 +211,6 @@ class Namespace(MutableMapping[K, V]):
 
         That includes keys that are still on their way to this node, and values whose load began before.
         """
-        self._cache.reader.known_keys(
-            below=self._prefix
-        )  # the first call builds the index, and other threads go on meanwhile
         self._cache.writer.clear_space(self.name)
 
     async def aclear(self) -> None:

@@ -176,6 +176,28 @@ static PyObject *shared(Table *table, PyObject *arguments)
     return tuple;
 }
 
+/* It asks `reach` again for an origin only if another has taken its place among the recent ones. */
+static PyObject *has_stamp_above(Table *table, PyObject *reach)
+{
+    struct { uint64_t origin, stamp; bool is_known; } recent[1021] = {{0}}, *each;
+    for (Number number = 1; number <= table->count; number++) {
+        uint64_t origin = record_at(table, number)->origin, stamp = record_at(table, number)->stamp;
+        each = &recent[origin % Py_ARRAY_LENGTH(recent)];
+        if (!each->is_known || each->origin != origin) {
+            PyObject *answer = PyObject_CallFunction(reach, "K", (unsigned long long)origin);
+            int status = answer != NULL ? number_parse(answer, &each->stamp) : -1;
+            Py_XDECREF(answer);
+            if (status < 0)
+                return NULL;
+            each->origin = origin;
+            each->is_known = true;
+        }
+        if (stamp > each->stamp)
+            Py_RETURN_TRUE;
+    }
+    Py_RETURN_FALSE;
+}
+
 static PyObject *all_keys(Table *table, PyObject *unused)
 {
     PyObject *keys = PyList_New(0);
@@ -246,6 +268,7 @@ static PyMethodDef table_methods[] = {
     {"_keys_by_use", METHOD(keys_by_use), METH_VARARGS},
     {"share", METHOD(share), METH_O},
     {"shared", METHOD(shared), METH_VARARGS},
+    {"has_stamp_above", METHOD(has_stamp_above), METH_O},
     {"all_keys", METHOD(all_keys), METH_NOARGS},
     {"oldest", METHOD(oldest), METH_NOARGS},
     {"inherit", METHOD(inherit), METH_VARARGS | METH_KEYWORDS},

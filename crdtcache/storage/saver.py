@@ -352,7 +352,7 @@ class Saver:
         table = self._replica.table
         with self._lock:
             self._replica.persistence.checkpoint()  # its changes are in the table
-            keys = list(table.entries)
+            keys = table.all_keys()
         entries = staging_for(table)
         for some in _batches(keys, self._replica.tuning.step_entries):
             with self._lock:

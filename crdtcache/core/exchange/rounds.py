@@ -233,7 +233,8 @@ class Rounds:
         """Look at the next values here. After the last one, write the names that no other member has written."""
         table, tuning, now = self._held.table, self._held.tuning, reading.mono_ns
         if current.keys is None:
-            current.keys = table.recent()[::-1]
+            current.keys = table.recent()
+            current.keys.reverse()
         if current.keys:
             some = current.keys[: -2 * tuning.step_entries - 1 : -1]
             current.own += names_of([key for key in some if self._is_at_stake(current, key)], current.version[0])
@@ -286,7 +287,8 @@ class Rounds:
                 current.blocked = True
         self._unanswered = unanswered
         if not waits and not current.blocked:
-            current.waiting, held.horizon.forgetting = list(held.table.entries)[::-1], True
+            current.waiting, held.horizon.forgetting = held.table.all_keys(), True
+            current.waiting.reverse()
             current.listed = len(current.waiting)
 
     def _forget(self, current: _Round, reading: Reading) -> None:

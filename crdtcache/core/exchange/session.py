@@ -212,13 +212,14 @@ class Session:
         first: dict[Key, None] = {}
         if ROOT in self.comparison.streams:
             yield from self._by_use(first)
-        batch = []
+        batch, scanned = [], 0
         for node in self.comparison.streams:
             for keys in self._held.table.digest.keys_below(node):
                 batch += filterfalse(first.__contains__, keys)
-                if batch and len(batch) >= most // 2:
+                scanned += len(keys)
+                if (batch and len(batch) >= most // 2) or scanned >= _SCANNED:  # a full cache has sent all by use
                     yield batch
-                    batch = []
+                    batch, scanned = [], 0
         if batch:
             yield batch
 

@@ -14,7 +14,21 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol
 
-from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, LOADING, STATE, VALUE, Entry, Key, cleared, is_pinned
+from crdtcache.core.entry import (
+    COUNT,
+    DEAD,
+    EXPIRES,
+    LIVE,
+    LOADING,
+    ORIGIN,
+    STAMP,
+    STATE,
+    VALUE,
+    Entry,
+    Key,
+    cleared,
+    is_pinned,
+)
 from crdtcache.core.table.budget import Budget, weight
 from crdtcache.core.table.digest import Tree
 from crdtcache.core.table.expiry import Expiring
@@ -129,6 +143,10 @@ class Table(ABC):
     def shared(self, _key: Key, _now_ms: int, _with_value: bool, /) -> Entry | None:
         """In a follower: the visible entry that the `mirror` has for this key. None if the upstream must be asked."""
         return None
+
+    def has_stamp_above(self, reach: Callable[[int], int], /) -> bool:
+        """Whether the stamp of any entry is above the `reach` of its origin."""
+        return any(entry[STAMP] > reach(entry[ORIGIN]) for entry in self.entries.values())
 
     def all_keys(self) -> list[Key]:
         """The keys of all entries, in the order of their arrival."""

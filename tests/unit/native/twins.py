@@ -178,6 +178,7 @@ class Twins:
             self.same(
                 lambda table, view=view: [(key, getattr(table, view).get(key)) for key in [*getattr(table, view)]]
             )
+        self.same(lambda table: [table.has_stamp_above(reach) for reach in (lambda _: MOST, lambda origin: origin)])
         self.same(lambda table: (dict(table.former), table.all_keys(), table.keys(), table.recent(), table.recent(3)))
 
     def compare_digests(self):
