@@ -266,7 +266,7 @@ class Local:
         entry, mark, seen, peers, *rest = self.trace(checked_key(key))
         own, caller = self.upstream.peers(0)[0]._replace(connected=False, standing="left"), served.identity.name
         others = [peer for peer in peers if (peer.name, peer.origin) != (caller, served.origin)]
-        return Done((portable(entry), mark, seen, [own, *others], *rest))
+        return Done((portable(entry, key, served.home), mark, seen, [own, *others], *rest))
 
     def _replicated_for(
         self, served: Served, version: tuple[int, int] | None, logged: tuple[int, int], to: Any, skips: bool

@@ -72,7 +72,7 @@ class Identity(NamedTuple):
     generation: int
 
 
-def portable(entry: Entry | None, key: Key | None = None, home: str = "") -> Sequence[object] | None:
+def portable(entry: Entry | None, key: Key | None, home: str) -> Sequence[object] | None:
     """`entry` as `pack` takes it, for a receiver with this `home` (H1). msgpack would send `Packed` as plain bytes."""
     if entry is not None and key.__class__ is tuple:
         entry = exported(key, entry, home)

@@ -1,0 +1,18 @@
+"""The lookups of the framework adapters: a plain one stays in the region, and that of a session goes further."""
+
+from crdtcache.contrib.first_use import FirstUse
+from tests.unit.regions.test_misses import asked, evicted
+
+
+def test_a_batch_asks_its_region_once_and_only_a_session_asks_the_others(world):
+    cluster = world(4)
+    eu, us, ap, neighbour = cluster
+    adapter, keys = FirstUse(eu, timeout=0), [f"page:{number}" for number in range(10)]
+    evicted(cluster, [*keys, "session"], but=[ap])
+    adapter.request(keys)
+    cluster.advance()
+    assert [adapter.fetch(key, None) for key in keys] == [None] * 10
+    cluster.advance("1s")
+    assert (asked(neighbour), asked(us), asked(ap)) == (10, 0, 0)
+    assert adapter.fetch("session", None) is None
+    assert adapter.fetch_session("session", None) == "row"
