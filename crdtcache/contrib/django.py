@@ -17,7 +17,6 @@ other backends block. Here only the waits for the region take time, and the loop
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property, partial
 from typing import Any
@@ -39,6 +38,7 @@ from crdtcache.contrib.django_responses import plain_response
 from crdtcache.contrib.django_settings import is_session, node_of, node_options, secret_keys, unknown_session
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.middleware import Writes
+from crdtcache.process.forks import in_children
 from crdtcache.values.pickled import in_use
 
 __all__ = ["CrdtCache", "ReadYourWritesMiddleware"]
@@ -307,8 +307,7 @@ def _choose_nodes_again() -> None:
         backend.__dict__.pop("_first_use", None)
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_choose_nodes_again)
+in_children(_choose_nodes_again)
 
 
 class ReadYourWritesMiddleware:
