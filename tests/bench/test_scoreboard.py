@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from contextlib import contextmanager
 from functools import partial
 
@@ -10,6 +11,12 @@ import pytest
 from tests.bench.__main__ import table, verdicts
 from tests.bench.measure import OURS, Figure, Unsupported, started, take_turns
 from tests.bench.reader import reader
+
+
+@pytest.fixture(autouse=True)
+def _no_collections(monkeypatch):
+    """One before each turn takes most of a second in a process that has run other tests."""
+    monkeypatch.setattr(gc, "collect", int)
 
 
 def contender(*seconds: float):

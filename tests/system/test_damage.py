@@ -24,6 +24,8 @@ _SCHEMA = range(4_096 - 90, 4_096, 6)  # the text that defines the table
 def _quick_retries(monkeypatch):
     monkeypatch.setattr(saver, "_SAVE_S", 0.01)
     monkeypatch.setattr(overflow, "_SAVE_S", 0.01)
+    for module in saver, overflow:  # damage is repaired at once, not by the retry for a failing disk
+        monkeypatch.setattr(module, "_RETRY_S", 600)
 
 
 def node(folder, **settings):
@@ -47,7 +49,7 @@ def test_no_damaged_byte_of_the_header_or_the_schema_stops_the_saving(tmp_path):
         folder = damaged(tmp_path / "intact", "cache.db", tmp_path / str(place), place, bits)
         with node(folder) as cache:
             cache["new"] = 2
-            eventually(lambda: cache.status()["disk"] == "saving", 4)  # not by the retry for a failing disk
+            eventually(lambda: cache.status()["disk"] == "saving")
         with node(folder) as cache:
             assert "new" in cache, place
             kept |= {place} if "old" in cache else set()
@@ -65,7 +67,7 @@ def test_a_damaged_file_of_evicted_values_is_replaced(tmp_path, place):
             cache.set_many(dict.fromkeys("wxyz", "new"))
             return cache.fetch("w") == "new" and not cache.status()["conditions"]
 
-        eventually(keeps_evicted_values, 4)
+        eventually(keeps_evicted_values)
 
 
 def test_a_full_disk_is_no_damage():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from contextlib import ExitStack
-from dataclasses import replace
 
 import pytest
 
@@ -13,7 +12,7 @@ from tests.memory import MemoryCluster
 from tests.ports import free_port
 from tests.waiting import eventually
 
-QUICK = replace(Tuning(), silent_ms=600, keepalive_ms=150, redial_ms=100)
+QUICK = Tuning(redial_ms=100)
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="hosts are addresses in 127/8")
 
 

@@ -10,10 +10,10 @@ import pytest
 
 from crdtcache import Node, Tuning
 from crdtcache.process import wait
-from crdtcache.process.wait import wait_until
 from crdtcache.testing import LocalCluster
 from tests.unit.cluster.test_confirmed_writes import LONG_S
 from tests.unit.cluster.test_election import PATIENT, at_once
+from tests.waiting import eventually
 
 
 def test_a_receipt_that_overtakes_the_rival_s_write_does_not_decide():
@@ -24,7 +24,7 @@ def test_a_receipt_that_overtakes_the_rival_s_write_does_not_decide():
             late._parts.state.lock
         ):  # its network thread then finds the request for a receipt and all these writes together
             adding = ThreadPoolExecutor(1).submit(early.add, "lock", "early", **PATIENT)
-            assert wait_until(lambda: "lock" in early, 10)
+            eventually(lambda: "lock" in early)
             reading = late._parts.state.clock.reading()
             for number in range(300):
                 late._parts.roles.replica.operations.put(number, os.urandom(30_000), 0, reading)
@@ -39,7 +39,7 @@ def test_workers_that_share_one_copy_have_one_winner(counter):
         settings = {"cluster": os.urandom(4).hex(), "listen": "127.0.0.1:0", "one_copy_per_host": True}
         nodes = [stack.enter_context(Node(**settings))]
         nodes += [stack.enter_context(Node([nodes[0].status()["address"]], **settings)) for _ in range(2)]
-        assert wait_until(lambda: all(node.wait_ready(0) and len(node.peers) == 2 for node in nodes), 20)
+        eventually(lambda: all(node.wait_ready(0) and len(node.peers) == 2 for node in nodes))
         for key in range(20):
             won = at_once(nodes, lambda node, key=key: node.add(key, 1, counter=counter, **PATIENT))
             assert won.count(True) == 1

@@ -113,7 +113,7 @@ def test_workers_with_new_settings_get_a_new_replica_that_has_the_entries(host):
 
 def test_a_hung_replica_is_replaced_and_the_next_one_reads_the_disk(host):
     code = f"""
-        cache = node(path={str(host / "saved")!r}, tuning=Tuning(keepalive_ms=150, silent_ms=400))
+        cache = node(path={str(host / "saved")!r})
         hung = replica(cache)
         cache["session"] = "Ada"
         eventually(lambda: cache.wait_replicated(to="region").ok)

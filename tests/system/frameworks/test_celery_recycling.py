@@ -12,6 +12,7 @@ from crdtcache import Node
 from crdtcache.process.wait import wait_until
 from tests.system.frameworks.stage import TOP, Host
 from tests.system.frameworks.test_celery import AS_ROOT
+from tests.waiting import eventually
 
 APP = "tests.system.frameworks.app_celery_django"
 WORKER = ("celery", "-A", APP, "worker", "-c", "2", "--max-tasks-per-child", "1", "-l", "error", "--without-mingle")
@@ -30,7 +31,7 @@ def test_each_child_delivers_its_writes_and_leaves(tmp_path):
         Host(WORKER, peers=web.status()["address"], folder=tmp_path, **variables) as host,
     ):
         assert wait_until(lambda: [peer.standing for peer in web.peers] == ["left"] * 2, 60), (web.peers, host.said())
-        assert wait_until(lambda: all(web.get(f":1:report:{item}") == "x" * 1_000_000 for item in (0, 1)), 60)
+        eventually(lambda: all(web.get(f":1:report:{item}") == "x" * 1_000_000 for item in (0, 1)))
         # Both have ended, and are replaced. A Ctrl-C in the middle of that has left Celery waiting for ever.
         assert wait_until(lambda: len([*children.iterdir()]) == 4, 60), host.said()
         host.stop()

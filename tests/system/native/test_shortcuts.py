@@ -14,12 +14,12 @@ import pytest
 from crdtcache import Node
 from crdtcache.cache import shortcuts
 from crdtcache.node import parts_of
-from crdtcache.process.wait import wait_until
 from crdtcache.testing import LocalCluster
 from tests.pages import TOP
 from tests.unit.native import needs_extension
 from tests.unit.native.test_hard_times import ENTRY, TOUCHED, filled
 from tests.unit.native.test_shortcuts import logged
+from tests.waiting import eventually
 
 pytestmark = needs_extension
 
@@ -34,10 +34,10 @@ def test_to_a_peer_and_to_the_disk(tmp_path):
         with Node(one.status()["address"], listen=None, control=False) as two:
             assert two.wait_ready(30)
             two[0] = "theirs"
-            assert wait_until(lambda: 0 in one, 30)
+            eventually(lambda: 0 in one)
             for key in range(3_000):
                 one[key] = f"value {key}"
-            assert wait_until(lambda: two.version(2_999) is not None and two.digest() == one.digest(), 30)
+            eventually(lambda: two.version(2_999) is not None and two.digest() == one.digest())
         digest = one.digest()
     with Node(listen=None, path=tmp_path, control=False) as again:
         assert again.wait_ready(30)
@@ -69,14 +69,14 @@ def test_a_follower_hits_in_c_while_its_lease_lasts():
         address, cluster = replica.status()["address"], replica.cluster
         with Node(address, cluster=cluster, follow=True, control=False) as follower:
             state = parts_of(follower).state
-            assert wait_until(lambda: follower.get("k") == "old" and state.front.hits, 30)
+            eventually(lambda: follower.get("k") == "old" and state.front.hits)
             with state.lock:  # as after a freeze. The lock keeps the lease from being renewed.
                 state.line.follower.lease_ms, hits = 1, state.front.hits
                 follower.get("k")
                 assert state.front.hits == hits
             for number in range(10):
                 replica["k"] = number
-            assert wait_until(lambda: follower.get("k") == 9, 30)
+            eventually(lambda: follower.get("k") == 9)
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")

@@ -10,8 +10,8 @@ from itertools import count
 import pytest
 
 from crdtcache import Node
-from crdtcache.process.wait import wait_until
 from tests.system.frameworks.stage import free_port
+from tests.waiting import eventually
 
 # A process with a node that has little memory. Its arguments are its own address and those of others. When the key
 # "last" is here, it prints how much the process has grown since it was started.
@@ -34,9 +34,9 @@ with Node(others, listen=own, name="small", max_bytes="4MB") as node:
             node[f"{number:0100}"] = None
         node["last"] = 1
     else:
-        assert wait_until(lambda: node.peers and node.peers[0].connected, 60)
+        eventually(lambda: node.peers and node.peers[0].connected)
         before = resident()
-    assert wait_until(lambda: node.get("last") == 1, 120)
+    eventually(lambda: node.get("last") == 1, 120)
     print(resident() - before, node.stats()["live"], flush=True)
 """
 KEYS = 60_000  # with an index of 25 MB
@@ -55,7 +55,7 @@ def test_keys_without_values_take_no_more_memory_than_max_bytes(alone: bool) -> 
             Node([addresses[1]], listen=addresses[0], name="large") as large,
             subprocess.Popen([*command, addresses[0]], stdout=subprocess.PIPE) as small,
         ):
-            assert wait_until(lambda: any(peer.connected for peer in large.peers), 60)
+            eventually(lambda: any(peer.connected for peer in large.peers))
             large.update({f"{number:0100}": None for number in range(KEYS)})
             large["last"] = 1
             assert small.stdout is not None
@@ -73,7 +73,7 @@ def test_a_node_without_room_for_all_keys_asks_another_one_for_the_rest() -> Non
     ):
         for number in range(3_000):
             large[f"key {number}"] = number
-        assert wait_until(lambda: small.status()["partial"], 30)
+        eventually(lambda: small.status()["partial"])
         assert small.wait_ready(30)
         large["last"] = "value"
         assert large.wait_replicated(to="all", timeout=30).ok
@@ -91,7 +91,7 @@ def test_a_cluster_without_room_for_all_keys_goes_on_as_a_cache_of_the_latest() 
         Node(addresses, listen=addresses[0], name="a", max_bytes="200KB") as a,
         Node(addresses, listen=addresses[1], name="b", max_bytes="200KB") as b,
     ):
-        assert wait_until(lambda: all(node.peers and node.peers[0].connected for node in (a, b)), 30)
+        eventually(lambda: all(node.peers and node.peers[0].connected for node in (a, b)))
         numbers = count()
 
         def both_have_forgotten() -> bool:
@@ -99,16 +99,16 @@ def test_a_cluster_without_room_for_all_keys_goes_on_as_a_cache_of_the_latest() 
                 a[f"key {next(numbers)}"] = None
             return all(node.stats()["forgotten"] > 1_000 for node in (a, b))
 
-        assert wait_until(both_have_forgotten, 60)
-        assert wait_until(lambda: all(node.status()["bytes"] <= 200_000 for node in (a, b)), 30)
-        assert wait_until(lambda: all(any(peer.connected for peer in node.peers) for node in (a, b)), 30)
+        eventually(both_have_forgotten)
+        eventually(lambda: all(node.status()["bytes"] <= 200_000 for node in (a, b)))
+        eventually(lambda: all(any(peer.connected for peer in node.peers) for node in (a, b)))
         assert not any(node.status()["partial"] for node in (a, b))
 
         def a_hears_of_it() -> bool:
             b["page"] = "new"
             return a.get("page") == "new"
 
-        assert wait_until(a_hears_of_it, 30)  # the first ones may come while `a` still forgets
+        eventually(a_hears_of_it)  # the first ones may come while `a` still forgets
         time.sleep(0.002)  # the last write of `b` may still be on its way, and the delete is to be later than that
         del a["page"]
-        assert wait_until(lambda: b.get("page") is None, 30)
+        eventually(lambda: b.get("page") is None)

@@ -24,10 +24,8 @@ async def test_a_secret_is_changed_under_writes_without_a_loss():
             peers = [node.driver.address for node in nodes.values()]
             node = Party(name, listen=f"127.0.0.1:{free_port()}", secret=secret, peers=peers or None)
             await stack.enter_async_context(running(node.driver))
-            await aeventually(lambda: node.links() == len(peers), 10)
-            await aeventually(
-                lambda: all(node.get(key) for key in written), 10
-            )  # as a service does that waits until ready
+            await aeventually(lambda: node.links() == len(peers))
+            await aeventually(lambda: all(node.get(key) for key in written))  # as a service waits until it is ready
             nodes[name] = node
 
         async def write():

@@ -170,7 +170,7 @@ def test_what_was_written_just_before_the_close_is_sent():
             with started(second):
                 eventually(lambda a=first, b=second: a.links() == b.links() == 1)
                 second.set("last words", number)
-            eventually(lambda a=first, n=number: a.get("last words") == n, 1)
+            eventually(lambda a=first, n=number: a.get("last words") == n)
 
 
 def test_closing_is_quick_while_calls_names_and_peers_hang(monkeypatch):
@@ -454,7 +454,7 @@ def test_what_a_process_wrote_just_before_its_end_is_sent():
             """
         )
         assert (code, errors) == (0, "")
-        eventually(lambda: party.stats()["live"] == 3_000, 2)
+        eventually(lambda: party.stats()["live"] == 3_000)
 
 
 def test_a_process_that_is_told_to_end_while_it_ends_says_nothing_and_says_goodbye():
@@ -569,6 +569,6 @@ def test_a_finalizer_that_writes_while_trio_goes_round_costs_no_link():
             with started(first):
                 eventually(lambda: first.links() == second.links() == 1 and first.driver.asleep)
                 collects.set()
-                eventually(lambda: second.get("by a finalizer"), 2)
+                eventually(lambda: second.get("by a finalizer"))
         finally:
             threading.settrace(None)

@@ -247,7 +247,7 @@ class TestConnections:
             monkeypatch.setattr(socket.socket, "accept", accept_later)
             with Peer(port) as client, ThreadPoolExecutor(1) as thread:
                 answer = thread.submit(client.ask, "PING")
-                eventually(lambda: busy.ask("PING") and answer.done(), 5)
+                eventually(lambda: busy.ask("PING") and answer.done())
                 assert answer.result() == b"PONG"
 
     def test_numbers_of_any_length_get_the_errors_of_redis(self):

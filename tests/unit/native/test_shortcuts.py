@@ -22,8 +22,8 @@ from crdtcache import MISSING, MsgpackCodec, Node
 from crdtcache.cache import shortcuts
 from crdtcache.node import parts_of
 from crdtcache.process.forks import same_process
-from crdtcache.process.wait import wait_until
 from tests.unit.native import needs_extension
+from tests.waiting import eventually
 
 pytestmark = needs_extension
 
@@ -362,7 +362,7 @@ class TestLookups:
         with state.lock:
             state.table.hide("k")
             reader.start()
-            assert wait_until(lambda: python_runs.is_set() or not reader.is_alive(), 30)
+            eventually(lambda: python_runs.is_set() or not reader.is_alive())
             state.table.show("k", state.table.entries["k"])
         reader.join()
         assert found == [1]
