@@ -8,7 +8,7 @@ import pytest
 from crdtcache import register
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.node import Node
-from crdtcache.values.format import decode, encode
+from crdtcache.values.format import decode, encode, encode_tree
 from tests.extras import needed
 
 sa, orm, mutable = needed("sqlalchemy"), needed("sqlalchemy.orm"), needed("sqlalchemy.ext.mutable")
@@ -218,3 +218,9 @@ def test_a_position_outside_of_its_table_cannot_be_read(members):
     assert stored.count(b"sqlalchemy.object\x01") == 1
     with pytest.raises(EncodeError, match="position"):
         decode(type(stored)(stored.replace(b"sqlalchemy.object\x01", b"sqlalchemy.object\xff")))
+
+
+def test_a_list_as_older_releases_stored_it_is_read(members):
+    stored = encode_tree(members[:2])
+    assert b"crdtcache.Graph" not in stored
+    assert [(member.id, len(member.team.members)) for member in decode(stored)] == [(1, 200), (2, 200)]
