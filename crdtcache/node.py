@@ -1493,7 +1493,8 @@ class Node(MutableMapping[K, V]):
         except EncodeError as error:
             unreadable = str(error)
         if (tag := self._reader.invalid_tag(self._reader.visible(key))) is not None:
-            return f"{key!r} is not here: its tag {tag!r} was invalidated or lost after the value was made"
+            why = f"its tag {tag!r} was invalidated or lost" if tag else "it was invalidated"
+            return f"{key!r} is not here: {why} after the value was made"
         if entry is None and isinstance(key, str) and (stored := self._reader.with_django_prefix(key)):
             return (
                 f"{key!r} is not here, but Django's cache has it under another key: {self.inspect(cast('K', stored))}"

@@ -185,6 +185,7 @@ def test_callers_wait_for_the_reload_and_get_the_kept_result_if_it_fails():
     source = Source()
     source.load()
     source.load.invalidate(keep_stale=True)
+    assert source.cache.inspect("k:0").startswith("'k:0' is not here: it was invalidated")
     source.gate.clear()
     with ThreadPoolExecutor(2) as pool:
         calls = [pool.submit(source.load) for _ in range(2)]
@@ -238,10 +239,10 @@ def test_three_nodes_under_steady_calls_never_wait_and_renew_once():
             wait_until(bool, 0.2)
             return len(runs)
 
-        services = [node.cached(key="report", ttl=2, refresh_ahead=0.8)(report) for node in cluster]
+        services = [node.cached(key="report", ttl=20, refresh_ahead=0.8)(report) for node in cluster]
         services[0]()
         for renewal in range(2, 5):
-            cluster.advance("1.61s")
+            cluster.advance("16.1s")
             eventually(lambda renewal=renewal: {service() for service in services} == {renewal})
         assert len(runs) == 4
         assert threading.current_thread() not in runs[1:]
