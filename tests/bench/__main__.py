@@ -18,6 +18,7 @@ from tests.bench.goals import GOALS
 from tests.bench.measure import OURS, Figure, Unsupported
 
 SECTIONS = {
+    "everyday": "CPU time of ordinary calls",
     "local": "calls without a ttl, 100,000 keys",
     "calls": "everyday calls with a ttl, 50,000 keys",
     "replication": "writes and one peer, on loopback",
@@ -100,7 +101,7 @@ def kept(figures: Iterable[Figure], found: list[Figure]) -> Iterator[Figure]:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench", description="crdtcache beside its peers")
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"of {', '.join(SECTIONS)}; all by default")
-    parser.add_argument("--headline", action="store_true", help="only what the table of docs/performance.md needs")
+    parser.add_argument("--headline", action="store_true", help="only the main rows of docs/costs.md")
     parser.add_argument("--quick", action="store_true", help="about a minute: less work, fewer rounds")
     parser.add_argument("--json", type=Path, default=Path("bench.json"), metavar="FILE", help="default: %(default)s")
     chosen = parser.parse_args()
@@ -122,7 +123,8 @@ def main() -> None:
             continue
         module = importlib.import_module(f"tests.bench.{section}")
         figures = getattr(module, "headline" if chosen.headline else "measure", module.measure)(chosen.quick)
-        for line in table(title, kept(figures, found)):
+        figures = kept(figures, found)
+        for line in module.markdown(list(figures)) if hasattr(module, "markdown") else table(title, figures):
             print(line, flush=True)
         rows = [figure._asdict() for figure in found]
         chosen.json.write_text(json.dumps({**about, "figures": rows}, indent=1) + "\n")
