@@ -135,22 +135,25 @@ def test_no_byte_of_a_value_crosses_through_partitions_restarts_rounds_and_takeo
     assert not any(each.to_bytes(8) in tap["between"] for each in hashes)
 
 
-def test_a_result_of_20_kb_costs_another_region_at_most_200_bytes(tap, world):
-    cluster = world(secret="regions-3fJq8ZkX1vLr7TbN5mHc2WdY9sGa")
-    page = cluster[0].cached(key="page:{n}", ttl="1h", regional=True)(
-        lambda n: cluster.advance(0.005) or os.urandom(20_000)
-    )
-    page(0)
+@pytest.mark.parametrize(
+    ("call", "count", "gap_s", "most"), [("load", 40, 0, 200), ("load", 12, 0.5, 400), ("set", 40, 0.01, 250)]
+)
+def test_the_bytes_that_a_value_of_20_kb_costs_another_region(tap, world, call, count, gap_s, most):
+    cluster, value = world(secret="regions-3fJq8ZkX1vLr7TbN5mHc2WdY9sGa"), os.urandom(20_000)
+    page = cluster[0].cached(key="page:{n}", ttl="1h", regional=True)(lambda n: cluster.advance("5ms") or value)
+    page(-1)
     cluster.advance("1s")
     tap["between"].clear()
     began = cluster.clock.current_time()
-    for number in range(1, 41):
-        page(number)
+    for number in range(count):
+        page(number) if call == "load" else page.put(value, number)
+        cluster.advance(gap_s)
     cluster.advance("1s")
     busy, busy_s = len(tap["between"]), cluster.clock.current_time() - began
     cluster.advance(busy_s)
-    idle = len(tap["between"]) - busy
-    assert (busy - idle) / 40 / 2 <= 200
+    each = (busy - (len(tap["between"]) - busy)) / count / 2
+    print(f"{call}, {gap_s} s apart: {each:.0f} bytes")
+    assert each <= most
 
 
 def test_an_evicted_value_is_fetched_within_its_region(world):
