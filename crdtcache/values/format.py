@@ -262,17 +262,22 @@ def _pack_whole(value: object, limit: int | None) -> tuple[Value, bool]:
     except NeedsGraph as needed:
         reader, write = needed.reader, needed.write
     table = Table()
-    with suppress(EncodeError, NoEncoding), writing(table):
-        body, keeps_classes = _pack_container(value, limit)
+    with writing(table):
+        body, keeps_classes = _pack_explained(value, limit)
+    with writing(None):
         if len(table.objects) > 1:
-            with writing(None):
+            with suppress(EncodeError, NoEncoding):  # the attempt below finds its place in the caller's value
                 stored, kept = _pack_container(Graph(reader, write(table.objects), bytes(body)), limit)
-            return stored, keeps_classes and kept
-    with writing(None):  # after a failure, this finds its place in the caller's value
-        try:
-            return _pack_container(value, limit)
-        except NoEncoding as error:
-            raise explained(value, error) from error
+                return stored, keeps_classes and kept
+        return _pack_explained(value, limit)
+
+
+def _pack_explained(value: object, limit: int | None) -> tuple[Packed, bool]:
+    """Outside of `writing`, the search for the cause would stop at the first object of a graph."""
+    try:
+        return _pack_container(value, limit)
+    except NoEncoding as error:
+        raise explained(value, error) from error
 
 
 def _pack_in_python(value: object, limit: int | None) -> tuple[Packed, bool]:
