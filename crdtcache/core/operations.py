@@ -8,13 +8,28 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from crdtcache.core.clock import MS, NEVER, STEP, Reading, stamp_ms
-from crdtcache.core.entry import EXPIRES, LOADING, STAMP, STATE, TOUCH, TOUCHER, Entry, Key, Value, Version
+from crdtcache.core.entry import (
+    EXPIRES,
+    LOADING,
+    STAMP,
+    STATE,
+    TOUCH,
+    TOUCHER,
+    VALUE,
+    Entry,
+    Key,
+    Value,
+    Version,
+    is_pinned,
+    live_entry,
+)
 from crdtcache.core.exchange.parts import Exchange
 from crdtcache.core.exchange.state import ReplicaState, recovering
 from crdtcache.core.map import clearing, expiry
 from crdtcache.core.map.keys import named, space_key
 from crdtcache.core.members.claims import Standing
 from crdtcache.core.outcome import Event
+from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of, is_foreign
 
 __all__ = ["Operations"]
@@ -88,6 +103,29 @@ class Operations:
         return stamp
 
     @recovering
+    def put_pinned(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
+        """As `put`, with a pin (V4). Ask `admits_pin` first."""
+        held = self._held
+        held.clock.issue(reading.wall_ms)
+        stamp = held.clock.pin()
+        held.write(key, live_entry(stamp, self.origin, expires_at, value), self.table.entries.get(key), reading)
+        self._memory.keep(reading)
+        return Version(stamp, self.origin)
+
+    def admits_pin(self, key: Key, size: int, reading: Reading) -> bool:
+        """Whether pins have room for a value of `key` that weighs `size`. A refusal becomes a condition."""
+        budget, old = self.table.budget, self.table.shown(key)
+        if old is not None and is_pinned(old) and size <= weight(old[VALUE]):
+            return True
+        size += budget.index_bytes + weight(key)
+        while not budget.admits_pin(size) and self.expire_step(reading)[1]:
+            continue  # expired pins count until they are swept
+        if budget.admits_pin(size):
+            return True
+        self._held.journal.pressed["pins"] = reading.wall_ms
+        return False
+
+    @recovering
     def add(self, key: Key, delta: int, expires_at: int, reading: Reading, *, since: int = 0) -> int:
         """Add `delta` to a counter, and return the sum that is known here. A new one expires at `expires_at`.
 
@@ -114,8 +152,9 @@ class Operations:
 
     @recovering
     def evict(self, key: Key, reading: Reading) -> bool:
-        """Drop a value from the memory of this node only. False if there is none."""
-        return self._held.evict(key, reading)
+        """Drop a value from the memory of this node only. False if there is none, or if it is pinned."""
+        entry = self.table.entries.get(key)
+        return entry is not None and not is_pinned(entry) and self._held.evict(key, reading)
 
     @recovering
     def bring(self, key: Key, reading: Reading, within_ms: int | None = NEVER) -> bool:
@@ -147,13 +186,21 @@ class Operations:
 
     @recovering
     def put_loaded(
-        self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading, *, writes: bool = False
+        self,
+        key: Key,
+        value: Value,
+        expires_at: int,
+        as_of: int,
+        reading: Reading,
+        *,
+        writes: bool = False,
+        pin: bool = False,
     ) -> Version | None:
         """Write a value that was loaded since `as_of`; None if the key was written, deleted or cleared since then.
 
-        `writes`: as in `began`. Then the result is None after a long run, too.
+        `writes`: as in `began`. Then the result is None after a long run, too. `pin`: as in `put_pinned`.
         """
-        stamp = self._held.loads.put(key, value, expires_at, as_of, reading, writes=writes)
+        stamp = self._held.loads.put(key, value, expires_at, as_of, reading, writes=writes, pin=pin)
         if stamp:
             self._memory.keep(reading)
         return Version(stamp, self.origin) if stamp else None
@@ -235,9 +282,9 @@ class Operations:
 
     @recovering
     def evict_all(self, keys: Collection[Key], reading: Reading) -> None:
-        """Drop these values from the memory of this node only."""
+        """Drop these values from the memory of this node only, unless they are pinned."""
         for key in keys:
-            self._held.evict(key, reading)
+            self.evict(key, reading)
 
     def keys_below(self, begin: str) -> list[Key]:
         """The keys that begin with `begin`. A tuple begins with its first item and a colon.
