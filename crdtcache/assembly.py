@@ -107,6 +107,8 @@ class Assembly:
     def _tick(self) -> None:
         self.reader.sample_lookups()
         self._condition_log.look()
+        if (disk := self.roles.disk) is not None:
+            disk.look()
 
     def control(self, origin: int) -> Control | None:
         """The socket for the `crdtcache` command, unless it is switched off."""

@@ -57,6 +57,7 @@ _SAVE_S = 0.5
 _RETRY_S = 5.0
 _DYING_S = 1.0  # the system releases the locks of a killed process one after the other
 _LAST_S = 10.0  # at the end of the process, for the last changes
+_HUNG_S = 20.0  # without progress of a save
 _ASIDE_S = 3_600.0  # how long `status()` tells of a file that was set aside
 
 
@@ -92,6 +93,7 @@ class Saver:
         self._ended = threading.Event()  # of the last thread that was started; a slow disk may keep it
         self._ended.set()
         self._lock_file = -1
+        self._stalled_s = self._looked_s = 0.0  # since the last progress of the thread; when `look` last added to that
         self._commits = Commits()
         self._waiting: dict[int, None] = {}  # threads that wait for a commit
 
@@ -123,6 +125,14 @@ class Saver:
         """Save all earlier changes now. Returns a function that says whether that is done, or cannot be done."""
         done = self._commits.ask()
         return lambda: self.state != "saving" or done()
+
+    def look(self) -> None:
+        """Report a disk that hangs, which raises no error. Call it often. A pause of the process counts as a second."""
+        before_s, self._looked_s = self._looked_s, time.monotonic()
+        self._stalled_s += min(self._looked_s - before_s, 1.0) if self.state == "saving" else 0.0
+        if self._stalled_s > _HUNG_S:
+            self._stalled_s = 0.0
+            self._fails(TimeoutError(f"the disk has not answered for {_HUNG_S:g} s"))
 
     def start(self) -> None:
         """Start the thread, and wait until it has read the file. Does nothing if it runs."""
@@ -344,6 +354,7 @@ class Saver:
             anew, whole = False, None
             database.check_place()
             self._commits.save(number)
+            self._stalled_s = 0.0
             self._state = "saving"
             self.conditions.end("disk", f"the cache is saved in {self._folder} again")
 
@@ -358,6 +369,7 @@ class Saver:
             with self._lock:
                 found = list(map(table.entries.get, some))
             entries.update(zip(some, found, strict=True))
+            self._stalled_s = 0.0
         return entries
 
     def _write(
@@ -385,6 +397,7 @@ class Saver:
         changes = map(encode_changes, portions(_with_values(saved, evicted), step))
         used = map(encode_used, _batches(filter(self._replica.table.is_used, reversed(recent)), step))
         for row in chain(changes, used):
+            self._stalled_s = 0.0
             self.overflow.leave_room(len(row))
             yield row
 

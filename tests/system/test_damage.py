@@ -6,11 +6,13 @@ import os
 import sqlite3
 import subprocess
 import sys
+import threading
 
 import pytest
 
 from crdtcache import Node
 from crdtcache.storage import overflow, saver
+from crdtcache.storage.database import Database
 from crdtcache.storage.sqlite_file import is_damage
 from tests.waiting import eventually
 
@@ -68,6 +70,17 @@ def test_a_damaged_file_of_evicted_values_is_replaced(tmp_path, place):
             return cache.fetch("w") == "new" and not cache.status()["conditions"]
 
         eventually(keeps_evicted_values)
+
+
+def test_a_disk_that_hangs_is_a_condition_until_it_answers(tmp_path, monkeypatch):
+    answers, save = threading.Event(), Database.save
+    monkeypatch.setattr(saver, "_HUNG_S", 0.3)
+    monkeypatch.setattr(Database, "save", lambda *given, **named: answers.wait(60) and save(*given, **named))
+    with node(tmp_path) as cache:
+        cache["a"] = 1
+        eventually(lambda: "the disk has not answered" in " ".join(cache.status()["conditions"]))
+        answers.set()
+        eventually(lambda: not cache.status()["conditions"])
 
 
 def test_a_full_disk_is_no_damage():
