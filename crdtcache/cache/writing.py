@@ -5,7 +5,7 @@ A write first checks key and value, so a write that raises has changed nothing. 
 driver's regular work.
 
 Decision: conditions (`if_absent`, `if_present`, `keep_ttl`, `add`, `setdefault`) are checked on this node only. A check
-on all nodes would have to wait for them, and no write of this cache ever waits.
+on all nodes would have to wait for them, and no write of a replica waits. A follower first looks the key up.
 """
 
 from __future__ import annotations
