@@ -155,7 +155,7 @@ class Loads:
         if state.line is not None or state.overflow is not None:
             return False
         own = self.forms.as_key(key)
-        return ((entry := table.entries.get(own)) is None or entry[STATE] == DEAD) and own not in table.pinned
+        return ((entry := table.entries.get(own)) is None or entry[STATE] == DEAD) and own not in table.sums
 
     def value_with_marks(self, key: Any, found: object) -> tuple[object, Marks, bool]:
         """The value of `key` or MISSING, its marks, and whether it is valid. `found`: what a lookup has just returned.

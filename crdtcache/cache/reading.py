@@ -72,7 +72,7 @@ class Reader:
         state = self._state
         state.use()
         table = state.table
-        if key not in table.entries and not table.pinned:  # the usual miss takes no lock
+        if key not in table.entries and not table.sums:  # the usual miss takes no lock
             entry = None
         elif state.interrupts() or not is_key(key):
             # A key that is only equal to a stored one (True, 1.0, a StrEnum) finds it, but does not replace it.
@@ -104,7 +104,7 @@ class Reader:
             state.use()
             table = state.table
             entry = table.old.get(key)  # type: ignore[call-overload]
-            if entry is None and (key in table.entries or table.pinned):  # it may be between two groups
+            if entry is None and (key in table.entries or table.sums):  # it may be between two groups
                 with state.lock:
                     entry = state.table.shown(cast("Key", key))
             if entry is None:
@@ -220,7 +220,7 @@ class Reader:
         self._state.use()
         if (told := self._state.inquire("keys", below, True)) is not None:
             return list(told)
-        entries, counted = self._state.table.entries, self._state.table.pinned
+        entries, counted = self._state.table.entries, self._state.table.sums
         keys = [key for key in self._keys_below(below) if not is_note(key)]
         return [key for key in keys if key in counted or ((entry := entries.get(key)) and entry[STATE] != DEAD)]
 

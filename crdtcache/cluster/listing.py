@@ -47,7 +47,7 @@ def keys_below(replica: Replica, below: str, *, known: bool) -> list[Key]:
     if not known:
         return list(filter(table.shown, keys))
     entries = table.entries
-    return [k for k in keys if k in table.pinned or (k in entries and entries[k][STATE] != DEAD and not is_note(k))]
+    return [k for k in keys if k in table.sums or (k in entries and entries[k][STATE] != DEAD and not is_note(k))]
 
 
 def keys_in(replica: Replica, prefixes: tuple[str, ...]) -> list[Key]:

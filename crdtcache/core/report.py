@@ -148,7 +148,7 @@ class Report:
 
     def trace(self, key: Key) -> tuple[Entry | None, Version, int]:
         """The entry of `key`, even if it is dead; the version of the last clear; how many peers have seen the entry."""
-        entry = self._held.table.pinned.get(key) or self._held.table.entries.get(key)
+        entry = self._held.table.sums.get(key) or self._held.table.entries.get(key)
         seen = 0
         if entry is not None:
             stamp, origin = entry[:2]

@@ -187,7 +187,7 @@ class Upstream:
         if not (plain and is_key(key)):
             return None
         entry = table.promote(key)
-        if entry is None or key in table.pinned or key in table.former or 0 < entry[EXPIRES] <= reading.wall_ms:
+        if entry is None or key in table.sums or key in table.former or 0 < entry[EXPIRES] <= reading.wall_ms:
             entry = self.intake.view(served, reading, key)
         self._holders.hold(served, key)
         if served.beside:

@@ -34,7 +34,7 @@ static int64_t evictable(const Table *table)
 
 static int64_t in_groups(const Table *table) { return evictable(table) + table->group_size[PINS]; }
 
-int64_t budget_live(const Table *table) { return in_groups(table) + PyDict_GET_SIZE(table->pinned); }
+int64_t budget_live(const Table *table) { return in_groups(table) + PyDict_GET_SIZE(table->sums); }
 
 int64_t budget_value_bytes(const Table *table) { return table->bytes_of[LIVE]; }
 

@@ -30,7 +30,7 @@ static PyObject *find_value(Front *front, PyObject *key, bool is_use)
         return mirror_find(table, key, now_ms, is_use, true, &shared) ? shared.value : NULL;
     if (record == NULL || record->group == HIDDEN) {
         bool is_miss = !front->is_follower && front_takes_key(front, key)
-                       && (PyDict_GET_SIZE(table->pinned) == 0 || PyDict_Contains(table->pinned, key) == 0);
+                       && (PyDict_GET_SIZE(table->sums) == 0 || PyDict_Contains(table->sums, key) == 0);
         return is_miss ? Py_NewRef(front->objects[MISSING]) : NULL;
     }
     if (record->state != LIVE)

@@ -174,7 +174,7 @@ bool order_hide(Table *table, Record *record, bool evicted)
 
 void order_hide_all(Table *table)
 {
-    int64_t shown = budget_live(table) - PyDict_GET_SIZE(table->pinned);
+    int64_t shown = budget_live(table) - PyDict_GET_SIZE(table->sums);
     if (shown < table->count / 8) { /* a series of clears must not look at all records each time */
         for (List *group = &table->groups[YOUNG]; group <= &table->groups[PINS]; group++)
             while (group->first)

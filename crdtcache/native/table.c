@@ -11,7 +11,7 @@ static PyObject *table_new(PyTypeObject *type, PyObject *arguments, PyObject *ke
     table->maxsize = table->max_bytes = NO_LIMIT;
     table->record_size = sizeof(Record) + BY_HAND * sizeof(Links);
     table->generation = 1;
-    if ((table->pinned = PyDict_New()) == NULL || (table->levels = PyDict_New()) == NULL || records_open(table) < 0)
+    if ((table->sums = PyDict_New()) == NULL || (table->levels = PyDict_New()) == NULL || records_open(table) < 0)
         Py_CLEAR(table);
     return (PyObject *)table;
 }
@@ -40,7 +40,7 @@ static int table_init(Table *table, PyObject *arguments, PyObject *keywords)
 
 static int table_traverse(Table *table, visitproc visit, void *arg)
 {
-    Py_VISIT(table->pinned);
+    Py_VISIT(table->sums);
     Py_VISIT(table->levels);
     return 0;
 }
@@ -50,7 +50,7 @@ static void table_dealloc(Table *table)
     PyObject_GC_UnTrack(table);
     Py_XDECREF(table->levels);
     Py_XDECREF(table->mirror);
-    Py_XDECREF(table->pinned);
+    Py_XDECREF(table->sums);
     records_close(table);
     expiry_reset(table);
     PyMem_Free(table->buckets);
@@ -97,8 +97,8 @@ static PyObject *look_up(Table *table, PyObject *key, bool promotes)
     if (table_find(table, key, &record) < 0)
         return NULL;
     if (record == NULL || record->group == HIDDEN) {
-        PyObject *pinned = PyDict_GET_SIZE(table->pinned) ? PyDict_GetItemWithError(table->pinned, key) : NULL;
-        return pinned != NULL ? Py_NewRef(pinned) : none_unless_failed(PyErr_Occurred() ? -1 : 0);
+        PyObject *sum = PyDict_GET_SIZE(table->sums) ? PyDict_GetItemWithError(table->sums, key) : NULL;
+        return sum != NULL ? Py_NewRef(sum) : none_unless_failed(PyErr_Occurred() ? -1 : 0);
     }
     if (promotes)
         order_promote(table, record);
@@ -128,7 +128,7 @@ static PyObject *hide(Table *table, PyObject *key)
 static PyObject *hide_all(Table *table, PyObject *unused)
 {
     table_hide_all(table);
-    PyDict_Clear(table->pinned);
+    PyDict_Clear(table->sums);
     Py_RETURN_NONE;
 }
 
@@ -289,7 +289,7 @@ PyTypeObject TableType = {
     .tp_traverse = (traverseproc)table_traverse,
     .tp_dealloc = (destructor)table_dealloc,
     .tp_methods = table_methods,
-    .tp_members = (PyMemberDef[]){{"_pinned", T_OBJECT_EX, offsetof(Table, pinned), READONLY},
+    .tp_members = (PyMemberDef[]){{"_sums", T_OBJECT_EX, offsetof(Table, sums), READONLY},
                                   {"_levels", T_OBJECT_EX, offsetof(Table, levels), READONLY},
                                   {"mirror", T_OBJECT, offsetof(Table, mirror)}, {NULL}},
 };

@@ -89,7 +89,7 @@ typedef struct {
     uint64_t seed;
     /* changes.c */
     Py_ssize_t former_count;
-    PyObject *pinned;  /* a dict: key -> entry */
+    PyObject *sums;    /* a dict: key -> entry */
     /* mirror.c */
     PyObject *mirror; /* NULL or None, or a writer or reader */
     /* prefixes.c */

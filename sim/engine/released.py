@@ -97,7 +97,7 @@ class _OldTable:
         self.budget, self.digest, self.expiry_of = held.store, held.digest, held.expiry_of
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self.budget, "counted" if name == "pinned" else name)
+        return getattr(self.budget, "counted" if name == "sums" else name)
 
 
 @cache

@@ -154,7 +154,7 @@ class FollowerRelay:
     def touch(self, key: Key, version: tuple[int, int], expires_at: int, reading: Reading) -> None:
         """N5: a follower's touch. It concerns the version that the follower saw, or any sum of a counter."""
         entry = self._held.visible(key, reading)
-        if entry is not None and (entry[:2] == version or key in self._held.table.pinned):
+        if entry is not None and (entry[:2] == version or key in self._held.table.sums):
             self._held.touch(key, expires_at, reading)
 
     @recovering

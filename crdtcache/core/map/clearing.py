@@ -36,7 +36,7 @@ def clear_step(held: LWWMap, reading: Reading) -> None:
         if held.removes(key, entry):
             held.context.leave_dot(*entry[:2])  # if the clear mark does not cover it
             theirs = mark[1] != held.origin
-            begun = key in held.table.pinned  # anew since the clear, and told
+            begun = key in held.table.sums  # anew since the clear, and told
             tells = entry[STATE] not in (DEAD, LOADING, COUNT) and key not in held.counters.veiled and not begun
             if tells and not held.lapses.told_expired(key, entry, reading):
                 held.journal.tell("deleted", key, entry, remote=theirs)

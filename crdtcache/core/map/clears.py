@@ -91,8 +91,8 @@ class Clears:
         counters: list[Key] = []
         for name in names:
             hidden = table.hide_cleared(name, self.marks[name], partial(_belongs, name))
-            if table.pinned:
-                counters += [counter for key in hidden if (counter := named(key)) in table.pinned]
+            if table.sums:
+                counters += [counter for key in hidden if (counter := named(key)) in table.sums]
             if len(hidden) > len(self.pending):  # to copy a million keys would double the time
                 hidden[:0], self.pending = self.pending, hidden
             else:

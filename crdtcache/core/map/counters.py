@@ -1,6 +1,6 @@
 """Counters: many processes add to them at once, and no increment is lost. `counter_value` defines their value.
 
-Lookups find each sum pinned in the table. That is a cache of `Tally.value`, and `check` compares the two. Registers are
+Lookups find each sum in `Table.sums`. That is a cache of `Tally.value`, and `check` compares the two. Registers are
 not shown, so they are not evicted (F7). The number that was set may be. Its ghost keeps it, because other nodes go on
 adding to it.
 
@@ -64,7 +64,7 @@ class Counters:
 
     def value(self, key: Key, now_ms: int) -> Entry | None:
         """As `Tally.value`, from the cache unless a clear hides the sum."""
-        whole = self._table.pinned.get(key)
+        whole = self._table.sums.get(key)
         if whole is None:
             return self.tally(key).value(now_ms)
         return whole if not 0 < whole[EXPIRES] <= now_ms else None
@@ -74,7 +74,7 @@ class Counters:
         key = counter_of(register)
         if key is None:
             return False
-        tally, whole = self.tally(key), self._table.pinned.get(key)
+        tally, whole = self.tally(key), self._table.sums.get(key)
         since = tally.last_removal()
         if cleared(entry, since) or (entry[STAMP] <= tally.folded(since) and register[2] != FOLDED):  # type: ignore[index]
             return True
@@ -102,8 +102,8 @@ class Counters:
             self._sampled, looked = group % GROUPS, looked + len(keys) + 1
             for key in keys:
                 entry = table.entries[key]
-                if entry[STATE] == COUNT and ((counter := named(key)) in table.pinned or counter not in table.entries):
-                    found[counter] = table.pinned.get(counter) or entry
+                if entry[STATE] == COUNT and ((counter := named(key)) in table.sums or counter not in table.entries):
+                    found[counter] = table.sums.get(counter) or entry
         return found
 
     # ---- own writes -----------------------------------------------------------------------------------------------
@@ -115,7 +115,7 @@ class Counters:
         removal since then takes it along.
         Raises `CounterError`, the caller's fault, if `key` holds no whole number, and beyond 64 bits.
         """
-        own, whole = self.counting.get(key), self._table.pinned.get(key)
+        own, whole = self.counting.get(key), self._table.sums.get(key)
         if own is not None and whole is not None and not 0 < whole[EXPIRES] <= reading.wall_ms:
             before = self._table.entries[own]
             value, total = amount(before) + delta, amount(whole) + delta
@@ -184,7 +184,7 @@ class Counters:
         if counter is None:
             before = old if old is not None and old[STATE] == LIVE and key not in self._lapses.overdue else None
             return self.refresh(key, before, reading, remote=remote, clears=entry is not None)
-        whole = table.pinned.get(counter)
+        whole = table.sums.get(counter)
         if whole is not None and entry is not None and self._goes_on(key, whole, old, entry):
             self.registers[counter][key] = entry
             lease, number = whole[TOUCH:AS_OF], table.entries.get(counter)
@@ -192,7 +192,7 @@ class Counters:
                 lease = max(lease, entry[TOUCH:AS_OF])
             total = amount(whole) + amount(entry) - (amount(old) if old is not None else 0)
             after = (*max(whole[:TOUCH], entry[:TOUCH]), *lease, *whole[AS_OF:VALUE], total)
-            table.pin(counter, after)
+            table.show_sum(counter, after)
             self._journal.tell("set", counter, after, whole, remote=remote)
             return True
         registers = self.registers.setdefault(counter, {})
@@ -229,7 +229,7 @@ class Counters:
         table, tally = self._table, self.tally(key)
         found = tally.parts(reading.wall_ms)
         hidden = self.veiled.pop(key, None)  # by a clear, so it is told again
-        was = table.pin(key, None) or hidden
+        was = table.show_sum(key, None) or hidden
         if clears:
             self._clears.pending += [r for r, e in tally.registers.items() if r not in found and e[STATE] == COUNT]
         number = found.get(key)
@@ -239,7 +239,7 @@ class Counters:
         after = number if number is not None and number[STATE] != GHOST else None
         if counts:
             table.hide(key)
-            table.pin(key, after := sum_of(found.values()))
+            table.show_sum(key, after := sum_of(found.values()))
         elif after is not None and table.shown(key) is None:
             table.show(key, after)
         if after is None and 0 < table.expiry_of(key) <= reading.wall_ms:
@@ -258,7 +258,7 @@ class Counters:
     def veil(self, keys: Iterable[Key]) -> None:
         """Hide the sums of these counters, because a clear may have removed them."""
         for key in keys:
-            if (whole := self._table.pin(key, None)) is not None:
+            if (whole := self._table.show_sum(key, None)) is not None:
                 self.veiled[key] = whole
 
     def rebuild(self, sums: dict[Key, Entry], reading: Reading) -> None:
@@ -280,8 +280,8 @@ class Counters:
     def check(self) -> None:
         """Raise AssertionError unless each cached sum is `Tally.value`, before or after any expiry of its parts."""
         assert self.registers == self._listed(), "the registers are not those of the table"
-        for key in [*self._table.pinned, *(self.registers if not self._clears.pending else ())]:
-            tally, whole = self.tally(key), self._table.pinned.get(key)
+        for key in [*self._table.sums, *(self.registers if not self._clears.pending else ())]:
+            tally, whole = self.tally(key), self._table.sums.get(key)
             times = [0, *(entry[EXPIRES] for entry in (tally.number, *tally.registers.values()) if entry is not None)]
             assert whole in map(tally.value, times), f"the counter {key!r} is not the sum of its parts"
 

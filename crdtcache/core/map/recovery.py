@@ -22,7 +22,7 @@ def recover(held: LWWMap, mono_ns: int) -> None:
     """Compute everything else from the entries of `held`. A tombstone that was not queued yet died at `mono_ns`."""
     _log(held)
     table, journal, mark_of, overdue = held.table, held.journal, held.clears.mark_of, held.lapses.overdue
-    sums = dict(table.pinned)
+    sums = dict(table.sums)
     held.clears.rebuild()
     table.rebuild(lambda key, entry: not cleared(entry, mark_of(key)) and key not in overdue)
     table.budget.reserve(held.horizon.bytes)

@@ -130,10 +130,10 @@ class Budget(ABC):
 class PythonBudget(Budget):
     """The budget of the Python table. `groups` are the values that can be evicted; the eviction policy sets them."""
 
-    def __init__(self, maxsize: int | None, max_bytes: int | None, index_bytes: int, pinned: Sized, pins: Pins) -> None:
+    def __init__(self, maxsize: int | None, max_bytes: int | None, index_bytes: int, sums: Sized, pins: Pins) -> None:
         super().__init__(maxsize, max_bytes, index_bytes)
         self.groups: tuple[Sized, Sized, Sized] = ((), (), ())
-        self._pinned, self._pins = pinned, pins
+        self._sums, self._pins = sums, pins
         self.reset()
 
     def reset(self) -> None:
@@ -169,7 +169,7 @@ class PythonBudget(Budget):
     @property
     def live(self) -> int:
         young, old, unused = self.groups
-        return len(young) + len(old) + len(unused) + len(self._pins) + len(self._pinned)
+        return len(young) + len(old) + len(unused) + len(self._pins) + len(self._sums)
 
     @property
     def pins(self) -> int:

@@ -89,7 +89,7 @@ class NativeTable(compiled.Table, Table):
         super().__init__(is_sieve, is_exact(maxsize) and not is_sieve, seed, tuple(budget.index.values()))
         self.entries, self.former = _View(self, _ENTRIES), _View(self, _FORMER)
         self.young, self.old = _View(self, _YOUNG), _View(self, _OLD)
-        self.pinned = self._pinned
+        self.sums = self._sums
         self.expiring = _Wheel(self)
         self.prefixes = _Prefixes(self, text_of)
         self._digest = _Digest(self, seed=seed) if seed is not None else None
@@ -113,14 +113,14 @@ class NativeTable(compiled.Table, Table):
         self.prefixes.levels.clear()
         self.prefixes.waiting = []
         self._rebuild(shows is None)
-        self._pinned.clear()
+        self._sums.clear()
         for key, entry in self.entries.items():
             if entry[STATE] == LIVE and shows is not None and shows(key, entry):
                 self.show(key, entry)
 
     def keys(self) -> list[Key]:
         keys = self._keys_by_use(sys.maxsize, False)
-        keys += self._pinned
+        keys += self._sums
         return keys
 
     def recent(self, count: int | None = None) -> list[Key]:

@@ -37,15 +37,15 @@ class PythonTable(Table):
         index_bytes: int = INDEX_BYTES,
     ) -> None:
         self._entries: dict[Key, Entry] = {}
-        self._pinned = {}
+        self._sums = {}
         self._former: dict[Key, Entry] = {}
         self._pins = Pins()
-        self.budget = PythonBudget(maxsize, max_bytes, index_bytes, self._pinned, self._pins)
+        self.budget = PythonBudget(maxsize, max_bytes, index_bytes, self._sums, self._pins)
         self._order = POLICIES[policy](self.budget)
         self._digest = Digest(self._entries, seed) if seed is not None else None
         self.expiring = Wheel()
         self.prefixes = Prefixes(self._entries, self.budget, text_of)
-        self.entries, self.pinned, self.former = self._entries, self._pinned, self._former
+        self.entries, self.sums, self.former = self._entries, self._sums, self._former
         self.young, self.old = self._order.young, self._order.old
 
     # ---- entries --------------------------------------------------------------------------------------------------
@@ -164,10 +164,10 @@ class PythonTable(Table):
 
     def shown(self, key: Key) -> Entry | None:
         in_order = self.young.get(key) or self.old.get(key) or self._order.unused.get(key)
-        return in_order or self._pins.get(key) or self._pinned.get(key)
+        return in_order or self._pins.get(key) or self._sums.get(key)
 
     def keys(self) -> list[Key]:
-        return [*self._pins, *self._order.unused, *self.old, *self.young, *self._pinned]
+        return [*self._pins, *self._order.unused, *self.old, *self.young, *self._sums]
 
     def show(self, key: Key, entry: Entry) -> None:
         if self._entries[key][STATE] == GHOST:
@@ -188,7 +188,7 @@ class PythonTable(Table):
             self._drop_former(key)
         self._order.hide_all()
         self._pins.clear()
-        self._pinned.clear()
+        self._sums.clear()
 
     def _drop_former(self, key: Key) -> None:
         former = self._former.pop(key, None)
@@ -198,7 +198,7 @@ class PythonTable(Table):
     # ---- order of use ---------------------------------------------------------------------------------------------
 
     def promote(self, key: Key) -> Entry | None:
-        return self._order.promote(key) or self._pins.get(key) or self._pinned.get(key)
+        return self._order.promote(key) or self._pins.get(key) or self._sums.get(key)
 
     def is_used(self, key: Key) -> bool:
         return self._order.is_used(key)

@@ -48,7 +48,7 @@ class Table(ABC):
     ==========  ======================================================================================================
     `entries`   every entry that is held
     `young`     the values that were used lately, and `old` those used before; both can be read without the lock
-    `pinned`    values that lookups find, and that are neither among the entries nor ever evicted
+    `sums`      the sums of counters, which lookups find, and which are neither among the entries nor ever evicted
     `former`    earlier values that lookups find in the place of a ghost
     `budget`    bytes and limits
     `digest`    the tree of sums; a table without a `seed` has none
@@ -65,7 +65,7 @@ class Table(ABC):
     entries: Mapping[Key, Entry]
     young: Mapping[Key, Entry]
     old: Mapping[Key, Entry]
-    pinned: Mapping[Key, Entry]
+    sums: Mapping[Key, Entry]
     former: Mapping[Key, Entry]
     budget: Budget
     expiring: Expiring
@@ -74,7 +74,7 @@ class Table(ABC):
     scans_above = sys.maxsize
     #: The writer or a reader of the shared memory of this host (`roles.mirror`). Only the native table uses it.
     mirror: object = None
-    _pinned: dict[Key, Entry]
+    _sums: dict[Key, Entry]
     _digest: Tree | None
 
     @property
@@ -121,20 +121,20 @@ class Table(ABC):
     def show(self, key: Key, entry: Entry) -> None:
         """Show a live entry, as one that was just used. In the place of a ghost, the first such entry stays."""
 
-    def pin(self, key: Key, entry: Entry | None) -> Entry | None:
-        """Show `entry` for a key that is hidden otherwise, and never evict it. None: unpin, and return what was."""
+    def show_sum(self, key: Key, entry: Entry | None) -> Entry | None:
+        """Show `entry` for a key that is hidden otherwise, and never evict it. None: end that, and return it."""
         if entry is None:
-            return self._pinned.pop(key, None)
-        self._pinned[key] = entry
+            return self._sums.pop(key, None)
+        self._sums[key] = entry
         return None
 
     @abstractmethod
     def hide(self, key: Key) -> bool:
-        """Do not show the value of `key`, unless it is pinned. Its entry stays. Returns whether it was shown."""
+        """Do not show the value of `key`, unless it is a sum. Its entry stays. Returns whether it was shown."""
 
     @abstractmethod
     def hide_all(self) -> None:
-        """Show nothing, not even what is pinned."""
+        """Show nothing, not even the sums."""
 
     def share(self, _key: Key, /) -> None:
         """In a replica: copy the value of this key to the `mirror`, until it changes or is hidden."""
@@ -225,7 +225,7 @@ class Table(ABC):
             entry = self.former.get(key) or self.entries[key]
             assert entry[STATE] == LIVE, f"{key!r} is shown in state {entry[STATE]}"
             assert self.shown(key) == entry, f"{key!r} shows an entry that is not held"
-            assert key not in self.pinned, f"{key!r} is pinned, and could be evicted"
+            assert key not in self.sums, f"{key!r} is a sum, and could be evicted"
         shown = [(key, self.entries[key]) for key in self.recent() if key not in self.former]
         pins = [budget.size_of(key, entry) for key, entry in shown if is_pinned(entry)]
         assert (budget.pins, budget.pin_bytes) == (len(pins), sum(pins)), "the accounting of pins"

@@ -268,7 +268,7 @@ class Keyspace:
         if entry is None:
             return None
         line = self._backing.line
-        counts = self.key(name) in (self._table.pinned if line is None else line.follower.near.sums)
+        counts = self.key(name) in (self._table.sums if line is None else line.follower.near.sums)
         return entry[STAMP], entry[ORIGIN], entry[TOUCH], entry[VALUE] if counts else None
 
     def idle_s(self, name: bytes) -> int:

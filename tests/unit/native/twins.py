@@ -64,7 +64,7 @@ class Twins:
 
     def replace(self, key, entry, used=True):
         if entry is not None:
-            self.same(lambda table: table.pin(key, None))  # the map never shows a key in both ways
+            self.same(lambda table: table.show_sum(key, None))  # the map never shows a key in both ways
         self.same(lambda table: table.replace(key, entry, table.entries.get(key), used))
 
     # ---- the steps ------------------------------------------------------------------------------------------------
@@ -86,7 +86,7 @@ class Twins:
 
     def add(self, rng):
         keys = dict.fromkeys([self.key(rng) for _ in range(rng.choice([0, 3, 80]))])
-        known = self.reference.entries.keys() | self.reference.pinned.keys()
+        known = self.reference.entries.keys() | self.reference.sums.keys()
         entries = [(key, self.entry(rng, plain=True)) for key in keys if key not in known]
         self.same(lambda table: table.add(entries))
 
@@ -121,12 +121,12 @@ class Twins:
     def show(self, rng):
         key, former = self.key(rng), self.entry(rng)
         held = self.reference.entries.get(key)
-        if held is not None and held[STATE] in (LIVE, GHOST) and key not in self.reference.pinned:
+        if held is not None and held[STATE] in (LIVE, GHOST) and key not in self.reference.sums:
             self.same(lambda table: table.show(key, held if held[STATE] == LIVE else former))
 
     def hide(self, rng):
-        key, pinned = self.key(rng), rng.choice([None, None, self.entry(rng)])
-        self.same(lambda table: (table.hide(key), table.pin(key, pinned)))
+        key, total = self.key(rng), rng.choice([None, None, self.entry(rng)])
+        self.same(lambda table: (table.hide(key), table.show_sum(key, total)))
 
     def inherit(self, rng):
         keys, used = [self.key(rng) for _ in range(5)], rng.random() < 0.5
@@ -174,7 +174,7 @@ class Twins:
 
     def compare_content(self):
         self.compare_figures()
-        for view in ("entries", "young", "old", "pinned"):
+        for view in ("entries", "young", "old", "sums"):
             self.same(
                 lambda table, view=view: [(key, getattr(table, view).get(key)) for key in [*getattr(table, view)]]
             )
