@@ -16,6 +16,7 @@ from crdtcache.cache.shortcuts import Shortcuts
 from crdtcache.cache.state import State
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.writing import Writer
+from crdtcache.cluster.status import lag_conditions
 from crdtcache.cluster.waiting import Waiting
 from crdtcache.config.settings import Settings
 from crdtcache.config.units import DEFAULT
@@ -79,7 +80,7 @@ class Assembly:
         self.loads = Loads(node, self.state, self.forms, self.reader, self.writer)
         self.flights = Flights()
         self.port_counts = PortCounts()
-        self._condition_log = ConditionLog(lambda: self.roles.cluster.conditions())  # noqa: PLW0108 - of the role at the time
+        self._condition_log = ConditionLog(self._computed_conditions)
         run, waiters = Run(), Waiters()
         parts = Parts(self.state, run, waiters, self._tick, self.control, self.client_ports)
         self.roles = Roles(settings, parts, core)
@@ -103,6 +104,12 @@ class Assembly:
                 return [f"regional values are not stored beyond this process: its replica {why}"]
             names = replica.links.without_home() if replica is not None else []
         return [f"regional values are not stored on {name}: it runs an older release" for name in names[:1]]
+
+    def _computed_conditions(self) -> list[str]:
+        """Those that no part logs by itself. A follower leaves the lag to its upstream."""
+        cluster = self.roles.cluster
+        peers = cluster.peers(fresh=False) if self.roles.replica is not None else []
+        return [*cluster.conditions(), *lag_conditions(peers)]
 
     def _tick(self) -> None:
         self.reader.sample_lookups()

@@ -20,7 +20,17 @@ from crdtcache.native import TABLE
 if TYPE_CHECKING:
     from crdtcache.network.link import Traffic
 
-__all__ = ["Conflict", "Region", "conflicts_of", "page", "portrait", "regions_of", "sentence", "summary"]
+__all__ = [
+    "Conflict",
+    "Region",
+    "conflicts_of",
+    "lag_conditions",
+    "page",
+    "portrait",
+    "regions_of",
+    "sentence",
+    "summary",
+]
 
 
 _LATE_MS = 10_000  # a greater replication lag is a condition
@@ -77,7 +87,7 @@ def _send_lag(peers: list[Peer], region: str) -> int | None:
     return max((p.send_lag_ms for p in peers if p.region == region and p.send_lag_ms is not None), default=None)
 
 
-def _lagging(peers: list[Peer]) -> list[str]:
+def lag_conditions(peers: list[Peer]) -> list[str]:
     """The conditions of replication lag: a line for each direction, which names the worst peer."""
     lines = []
     source = max(peers, key=lambda peer: peer.lag_ms or 0, default=None)
@@ -153,7 +163,7 @@ def portrait(
         "http": http,
         "advertise": advertise,
         "disk": disk,
-        "conditions": [*conditions, *_lagging(peers)],
+        "conditions": [*conditions, *lag_conditions(peers)],
         "clock": {"corrected_by_ms": clock.ms, "suspect": clock.reason},
         "table": TABLE,
         "keys": stats["live"],
