@@ -41,7 +41,7 @@ def test_a_value_arrives_whole_although_its_link_is_cut_twice() -> None:
             cluster.cut("eu", "us")
             assert us.get("film") in ("before", None, film)  # the former value is shown for a second
             cluster.heal()
-        assert wait_until(lambda: us["film"] == film, 60)
+        assert wait_until(lambda: us.get("film") == film, 60)
         assert us["film"] == film
 
 
