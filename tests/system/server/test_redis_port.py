@@ -97,7 +97,7 @@ class TestValues:
             assert cluster.converged()
             assert dict(cluster[0].items()) == {"text": "a", "number": 6}
 
-    def test_the_value_that_is_shown_is_copied_while_a_newer_one_is_on_its_way(self):
+    def test_the_value_that_is_shown_is_copied_while_a_newer_one_is_on_its_way(self, former_values_stay):
         """RENAME stored the size of the newer one instead, on every node, and deleted the rest."""
         with door() as (cache, port), Peer(port) as client:
             cache["a"] = "old"
@@ -106,7 +106,7 @@ class TestValues:
             assert client.ask("RENAME", "a", "c") == b"OK"
             assert dict(cache) == {"b": "old", "c": "old"}
 
-    def test_a_transaction_does_nothing_if_a_large_value_arrives(self):
+    def test_a_transaction_does_nothing_if_a_large_value_arrives(self, former_values_stay):
         with door() as (cache, port), Peer(port) as client:
             cache["a"] = "old"
             hear(cache, "a")

@@ -133,7 +133,7 @@ class TestKeys:
         assert ask("/keys/c", "PUT", "3", If_Match="*").status == 412
         assert dict(cache) == {"a": "2", "b": "3"}
 
-    def test_a_large_value_that_arrives_has_another_tag(self, cache, ask):
+    def test_a_large_value_that_arrives_has_another_tag(self, cache, ask, former_values_stay):
         cache["a"] = "old"
         hear(cache, "a")
         old = ask("/keys/a")
