@@ -65,7 +65,8 @@ def test_a_cluster_works_under_bb_and_keeps_the_seeded_numbers_of_the_program(tm
                         for value in ("text", b"text", {{"text": b"text"}}):
                             node[key] = value
                         assert node[key] == value and node.inspect(key) and node.delete(key)
-                        assert node.add(key, b"text", confirm="region") and node.touch(key) and node.pop(key)
+                        assert node.add(key, b"text", confirm="region", timeout=60)
+                        assert node.touch(key) and node.pop(key)
                         assert node.wait_replicated(to="all", timeout=60)
                     assert node.incr("n") and node.namespace("a").clear() is None
                     node.set_many({{(str(number), "x"): "text" for number in range(1_000)}})
@@ -76,7 +77,8 @@ def test_a_cluster_works_under_bb_and_keeps_the_seeded_numbers_of_the_program(tm
                     assert b"\\n-ERR" not in client.makefile("rb").read()
         assert random.getstate() == before
     """
-    assert "BytesWarning" not in run(code, "-bb").stderr
+    printed = run(code, "-bb").stderr
+    assert "BytesWarning" not in printed, printed
 
 
 def test_time_machine_moves_expiry_even_if_the_first_lookup_happens_during_a_travel():

@@ -13,7 +13,7 @@ from functools import partial
 
 from crdtcache.core.entry import DEAD, STATE, Entry, Key
 from crdtcache.core.map.context import Context
-from crdtcache.core.map.keys import FOLDED, counter_of, named, register_key, space_key, space_of
+from crdtcache.core.map.keys import FOLDED, begins_with, counter_of, named, register_key, space_key, space_of
 from crdtcache.core.table.table import Table
 
 __all__ = ["Clears"]
@@ -124,7 +124,7 @@ def _belongs(name: str, key: Key) -> bool:
     key = named(key)
     if key.__class__ is str:
         return key.startswith(f"{name}:")
-    return key.__class__ is tuple and key[:1] == (name,) and len(key) == 2 and key[1].__class__ is not str
+    return key.__class__ is tuple and begins_with(key, name) and len(key) == 2 and key[1].__class__ is not str
 
 
 def _first_of(key: Key) -> str:

@@ -233,7 +233,7 @@ class Digest(Tree):
             listed = groups[bucket >> _GROUP_WIDTH] or []
             try:
                 del listed[listed.index(key, 0, _FRONT)]
-            except ValueError:
+            except (ValueError, BytesWarning):  # `python -bb` refuses to compare text with the bytes of another key
                 self._stale[bucket >> _GROUP_WIDTH] += 1
         self.total = total & MASK
         return places
