@@ -148,10 +148,10 @@ def _safe_until(plan: Plan, lives: list[_Life]) -> dict[_Life, float]:
 
 
 def _full_ms(plan: Plan) -> float:
-    """When the writes of the plan fill the smallest memory."""
+    """When the writes of the plan fill half of the smallest memory, the room of keys without values (F1)."""
     if any(machine.partial or machine.queue_bytes for machine in plan.machines):
         return 0
-    room = min(machine.max_bytes or inf for machine in plan.machines)
+    room = min(machine.max_bytes or inf for machine in plan.machines) / 2
     sizes: dict[str, int] = {}
     for op in plan.ops:
         if op.kind not in ("get", "use", "touch", "evict", "fetch"):

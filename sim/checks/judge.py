@@ -103,7 +103,8 @@ class Judge:
     def _may_miss(self, write: Call, read: Call, calls: list[Call]) -> str:
         """The reason why `read` may miss `write`, which has not expired; "" if there is none."""
         given = self._given
-        in_use = any(c.kind == "use" for c in calls) and not overlaps(given.faults, 0, write.end_ms)
+        uses = any(c.kind == "use" and c.process == read.process and c.value not in (None, EVICTED) for c in calls)
+        in_use = uses and not overlaps(given.faults, 0, write.end_ms)
         if given.full_ms <= read.end_ms and not in_use:
             return "full index"
         if overlaps(given.wrong_clocks, 0, read.end_ms) and (len(calls) > 1 and any(c.ttl_ms for c in calls)):
