@@ -40,7 +40,7 @@ from crdtcache.roles.spawn import LOCK_FILE
 
 __all__ = ["main"]
 
-_REVIEW_S: Final = 0.1
+_REVIEW_S: Final = 0.25
 _DRAIN_S: Final = 30.0  # after SIGTERM: systemd signals all processes at once, and workers finish their requests
 _REPLACE_S: Final = 2.0  # for so long no worker has had the settings of this replica
 _UNSEEN_S: Final = 60.0  # a worker in another PID namespace counts as alive for so long after its connection
@@ -165,8 +165,7 @@ class ReplicaProcess:
                 self._workers[number] = user._replace(until_s=user.until_s and at_s + _UNSEEN_S)
             elif at_s > user.until_s and not is_alive(user.process):
                 del self._workers[number]
-        if len(self._supervisors) > 1 or not followers:
-            self._supervisors = {process: user for process, user in self._supervisors.items() if is_alive(process)}
+        self._supervisors = {process: user for process, user in self._supervisors.items() if is_alive(process)}
         users = [*self._workers.values(), *self._supervisors.values()]
         if len(followers) > len(self._joined) or any(user.fingerprint == self._fingerprint for user in users):
             self._wanted_s = at_s

@@ -41,7 +41,6 @@ _BATCH_NS: Final = 1_000_000  # a write is sent by its own thread if the last on
 _BURST_S: Final = 0.005  # between two reads of the loop while lookups read the socket
 _REVIEW_S: Final = 0.1  # between two reviews of the conditions
 _LONGEST_SLEEP_S: Final = 0.25  # a lookup may have read a frame that concerns the loop
-_TAKEOVER_S: Final = 2.0  # a shorter time without an upstream is no condition
 _PATIENCE_S: Final = 0.8  # `close` waits so long for an upstream that says nothing
 
 _log = logging.getLogger("crdtcache")
@@ -337,7 +336,7 @@ class FollowerDriver:
         elif connection.channel is not None and connection.is_silent():
             name = connection.attachment.upstream_name or "the replica"
             conditions.begin("host", f"{name}, which this node follows, does not answer: keys are missing here")
-        elif at_s - self._connected_s > _TAKEOVER_S:
+        elif at_s - self._connected_s > source.takeover_s:
             why = source.failure or connection.reason or "none has answered yet"
             conditions.begin("host", f"this node has no replica to follow ({why}), so it sees only its own writes")
         if not self.has_started and source.has_tried():

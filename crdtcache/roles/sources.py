@@ -31,6 +31,8 @@ class Source:
 
     #: How long `Node.start` waits for the first upstream, so that the first write can use a lent origin.
     start_s = 0.25
+    #: A shorter time without an upstream is a takeover, and no condition.
+    takeover_s = 2.0
 
     def __init__(self, connection: Connection) -> None:
         #: When `poll` has something to do, in the seconds of `now`.

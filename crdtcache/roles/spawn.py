@@ -77,7 +77,7 @@ class ProcessSource(HostSource):
     `version`: the release of this package.
     """
 
-    start_s = 60.0
+    start_s, takeover_s = 60.0, 5.0
 
     def __init__(self, connection: Connection, lock: HostLock, settings: Settings, version: str) -> None:
         super().__init__(connection, lock)
@@ -261,8 +261,6 @@ def _interpreter() -> Path:
 
 def _spawn(lock: HostLock, mark: str, order: dict[str, Any]) -> socket.socket:
     """Start the process, with `mark` in its command line. Returns the socket on which it reports its start."""
-    import fcntl
-
     with lock.handed_over() as file:
         python = _interpreter()
         command = [str(python), "-S", "-P", *["-B"] * sys.dont_write_bytecode, "-c", _BOOT, f"crdtcache {mark}"]
@@ -270,16 +268,22 @@ def _spawn(lock: HostLock, mark: str, order: dict[str, Any]) -> socket.socket:
         environment = {name: text for name, text in os.environ.items() if name != "PYTEST_XDIST_WORKER"}
         ours, theirs = socket.socketpair()
         close_in_children(ours)
-        high: list[int] = []  # copies that no action below overwrites
+        copies: list[int] = []
+
+        def above_targets(number: int) -> int:
+            """The descriptor, or a copy of it that no action below overwrites."""
+            while number <= LOCK_FILE:
+                copies.append(number := os.dup(number))
+            return number
+
         try:
-            high.extend(fcntl.fcntl(each, fcntl.F_DUPFD_CLOEXEC, 10) for each in (theirs.fileno(), file))
             pid = os.posix_spawn(
                 python,
                 command,
                 {**environment, "TMPDIR": tempfile.gettempdir()},
                 file_actions=[
-                    (os.POSIX_SPAWN_DUP2, high[0], 0),
-                    (os.POSIX_SPAWN_DUP2, high[1], LOCK_FILE),
+                    (os.POSIX_SPAWN_DUP2, above_targets(theirs.fileno()), 0),
+                    (os.POSIX_SPAWN_DUP2, above_targets(file), LOCK_FILE),
                     (os.POSIX_SPAWN_OPEN, 1, str(lock.log), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
                     (os.POSIX_SPAWN_DUP2, 1, 2),
                 ],
@@ -292,7 +296,7 @@ def _spawn(lock: HostLock, mark: str, order: dict[str, Any]) -> socket.socket:
             raise
         finally:
             theirs.close()
-            for each in high:
+            for each in copies:
                 os.close(each)
     paths = [str(Path(each).absolute()) for each in sys.path]
     if (package := str(Path(__file__).absolute().parents[2])) not in paths:  # an import hook has found it
