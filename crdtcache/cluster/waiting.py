@@ -154,6 +154,8 @@ class Waiting:
         if self._state.recall(own) is not None or self._state.disabled:
             return Done(False)
         if patience_s is None:
+            if not counter and not (self._has_word() and self._has_entry(key)):  # as a lock of an adapter without waits
+                return Done(False)
             pin = pin and not counter and self._state.inquire("admits_pin", own, weight(stored)) is not False
             added = self._state.change(
                 lambda at: add_here(self._state.backend, own, stored, expires, at, counter=counter, pin=pin), False

@@ -103,9 +103,9 @@ class Lock:
         return self._first_use.node().version(self.name) is not None
 
     def owned(self) -> bool:
-        """Whether this object holds the lock."""
+        """Whether this object holds the lock. Raises TimeoutError if the replica does not answer."""
         token = getattr(self.local, "token", None)
-        return token is not None and self._first_use.fetch(self.name, None) == token
+        return token is not None and self._first_use.fetch_session(self.name, None) == token
 
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         """Hold the lock for `additional_time` seconds longer, or with `replace_ttl` for so long from now."""
