@@ -1,12 +1,15 @@
 """Runs the tests of a folder twice: with replicas, and with each `Node(...)` a follower of a replica in this process.
 
 A `conftest.py` imports `backend` and `pytest_generate_tests`. A test of something that differs by nature, as listed in
-docs/followers.md, has the mark `replica_only` with the reason.
+docs/followers.md, has the mark `replica_only` with the reason. With `FOLLOWERS=process`, the replica is a process of
+its own. That takes a second for each node, and skips the tests that need its clock or its memory.
 """
 
 from __future__ import annotations
 
 import inspect
+import os
+import secrets
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import replace
@@ -25,6 +28,8 @@ _LEASE_MS = 10**11  # a test's clock jumps by days, which is no frozen process
 
 def storing(node: Node) -> Node:
     """The replica that stores the entries of `node`: itself, or its upstream."""
+    if node._parts.settings.one_copy_per_host == "process":
+        pytest.skip("the replica is another process")
     return getattr(node, "upstream", node)
 
 
@@ -58,6 +63,14 @@ def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
                 if settings.get("path"):
                     pytest.skip("a follower has no disk")
                 settings["tuning"] = replace(settings.get("tuning") or Tuning(), silent_ms=_LEASE_MS)
+                if os.environ.get("FOLLOWERS") == "process":
+                    if settings.get("clock") or settings.get("thread") is False:
+                        pytest.skip("a replica process refuses it")
+                    own = {"zone": secrets.token_hex(8), "listen": None, "one_copy_per_host": "process"}
+                    super().__init__(**{**settings, **own})
+                    running.callback(self.start(60).close)
+                    assert self._parts.waiting.wait(self._parts.roles.cluster.ready(None, 1.0), 20)
+                    return
                 shared = {name: settings[name] for name in _UPSTREAM & settings.keys()}
                 upstream = Node(listen="127.0.0.1:0", control=False, **shared).start()
                 running.callback(upstream.close)
