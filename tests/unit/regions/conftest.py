@@ -1,3 +1,7 @@
+"""Clusters of three regions in memory, and a tap on their bytes."""
+
+from __future__ import annotations
+
 import pytest
 
 from tests import memory_network
@@ -20,7 +24,7 @@ def world():
         return cluster
 
     yield make
-    for cluster in clusters:
+    for cluster in reversed(clusters):  # each restores the clock that it found
         cluster.__exit__(None, None, None)
 
 
