@@ -38,7 +38,8 @@ def test_1_whatever_was_cut_and_delayed_all_end_with_the_same_map():
 
 
 def test_2_what_was_deleted_or_expired_stays_away_however_long_a_node_was_cut_off():
-    forgetful = Tuning(log_records=20, context_ms=100, redial_ms=100, redial_slow_ms=100)  # the log is no help
+    # The log is no help. The hold is short, since a frame in flight during the tick says that `away` was just lost.
+    forgetful = Tuning(log_records=20, gc_hold_ms=1_000, context_ms=100, redial_ms=100, redial_slow_ms=100)
     with LocalCluster(3, tuning=forgetful) as cluster:
         here, there, away = cluster
         here.update(dict.fromkeys(range(100), "old"))
