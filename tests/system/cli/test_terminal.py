@@ -77,4 +77,4 @@ def test_letters_of_all_scripts_stay_as_they_are(node, capsys):
 
 def test_a_message_in_the_log_of_serve_is_one_line():
     record = logging.makeLogRecord({"msg": "%s was refused", "args": (HOSTILE,)})
-    assert serve._Harmless().format(record) == SHOWN[1:-1] + " was refused"
+    assert serve.HarmlessFormatter().format(record) == SHOWN[1:-1] + " was refused"
