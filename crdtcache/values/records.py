@@ -199,6 +199,8 @@ def _pydantic_defaults(kind: Any) -> dict[str, Default]:
 def _pydantic_codec(kind: Any) -> Codec:
     """A model, with its private attributes, and with the set of its fields that were given."""
     take_fields, rebuild_fields, layout = _state_codec(kind, _pydantic_defaults(kind))
+    # A `RootModel` has None in the place of two slots. Setting one would add an item to the model's `__dict__`.
+    in_class = [name for name in _MODEL_SLOTS if inspect.getattr_static(kind, name, False) is None]
 
     def take_apart(model: Any) -> object:
         fields = take_fields(model)
@@ -214,8 +216,9 @@ def _pydantic_codec(kind: Any) -> Codec:
         given = set(fields) if given is None else given
         model = rebuild_fields(fields)
         object.__setattr__(model, "__pydantic_fields_set__", given)
-        object.__setattr__(model, "__pydantic_extra__", extra)
-        object.__setattr__(model, "__pydantic_private__", private)
+        for name, value in (("__pydantic_extra__", extra), ("__pydantic_private__", private)):
+            if value is not None or name not in in_class:
+                object.__setattr__(model, name, value)
         return model
 
     slots = tuple(inspect.getattr_static(kind, name, None) for name in _MODEL_SLOTS)

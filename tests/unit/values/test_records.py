@@ -133,6 +133,7 @@ def test_pydantic_models_with_all_that_belongs_to_them(cache):
     cache["items"] = items
     back = cache["items"]
     assert back == items
+    assert (vars(back), dict(back)) == (vars(items), dict(items))
     assert back.root[0].status is Status.PAID
     assert back.root[0].model_dump(exclude_unset=True) == {"number": 2}
     assert back.root[1]._weight == 5
