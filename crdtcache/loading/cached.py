@@ -22,7 +22,6 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping
-from datetime import timedelta
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, cast, overload
 
@@ -144,16 +143,12 @@ class Cached(functools.partial[Any], Generic[P, R]):
         transactions = current((value, *args, *kwargs.values()))
         if not transactions:
             unseen.note(cache.mapping.delete, key)
-            return cast("Version", cache.mapping.set(key, value, self._with_stale_time(ttl), tags=tags))
+            return cast("Version", cache.mapping.set(key, value, self.rule.with_stale_time(cache, ttl), tags=tags))
         check_times(ttl=ttl)
         marks = cache.writer.marks(tags)
         stored = cache.forms.encoded(value, key=key, marks=marks)
         Saving(cache, self.rule.name, key, marks).finish(stored, ttl, self.rule.stale_ms, transactions)
         return cast("Version", None)
-
-    def _with_stale_time(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
-        fresh_ms = self._cache.forms.expiry(ttl, None, 0) if self.rule.stale_ms else 0
-        return timedelta(milliseconds=fresh_ms + self.rule.stale_ms) if fresh_ms else ttl
 
     def _calls(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[tuple[tuple[Any, ...], Any]]:
         """The calls with one key each that this call stands for."""

@@ -40,7 +40,7 @@ from crdtcache.errors import ConfigError
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.results import Rule, awaited, plainly, source
 from crdtcache.loading.single_flight import Flights
-from crdtcache.process.loops import refuse_loop, sleeper
+from crdtcache.process.loops import event_loop, refuse_loop, sleeper
 from crdtcache.values.subclasses import plain_key
 
 __all__ = ["Namespace", "RegionalNamespace"]
@@ -104,7 +104,14 @@ class Namespace(MutableMapping[K, V]):
             ):
                 yield key, cast("K", key[1])
 
+    def _lasting(self) -> Seconds | Default | None:
+        """The time to live of a value that is written without one."""
+        loading = self._loading
+        return loading.rule.with_stale_time(self._cache, self._ttl) if loading.renews else self._ttl
+
     def __getitem__(self, key: K) -> V:
+        if self._loader is not None and self._loading.renews and event_loop() is None:
+            return self.get_or_set(key)
         value = self._cache.mapping.get(self.key(key), MISSING)
         if value is MISSING:
             if self._loader is None:
@@ -125,9 +132,9 @@ class Namespace(MutableMapping[K, V]):
         self.set(key, value)
 
     def set(self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **conditions: Any) -> Version | None:
-        """As `Node.set`; `ttl` left out is the namespace's."""
+        """As `Node.set`; `ttl` left out is the namespace's, with its `stale_ttl` added."""
         if ttl is DEFAULT and conditions.get("expires_at") is None:
-            ttl = self._ttl
+            ttl = self._lasting()
         return self._cache.mapping.set(self.key(key), value, ttl, **conditions)
 
     def add(self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT) -> bool:
@@ -139,7 +146,8 @@ class Namespace(MutableMapping[K, V]):
     ) -> Version | None:
         """As `Node.set_many`."""
         pairs = items.items() if isinstance(items, Mapping) else items
-        return self._cache.mapping.set_many([(self.key(k), v) for k, v in pairs], self._ttl if ttl is DEFAULT else ttl)
+        lasting = self._lasting() if ttl is DEFAULT else ttl
+        return self._cache.mapping.set_many([(self.key(k), v) for k, v in pairs], lasting)
 
     def update(self, items: Any = (), /, **named: V) -> None:
         """As `Node.update`."""
@@ -204,7 +212,7 @@ class Namespace(MutableMapping[K, V]):
 
     def setdefault(self, key: K, default: Any = None) -> Any:
         """As `Node.setdefault`, with the namespace's `ttl`: the loader is not called."""
-        return self._cache.mapping.setdefault(self.key(key), default, self._ttl)
+        return self._cache.mapping.setdefault(self.key(key), default, self._lasting())
 
     def clear(self) -> None:
         """Remove every key of the namespace that was written until now, on every node.
@@ -246,7 +254,7 @@ class Namespace(MutableMapping[K, V]):
 
     def touch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
         """As `Node.touch`; `ttl` left out is the namespace's."""
-        return self._cache.mapping.touch(self.key(key), self._ttl if ttl is DEFAULT else ttl)
+        return self._cache.mapping.touch(self.key(key), self._lasting() if ttl is DEFAULT else ttl)
 
     def expire(self, key: K, ttl: Seconds | None) -> bool:
         """As `Node.expire`."""

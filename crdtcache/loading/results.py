@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
+from datetime import timedelta
 from typing import Any, NamedTuple, TypeAlias
 
 from crdtcache.cache.loads import Loads
@@ -65,6 +66,11 @@ class Rule(NamedTuple):
         if result is None and self.negative_ttl is not None:
             return self.negative_ttl
         return self.ttl(result) if callable(self.ttl) else self.ttl
+
+    def with_stale_time(self, cache: Loads, ttl: Seconds | Default | None) -> Seconds | Default | None:
+        """The `ttl` for `set` that keeps a value fresh for `ttl`, and then stale."""
+        fresh_ms = cache.forms.expiry(ttl, None, 0) if self.stale_ms else 0
+        return timedelta(milliseconds=fresh_ms + self.stale_ms) if fresh_ms else ttl
 
     def verdict(self, result: Any) -> tuple[bool, Seconds | Default | None]:
         """Whether `result` is to be stored, and its time to live. Raises what the user's functions raise."""

@@ -89,6 +89,34 @@ def test_its_loader_gets_the_key_as_it_is_called_there(node, clock):
     assert loaded == [7, 0]
 
 
+@pytest.mark.parametrize("regional", [False, True])
+def test_its_writes_add_the_stale_time_unless_they_have_a_ttl(node, regional):
+    users = node.namespace("user", ttl=10, stale_ttl=5, regional=regional)
+    users[1] = "a"
+    users.add(2, "b")
+    users.update({3: "c"})
+    users.setdefault(4, "d")
+    users.set(5, "e", ttl=1)
+    users.touch(5)
+    users.set(6, "f", ttl=3)
+    assert [users.ttl(key) for key in range(1, 7)] == [15, 15, 15, 15, 15, 3]
+
+
+def test_brackets_renew_a_stale_value_outside_an_event_loop(node, clock):
+    answers = ["new"]
+    users = node.namespace("user", ttl=10, stale_ttl=60, loader=lambda _: answers.pop())
+    users[1] = "old"
+    assert users[1] == "old"
+    clock.tick(11)
+
+    async def in_a_loop():
+        return users[1]
+
+    assert (trio.run(in_a_loop), users[1]) == ("old", "new")
+    clock.tick(11)
+    assert users[1] == "new"  # the loader fails
+
+
 def test_a_default_buries_no_write_that_came_meanwhile(clock):
     class Meanwhile:
         tag = 200
