@@ -245,15 +245,24 @@ class Loads:
             return False
         return stamp_ms(latest) >= wall_ms - backend.tuning.max_drift_ms // 2
 
-    def announcement_key(self, key: Any) -> Any:
-        """The key under which a load of `key` is announced: itself, unless it has a value that is being replaced."""
-        if self.reader.visible(key) is None:
+    def announcement_key(self, key: Any, *, renewed: bool = False) -> Any:
+        """The key under which a load of `key` is announced: itself, unless it has a value that is being replaced.
+
+        `renewed`: the value may have expired during its renewal by another process, whose announcement then holds.
+        """
+        is_gone = self.reader.visible(key) is None
+        if is_gone and not renewed:
             return key
         beside: Key = _RENEWAL, hashlib.blake2b(key_bytes(self.forms.as_key(key)), digest_size=16).digest()
         if (home := home_of(key)) is not None:
             beside = regional_key(home, beside)
         self._state.recall(beside, patient=False)
-        return beside
+        if not is_gone:
+            return beside
+        with self._state.lock:
+            renewal = self._state.table.entries.get(beside)
+        is_current = renewal is not None and self.latest(key) < renewal[STAMP]  # else an invalidation has beaten it
+        return beside if is_current and self.loads_elsewhere(beside) else key
 
     def latest(self, key: Any) -> int:
         """The time of the latest change of `key` that is known here: a load that `began` before it is out of date."""

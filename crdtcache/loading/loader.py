@@ -379,7 +379,7 @@ class Call:
             joins = is_slow and may_wait and not any(run.flights for run in running())
             announced = [load for load in loads if load.leads and (joins or load.is_stale)]
             pauses = (self._pause_s(loads), self.near_s) if may_wait and is_slow else (0.0, 0.0)
-            yield from other_nodes.announce(cache, name, announced, *pauses)
+            yield from other_nodes.announce(cache, self._loader.rule, announced, *pauses)
             # In this order: a node stores its result before it withdraws its announcement.
             theirs = {load for load in loads if other_nodes.is_loaded_elsewhere(cache, load)}
             loads = self._still_needed(loads)

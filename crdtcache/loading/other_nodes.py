@@ -19,7 +19,7 @@ from typing import Final
 from crdtcache.cache.loads import Loads
 from crdtcache.config.units import MISSING
 from crdtcache.loading.outages import Outages
-from crdtcache.loading.results import Load
+from crdtcache.loading.results import Load, Rule
 from crdtcache.loading.steps import Step, Steps, Until
 from crdtcache.process.wait import now
 
@@ -53,16 +53,16 @@ def fetch(cache: Loads, name: str, loads: list[Load], far_s: float) -> Generator
     return bool(asked)
 
 
-def announce(cache: Loads, name: str, loads: list[Load], pause_s: float, near_s: float) -> Steps:
+def announce(cache: Loads, rule: Rule, loads: list[Load], pause_s: float, near_s: float) -> Steps:
     """Announce those `loads` that no other node has announced, and wait until earlier announcements would be here.
 
     The wait is at most `pause_s`. For the nodes of this region it is `near_s`, if that is longer.
     """
     for load in loads:
-        load.announced = cache.announcement_key(load.key)
+        load.announced = cache.announcement_key(load.key, renewed=bool(rule.refresh_ahead))
     sent, end_s = cache.announce_new([load.announced for load in loads], _LONGEST_MS), now() + near_s
-    yield from _await_acks(cache, name, sent, min(pause_s, _PAUSE_S))
-    yield from _await_acks(cache, name, sent, end_s - now(), near=True)
+    yield from _await_acks(cache, rule.name, sent, min(pause_s, _PAUSE_S))
+    yield from _await_acks(cache, rule.name, sent, end_s - now(), near=True)
 
 
 def _await_acks(cache: Loads, name: str, sent: list[Hashable], most_s: float, *, near: bool = False) -> Steps:

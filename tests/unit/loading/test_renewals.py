@@ -249,6 +249,25 @@ def test_three_nodes_under_steady_calls_never_wait_and_renew_once():
         assert sum(service.cache_info().misses for service in services) == 1
 
 
+@pytest.mark.parametrize("why", ["expired", "invalidated"])
+def test_a_miss_waits_for_the_renewal_of_another_node_unless_that_is_outdated(why):
+    with MemoryCluster(2) as cluster, ThreadPoolExecutor(1) as pool:
+        one, two = (Source(node, ttl=20, refresh_ahead=0.8) for node in cluster)
+        one.load()
+        cluster.advance("19s")
+        one.gate.clear()
+        one.load()
+        eventually(lambda: len(one.threads) == 2)
+        cluster.advance("2s")
+        if why == "invalidated":
+            two.load.invalidate()
+        other = pool.submit(two.load)
+        wait_until(other.done, 0.5 if why == "expired" else 8)
+        was_done = other.done()
+        one.settle()
+        assert (was_done, other.result(), len(two.threads)) == ((False, 2, 0) if why == "expired" else (True, 1, 1))
+
+
 def test_a_slow_renewal_goes_on_after_the_soft_timeout():
     source = Source(stale_ttl="1h", soft_timeout="10ms")
     source.load()
