@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from math import inf
 
 from crdtcache.core.outcome import Anew, Event, PeerDown, PeerGone, PeerUp
+from crdtcache.errors import ConfigError
 
 __all__ = ["PASSING_S", "Conditions", "leaves"]
 
@@ -65,7 +66,7 @@ class Conditions:
 
         `warn`: False to show it in `status()` and not yet in the log. `lasts_s`: the case ends by itself unless it is
         repeated within so many seconds; for events that have no end, such as a refused stranger. `error`: the cause, if
-        that is an exception: the text names it. If the system did not raise it, the log shows its traceback.
+        that is an exception: the text names it. If it may be a bug, the log shows its traceback.
         """
         if error is not None:
             text = f"{text}: {reason(error)}"
@@ -92,7 +93,8 @@ class Conditions:
                 kind.warned[subject] = None
             else:
                 kind.silent += 1
-        shown = error if level == logging.WARNING and not isinstance(error, OSError) else None
+        is_bug = error is not None and not all(isinstance(leaf, OSError | ConfigError) for leaf in leaves(error))
+        shown = error if level == logging.WARNING and is_bug else None
         _log.log(level, "%s", text, exc_info=shown)
 
     def end(self, case: str, text: str) -> None:
