@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from crdtcache.cache.events import Event
     from crdtcache.cache.subscriptions import Subscription
     from crdtcache.cache.watch import Watch
-    from crdtcache.cluster.receipts import Replicated
+    from crdtcache.cluster.acks import Replicated
     from crdtcache.cluster.repair import RepairReport
     from crdtcache.cluster.status import Conflict, Region
     from crdtcache.config.security import TLS
@@ -87,7 +87,7 @@ _ROOMS = {
     "Peer": "crdtcache.core.report",
     "Region": "crdtcache.cluster.status",
     "RepairReport": "crdtcache.cluster.repair",
-    "Replicated": "crdtcache.cluster.receipts",
+    "Replicated": "crdtcache.cluster.acks",
     "Subscription": "crdtcache.cache.subscriptions",
     "Tuning": "crdtcache.tuning",
     "ValueTooLarge": "crdtcache.errors",

@@ -24,7 +24,7 @@ from crdtcache.core.entry import Key, Value
 from crdtcache.core.members.correction import Correction
 from crdtcache.core.replica import Replica
 from crdtcache.errors import ConfigError
-from crdtcache.follow.follower import Follower
+from crdtcache.followers.protocol.follower import Follower
 from crdtcache.loading.single_flight import Flights
 from crdtcache.native import extension, warn_of_fallback
 from crdtcache.network.control import Control
@@ -33,10 +33,10 @@ from crdtcache.process.clocks import CorrectedClock, SystemClock
 from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
 from crdtcache.process.wait import Waiters
-from crdtcache.roles.backends import new_follower, new_replica
-from crdtcache.roles.lifecycle import Lifecycle
-from crdtcache.roles.parts import Parts
-from crdtcache.roles.roles import Roles
+from crdtcache.runtime.backends import new_follower, new_replica
+from crdtcache.runtime.components import Parts
+from crdtcache.runtime.lifecycle import Lifecycle
+from crdtcache.runtime.roles import Roles
 
 if TYPE_CHECKING:  # these import trio, or the packages of the web port
     from starlette.types import ASGIApp

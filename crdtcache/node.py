@@ -44,7 +44,7 @@ from crdtcache.cache.forms import several
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.views import Items, Values
 from crdtcache.cache.watch import Watch
-from crdtcache.cluster.receipts import Reach, Replicated
+from crdtcache.cluster.acks import Reach, Replicated
 from crdtcache.cluster.repair import RepairReport
 from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, portrait, regions_of, sentence, summary
 from crdtcache.cluster.waiting import as_version

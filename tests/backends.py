@@ -17,7 +17,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache import Node, Tuning
-from crdtcache.roles import connection
+from crdtcache.followers import connection
 
 __all__ = ["backend", "checked", "pytest_generate_tests", "storing"]
 

@@ -1,4 +1,4 @@
-"""Mutation testing of `core/` and `follow/`: `python -m tests.mutation --count 200 --seed 1`.
+"""Mutation testing of `core/` and `followers/protocol/`: `python -m tests.mutation --count 200 --seed 1`.
 
 Each mutant is one small change in a copy of the tree. It is caught if a test or a run of `kitchen-sink` fails or hangs.
 The tests that are named after the module run first, so most mutants take seconds, and a survivor takes minutes.
@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[1]
-PACKAGES = ("crdtcache/core", "crdtcache/follow")
+PACKAGES = ("crdtcache/core", "crdtcache/followers/protocol")
 TESTS = ("tests/unit/core", "tests/protocol", "tests/unit/regions", "tests/unit/sim/test_followers.py")
 OPPOSITES = [(ast.Lt, ast.GtE), (ast.LtE, ast.Gt), (ast.Eq, ast.NotEq), (ast.In, ast.NotIn), (ast.Add, ast.Sub)]
 SWAPS = dict(OPPOSITES) | {second: first for first, second in OPPOSITES}

@@ -15,7 +15,7 @@ from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.members.correction import Correction
 from crdtcache.core.outcome import Event
 from crdtcache.core.table.table import Table
-from crdtcache.follow.follower import Follower
+from crdtcache.followers.protocol.follower import Follower
 from crdtcache.tuning import Tuning
 
 __all__ = ["Backend", "ToUpstream"]

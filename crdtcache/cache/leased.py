@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from crdtcache.core.entry import Entry
-from crdtcache.follow.follower import Follower
+from crdtcache.followers.protocol.follower import Follower
 
 __all__ = ["Leased"]
 

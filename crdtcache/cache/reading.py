@@ -38,7 +38,7 @@ from crdtcache.core.entry import (
     Packed,
     is_key,
 )
-from crdtcache.core.exchange.rounds import is_note
+from crdtcache.core.gc.keys import is_note
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.process.forks import notice, same_process
 from crdtcache.values.pickled import PICKLED, BadSignature

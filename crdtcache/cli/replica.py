@@ -1,4 +1,4 @@
-"""The replica of a host as a process of its own, for `one_copy_per_host="process"`. `roles.spawn` starts it.
+"""The replica of a host as a process of its own, for `one_copy_per_host="process"`. `followers.spawn` starts it.
 
     SERVING --the last worker has gone, and peers are connected--> RESTING --a worker connects--> SERVING
 
@@ -28,15 +28,15 @@ import trio
 
 from crdtcache import TLS, Node, Tuning
 from crdtcache.core.report import Peer
-from crdtcache.follow import messages
-from crdtcache.follow.messages import Identity
-from crdtcache.follow.served import Served
-from crdtcache.follow.waits import Done, Until, Wait
+from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.messages import Identity
+from crdtcache.followers.protocol.waits import Done, Until, Wait
+from crdtcache.followers.spawn import LOCK_FILE
 from crdtcache.node import parts_of
 from crdtcache.process.identity import ProcessId, is_alive
 from crdtcache.process.own_sockets import listen_at
 from crdtcache.process.system import now
-from crdtcache.roles.spawn import LOCK_FILE
 
 __all__ = ["main"]
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from crdtcache.core.entry import DEAD, STATE, Key
-from crdtcache.core.exchange.rounds import is_note
+from crdtcache.core.gc.keys import is_note
 from crdtcache.core.map.keys import counter_of, text_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.digest import GROUP_BITS

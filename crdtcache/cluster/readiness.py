@@ -1,4 +1,4 @@
-"""Whether a node can serve, for probes and for `wait_ready`. The rule itself is in `core.members.joining`.
+"""Whether a node can serve, for probes and for `wait_ready`. The rule itself is in `core.members.readiness`.
 
 A node that has been ready stays ready while it runs, also without peers, because it still holds their entries.
 """
@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Sized
 from contextlib import AbstractContextManager
 
-from crdtcache.cluster.thaw import Thaw
+from crdtcache.cluster.pause_detector import Thaw
 from crdtcache.core.replica import Replica
 from crdtcache.errors import JoinRefused
 from crdtcache.network.run import Run

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from crdtcache.cluster.receipts import Reach, Replicated
+from crdtcache.cluster.acks import Reach, Replicated
 from crdtcache.cluster.repair import RepairReport
 from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.report import Peer
-from crdtcache.follow.waits import Wait
+from crdtcache.followers.protocol.waits import Wait
 
 __all__ = ["Cluster", "Trace"]
 
@@ -25,7 +25,7 @@ class Trace(NamedTuple):
 
 
 class Cluster(Protocol):
-    """`local.Local` and `roles.followed.Followed`. Call the methods without the lock of the node.
+    """`local.Local` and `cluster.follower_view.Followed`. Call the methods without the lock of the node.
 
     A wait ends with its caller's time. `seconds` tells that to an upstream.
     """

@@ -9,14 +9,14 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar, cast
 
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.state import State
-from crdtcache.cluster.election import add_here
-from crdtcache.cluster.receipts import Reach, Replicated
+from crdtcache.cluster.acks import Reach, Replicated
+from crdtcache.cluster.confirmed_add import add_here
 from crdtcache.cluster.repair import RepairReport
 from crdtcache.cluster.view import Cluster
 from crdtcache.config.units import MISSING, Default, Seconds, seconds
 from crdtcache.core.entry import Version
 from crdtcache.core.table.budget import weight
-from crdtcache.follow.waits import Done, Wait
+from crdtcache.followers.protocol.waits import Done, Wait
 from crdtcache.process.loops import event_loop, in_thread
 from crdtcache.process.spans import span
 from crdtcache.process.wait import Waiters, await_until, now, wait_until
@@ -33,13 +33,13 @@ _QUIET_S: Final = 5.0  # a call that comes so long after the last one without an
 
 
 class Viewer(Protocol):
-    """Has the view of the current role (`roles.roles`)."""
+    """Has the view of the current role (`runtime.roles`)."""
 
     cluster: Cluster
 
 
 class Network(Protocol):
-    """Where the driver runs. The members are documented in `roles.lifecycle.Lifecycle`."""
+    """Where the driver runs. The members are documented in `runtime.lifecycle.Lifecycle`."""
 
     @property
     def inside(self) -> bool: ...

@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from crdtcache.core.clock import COUNTER_BITS, STEP, Reading
+from crdtcache.core.components import Exchange
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, ORIGIN, STAMP, STATE, Entry, Key
-from crdtcache.core.exchange.parts import Exchange
-from crdtcache.core.exchange.state import ReplicaState, recovering
+from crdtcache.core.replica_state import ReplicaState, recovering
 
 __all__ = ["Batch", "Batches", "Terms"]
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from crdtcache.core.clock import MS, NEVER, STEP, Reading, stamp_ms
+from crdtcache.core.components import Exchange
 from crdtcache.core.entry import (
     EXPIRES,
     LOADING,
@@ -23,12 +24,11 @@ from crdtcache.core.entry import (
     is_pinned,
     live_entry,
 )
-from crdtcache.core.exchange.parts import Exchange
-from crdtcache.core.exchange.state import ReplicaState, recovering
 from crdtcache.core.map import clearing, expiry
 from crdtcache.core.map.keys import named, space_key
 from crdtcache.core.members.claims import Standing
 from crdtcache.core.outcome import Event
+from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of, is_foreign
 

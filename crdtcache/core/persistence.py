@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from crdtcache.core.clock import Reading
+from crdtcache.core.components import Exchange
 from crdtcache.core.entry import Entry, Key
-from crdtcache.core.exchange.parts import Exchange
-from crdtcache.core.exchange.state import ReplicaState, recovering
 from crdtcache.core.map import checkpoint, eviction
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
+from crdtcache.core.replica_state import ReplicaState, recovering
 
 __all__ = ["Persistence"]
 

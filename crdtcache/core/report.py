@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from crdtcache.core.clock import MS, stamp_ms
+from crdtcache.core.components import Exchange
 from crdtcache.core.entry import COUNT, DEAD, GHOST, Entry, Key, Version
-from crdtcache.core.exchange import ahead
-from crdtcache.core.exchange.link import Link
-from crdtcache.core.exchange.parts import Exchange
-from crdtcache.core.exchange.state import COUNTS, ReplicaState, recovering
+from crdtcache.core.link_state import Link
 from crdtcache.core.members.claims import Standing
+from crdtcache.core.replica_state import COUNTS, ReplicaState, recovering
+from crdtcache.core.spread import versions_ahead
 
 __all__ = ["STATS", "Peer", "Report"]
 
@@ -79,7 +79,7 @@ class Report:
                 own_lag = member.clock_ms - stamp_ms(min(known, missed.get(row.origin, known)))
                 lag = max(0, own_lag, self._relayed_lag_ms(link, member.clock_ms, missed, now_ns))
             if link is not None and link.is_ready and now_ns:
-                waited_ms = ahead.lag_ms(self._held, link, sum(self._state.correction.state) + now_ns // MS)
+                waited_ms = versions_ahead.lag_ms(self._held, link, sum(self._state.correction.state) + now_ns // MS)
                 send_lag = max(0, min(waited_ms, (now_ns - link.start_ns) // MS))
             believed = Standing(member.claim.standing).name.lower() if member.row.origin in in_use else "left"
             said = (row.name, row.region, row.zone, row.origin, row.generation, row.advertise)

@@ -34,7 +34,7 @@ from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
-from crdtcache.loading.places import place
+from crdtcache.loading.source_position import place
 from crdtcache.values.format import encode_tree
 
 __all__ = ["Names", "class_name", "function_name", "has_identity", "identity", "outer_names", "plain_name"]

@@ -29,15 +29,15 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
 from crdtcache.network.admission import Greeted
+from crdtcache.network.advertise import Reach
 from crdtcache.network.client_port import ClientPorts
 from crdtcache.network.conditions import PASSING_S
 from crdtcache.network.control import Control
 from crdtcache.network.direct import DirectSender, Wakeup
-from crdtcache.network.goodbye import STOP_S, hand_over, warn_if_last
+from crdtcache.network.leaving import STOP_S, hand_over, warn_if_last
 from crdtcache.network.link import HEADER, SEND_BYTES, LinkLost, Traffic, Wire
 from crdtcache.network.listener import Doors
 from crdtcache.network.local_nodes import nodes
-from crdtcache.network.reach import Reach
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Waiters
 from crdtcache.tuning import Tuning

@@ -30,11 +30,11 @@ from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
 from crdtcache.network import transport
 from crdtcache.network.admission import Admission, Greeted
+from crdtcache.network.advertise import learn_own_address
 from crdtcache.network.conditions import Conditions
 from crdtcache.network.handshake import check_hello
 from crdtcache.network.local_nodes import nodes
 from crdtcache.network.quotas import Stranger
-from crdtcache.network.reach import learn_own_address
 from crdtcache.network.tls import NONE, CredentialSource
 from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken, Seeds, SeedSource
 from crdtcache.process.clocks import TimeSource

@@ -1,4 +1,4 @@
-"""The state of a node's network, as one record. `roles.lifecycle` writes it, and the layers below read it.
+"""The state of a node's network, as one record. `runtime.lifecycle` writes it, and the layers below read it.
 
     NEW --start--> STARTING --> RUNNING --close--> CLOSED --start--> STARTING ...
                                  |   ^

@@ -19,7 +19,7 @@ from contextlib import asynccontextmanager, suppress
 import trio
 
 from crdtcache.errors import ConfigError
-from crdtcache.network.goodbye import GOODBYE_S
+from crdtcache.network.leaving import GOODBYE_S
 from crdtcache.network.supervisor import Runner, Supervisor
 from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
 

@@ -24,7 +24,7 @@ class AllKeys(Protocol):
 
 
 class Backing(Protocol):
-    """The current role of a node (`roles.roles.Roles`). It changes only under the lock. A replica has no `line`."""
+    """The current role of a node (`runtime.roles.Roles`). It changes only under the lock. A replica has no `line`."""
 
     @property
     def backend(self) -> Backend: ...

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.clock import NEVER, Reading
-from crdtcache.core.exchange import tombstone_gc
-from crdtcache.core.exchange.session import Session
-from crdtcache.core.exchange.sessions import Sessions
-from crdtcache.core.exchange.state import ReplicaState
+from crdtcache.core.gc import tombstones
+from crdtcache.core.repair.anti_entropy import Sessions
+from crdtcache.core.repair.session import Session
+from crdtcache.core.replica_state import ReplicaState
 from sim.bugs import Patch, bug
 
 
@@ -36,7 +36,7 @@ def c3_peer_not_asked() -> list[Patch]:
 @bug("collected-amid-a-session")
 def collected_during_a_session() -> list[Patch]:
     """Collection: a delete is forgotten between the first message of a session and the offer of the dead entries."""
-    watermark = tombstone_gc.watermark
+    watermark = tombstones.watermark
 
     def broken(self: ReplicaState, now_ns: int) -> int:
         sessions = [(link, link.session) for link in self.links.values()]
@@ -47,10 +47,10 @@ def collected_during_a_session() -> list[Patch]:
             link.session = session
         return found
 
-    return [Patch(tombstone_gc, "watermark", broken)]
+    return [Patch(tombstones, "watermark", broken)]
 
 
 @bug("dies-with-its-knowledge")
 def writer_not_heard_out() -> list[Patch]:
     """Collection: a delete is forgotten although its writer died before it could tell what the delete had seen."""
-    return [Patch(tombstone_gc, "_heard_out", lambda *_: NEVER)]
+    return [Patch(tombstones, "_heard_out", lambda *_: NEVER)]

@@ -6,7 +6,7 @@ from typing import Any
 
 from crdtcache.core.entry import VALUE
 from crdtcache.core.map import checkpoint, eviction
-from crdtcache.core.map.lapses import Lapses
+from crdtcache.core.map.expired import Lapses
 from crdtcache.core.map.lwwmap import LWWMap
 from sim.bugs import Patch, bug
 

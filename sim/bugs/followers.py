@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core.exchange.gaps import Gaps
-from crdtcache.core.exchange.handover import Handover
-from crdtcache.core.exchange.relay import FollowerRelay
+from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.core.map.log import Log
-from crdtcache.follow.attachment import Attachment
-from crdtcache.follow.follower import Follower
-from crdtcache.follow.holders import Holders
-from crdtcache.follow.intake import Intake
-from crdtcache.follow.messages import LISTEN, USED
-from crdtcache.follow.queue import Queue
-from crdtcache.follow.served import Served
-from crdtcache.follow.showing import Showing
-from crdtcache.follow.upstream import Upstream
+from crdtcache.core.repair.handover import Handover
+from crdtcache.core.spread.gaps import Gaps
+from crdtcache.followers.protocol.attachment import Attachment
+from crdtcache.followers.protocol.barrier import Showing
+from crdtcache.followers.protocol.follower import Follower
+from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.holders import Holders
+from crdtcache.followers.protocol.intake import Intake
+from crdtcache.followers.protocol.messages import LISTEN, USED
+from crdtcache.followers.protocol.queue import Queue
+from crdtcache.followers.protocol.upstream import Upstream
 from sim.bugs import Patch, bug
 
 

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core import clock
+from crdtcache.core import clock, outbox
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Value, cleared
-from crdtcache.core.exchange import outbox, tombstone_gc
-from crdtcache.core.exchange.absences import Absences
-from crdtcache.core.exchange.gaps import Gaps
-from crdtcache.core.exchange.refill import Refill
-from crdtcache.core.exchange.state import ReplicaState
+from crdtcache.core.gc import tombstones
+from crdtcache.core.gc.absences import Absences
 from crdtcache.core.map import lwwmap, slices
 from crdtcache.core.map.clears import Clears
-from crdtcache.core.map.lapses import Cutoff
+from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.loads import LoadOrder
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread.gaps import Gaps
+from crdtcache.core.values.refetch import Refill
 from crdtcache.core.wire.messages import Item
 from sim.bugs import Patch, bug
 
@@ -80,12 +80,12 @@ def gone_below_a_clear() -> list[Patch]:
 @bug("born-apart")
 def collected_before_anybody_was_met() -> list[Patch]:
     """Collection: a process that has met no peer yet forgets its deletes, because nothing holds its watermark back."""
-    watermark = tombstone_gc.watermark
+    watermark = tombstones.watermark
 
     def broken(self: ReplicaState, now_ns: int) -> Any:
         return watermark(self, now_ns) if self.members.known else self.map.clock.last
 
-    return [Patch(tombstone_gc, "watermark", broken)]
+    return [Patch(tombstones, "watermark", broken)]
 
 
 @bug("two-returners")

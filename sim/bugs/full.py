@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core.exchange.memory import MemoryLimits
-from crdtcache.core.exchange.rounds import Rounds, is_note
+from crdtcache.core.gc.keys import Rounds, is_note
+from crdtcache.core.gc.memory_limits import MemoryLimits
 from crdtcache.core.map.horizon import Horizon
 from crdtcache.core.table.expiry import Wheel
 from crdtcache.core.table.reference import PythonTable

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from crdtcache.core.exchange.link import Link
-from crdtcache.core.exchange.transfer import Transfer
+from crdtcache.core.link_state import Link
+from crdtcache.core.values.transfer import Transfer
 from sim.bugs import Patch, bug
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core.exchange.compat import PartialMembers
+from crdtcache.core.compat import PartialMembers
 from crdtcache.core.wire.messages import Answer
 from sim.bugs import Patch, bug
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.clock import NEVER, Reading
-from crdtcache.core.exchange import tombstone_gc
-from crdtcache.core.exchange.absences import Absences
-from crdtcache.core.exchange.state import ReplicaState
+from crdtcache.core.gc import tombstones
+from crdtcache.core.gc.absences import Absences
+from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.horizon import Horizon
-from crdtcache.core.map.lapses import Cutoff
+from crdtcache.core.replica_state import ReplicaState
 from sim.bugs import Patch, bug
 
 
@@ -36,7 +36,7 @@ def g1_tombstones_forced_out() -> list[Patch]:
     def broken(state: ReplicaState, now_ns: int) -> int:  # noqa: ARG001
         return NEVER
 
-    return [Patch(tombstone_gc, "watermark", broken)]
+    return [Patch(tombstones, "watermark", broken)]
 
 
 @bug("deploy-in-a-cut")

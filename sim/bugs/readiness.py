@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core.members.joining import Joining
+from crdtcache.core.members.readiness import Joining
 from crdtcache.core.members.redial import AddressBook, Contact
 from sim.bugs import Patch, bug
 

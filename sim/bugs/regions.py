@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from crdtcache.core.entry import Key
-from crdtcache.core.exchange.detours import Detours
-from crdtcache.core.exchange.fetches import Fetches
-from crdtcache.core.exchange.link import Link
-from crdtcache.core.exchange.transfer import Transfer
+from crdtcache.core.link_state import Link
 from crdtcache.core.map.source_lag import SourceLag
+from crdtcache.core.spread.detours import Detours
+from crdtcache.core.values.fetches import Fetches
+from crdtcache.core.values.transfer import Transfer
 from crdtcache.core.wire import frames, regional
 from crdtcache.core.wire.messages import Message, Offer
 from sim.bugs import Patch, bug

@@ -8,22 +8,23 @@ from __future__ import annotations
 
 from typing import Any
 
+from crdtcache.core import inbox, outbox
 from crdtcache.core.clock import Clock, Guard, Reading
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, cleared
-from crdtcache.core.exchange import inbox, outbox, pruning, tombstone_gc
-from crdtcache.core.exchange.absences import Absences
-from crdtcache.core.exchange.link import FrameTimes, Link
-from crdtcache.core.exchange.outbox import Outbox
-from crdtcache.core.exchange.sessions import Sessions
-from crdtcache.core.exchange.state import ReplicaState
+from crdtcache.core.gc import origins, tombstones
+from crdtcache.core.gc.absences import Absences
+from crdtcache.core.link_state import FrameTimes, Link
 from crdtcache.core.map import slices
 from crdtcache.core.map.context import Context
-from crdtcache.core.map.lapses import Cutoff
+from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.operations import Operations
+from crdtcache.core.outbox import Outbox
+from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.replica import Replica
-from crdtcache.core.upkeep import Upkeep
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.timers import Upkeep
 from crdtcache.core.wire.messages import Item, Ready, Row
 from sim.bugs import Patch, bug
 
@@ -191,16 +192,16 @@ def watermark_ignored() -> list[Patch]:
     def broken(self: ReplicaState, now_ns: int) -> int:  # noqa: ARG001
         return (1 << 64) - 1
 
-    return [Patch(tombstone_gc, "watermark", broken)]
+    return [Patch(tombstones, "watermark", broken)]
 
 
 @bug("split-brain")
 def g4_expired_wait_for_members() -> list[Patch]:
     """G4: expired entries wait for the watermark, as deleted ones do. They pile up while a member is away."""
-    collect = tombstone_gc.collect
+    collect = tombstones.collect
 
     def broken(state: ReplicaState, reading: Reading) -> int:
-        dead, mark = state.map.tombstones, tombstone_gc.watermark(state, reading.mono_ns)
+        dead, mark = state.map.tombstones, tombstones.watermark(state, reading.mono_ns)
         queues, first = dead.queues, next(iter(dead.lapsed), None)
         if first is not None and state.map.table.entries[first][STAMP] > mark:
             dead.queues = dead.aged, {}, dead.deleted
@@ -209,7 +210,7 @@ def g4_expired_wait_for_members() -> list[Patch]:
         finally:
             dead.queues = queues
 
-    return [Patch(tombstone_gc, "collect", broken)]
+    return [Patch(tombstones, "collect", broken)]
 
 
 @bug("write-at-an-announced-row")
@@ -391,7 +392,7 @@ def prune_mark_adopted_at_once() -> list[Patch]:
     def broken(self: Any, link: Any, message: Any, reading: Reading) -> None:
         receive(self, link, message, reading)
         if isinstance(message, Ready) and message.prune_mark > self._held.context.prune_mark:
-            pruning.prune(self._held, [], message.prune_mark, [])
+            origins.prune(self._held, [], message.prune_mark, [])
 
     return [Patch(Sessions, "receive", broken)]
 
@@ -410,7 +411,7 @@ def pruned_without_agreement() -> list[Patch]:
         old = (wall_ms - held.tuning.forget_ms) << 16
         return [o for o, now in held.context.frontier.items() if now < old and o not in used and o != held.origin]
 
-    return [Patch(pruning, "to_prune", broken)]
+    return [Patch(origins, "to_prune", broken)]
 
 
 @bug("clear-amid-a-session")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.exchange import ahead
-from crdtcache.core.exchange.forwarding import Forwarding
-from crdtcache.core.exchange.topology import Role, Tell
-from crdtcache.core.exchange.window import Window
+from crdtcache.core.spread import versions_ahead
+from crdtcache.core.spread.forwarding import Forwarding
+from crdtcache.core.spread.topology import Role, Tell
+from crdtcache.core.spread.window import Window
 from crdtcache.core.wire.messages import Mark
 from sim.bugs import Patch, bug
 
@@ -31,7 +31,7 @@ def versions_wait_for_values() -> list[Patch]:
     def broken(*_: object) -> Iterator[tuple[bytes, int]]:
         return iter(())
 
-    return [Patch(ahead, "overtake", broken)]
+    return [Patch(versions_ahead, "overtake", broken)]
 
 
 @bug("slow-link")

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Protocol
 
 from crdtcache.core.clock import NEVER, stamp_ms
 from crdtcache.core.entry import AS_OF, COUNT, GHOST, LIVE, ORIGIN, STATE, VALUE, Entry, Key, Order, order_of
-from crdtcache.follow.messages import WRITE, Broken, unpack
+from crdtcache.followers.protocol.messages import WRITE, Broken, unpack
 from sim.checks.base import Check, Watched, text_of
 from sim.checks.losses import is_unrecorded
 from sim.engine.timeline import MS, SECOND
 
 if TYPE_CHECKING:
-    from crdtcache.follow.served import Served
+    from crdtcache.followers.protocol.follower_state import Served
     from sim.checks.oracle import Write
     from sim.engine.adapter import SimNode
     from sim.engine.followers.process import Process

@@ -13,8 +13,8 @@ import random
 from statistics import median
 from typing import NamedTuple
 
-from crdtcache.core.exchange.topology import Receiver, Topology, group_of
 from crdtcache.core.outcome import Change
+from crdtcache.core.spread.topology import Receiver, Topology, group_of
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import MemberRow, Slice
 from sim.checks.base import Check, Watched

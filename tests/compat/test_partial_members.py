@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
+from crdtcache.core.compat import TopologyWithPartial
 from crdtcache.core.entry import DEAD, STATE
-from crdtcache.core.exchange.compat import TopologyWithPartial
-from crdtcache.core.exchange.topology import Receiver, Role
+from crdtcache.core.spread.topology import Receiver, Role
 from crdtcache.core.wire.messages import Gone, Question
 from crdtcache.tuning import Tuning
 from sim.engine import released

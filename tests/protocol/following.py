@@ -9,10 +9,10 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import VALUE
 from crdtcache.core.members.correction import Correction
 from crdtcache.core.table.choice import new_table
-from crdtcache.follow.attachment import Attachment
-from crdtcache.follow.follower import Follower
-from crdtcache.follow.messages import Broken, Identity
-from crdtcache.follow.upstream import Upstream
+from crdtcache.followers.protocol.attachment import Attachment
+from crdtcache.followers.protocol.follower import Follower
+from crdtcache.followers.protocol.messages import Broken, Identity
+from crdtcache.followers.protocol.upstream import Upstream
 from sim.engine.manual import MS, WALL_MS, World
 
 

@@ -8,7 +8,7 @@ from crdtcache.core.entry import dead_entry, live_entry
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.wire.messages import Item, Slice
 from sim.engine.manual import FAST, HOUR_MS, World
-from tests.unit.core.exchange import test_sessions as sessions
+from tests.unit.core.repair import test_anti_entropy as sessions
 
 PATIENT = replace(FAST, gc_hold_ms=HOUR_MS, log_records=1_000)
 

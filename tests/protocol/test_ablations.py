@@ -12,32 +12,32 @@ from typing import Any
 
 import pytest
 
+from crdtcache.core import inbox as inbox_room
+from crdtcache.core import outbox as outbox_room
 from crdtcache.core.clock import Clock, Guard
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
-from crdtcache.core.exchange import inbox as inbox_room
-from crdtcache.core.exchange import outbox as outbox_room
-from crdtcache.core.exchange import tombstone_gc
-from crdtcache.core.exchange.link import FrameTimes, Link
-from crdtcache.core.exchange.session import Session
-from crdtcache.core.exchange.sessions import Sessions
+from crdtcache.core.gc import tombstones
+from crdtcache.core.link_state import FrameTimes, Link
 from crdtcache.core.map import rewind as rewind_room
 from crdtcache.core.map.context import Context
-from crdtcache.core.map.lapses import Lapses
+from crdtcache.core.map.expired import Lapses
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.members.correction import Correction, line_of
-from crdtcache.core.upkeep import Upkeep
+from crdtcache.core.repair.anti_entropy import Sessions
+from crdtcache.core.repair.session import Session
+from crdtcache.core.timers import Upkeep
 from crdtcache.core.wire.messages import Row, Slice
 from tests.protocol import promises
 from tests.protocol import test_clear as clear
 from tests.protocol import test_offers as offers
 from tests.protocol import test_removal as going
-from tests.unit.core.exchange import test_session as comparing
-from tests.unit.core.exchange import test_sessions as sessions
 from tests.unit.core.map import test_context as context
 from tests.unit.core.map import test_slices as slices
 from tests.unit.core.members import test_correction as correction
 from tests.unit.core.members import test_members as members
+from tests.unit.core.repair import test_anti_entropy as sessions
+from tests.unit.core.repair import test_session as comparing
 
 Patch = pytest.MonkeyPatch
 
@@ -75,7 +75,7 @@ def absent_items_left_out(patch: Patch) -> None:
 
 
 def watermark_ignored(patch: Patch) -> None:
-    patch.setattr(tombstone_gc, "watermark", lambda state, now_ns: 1 << 64)
+    patch.setattr(tombstones, "watermark", lambda state, now_ns: 1 << 64)
 
 
 # ---- offers ---------------------------------------------------------------------------------------------------------

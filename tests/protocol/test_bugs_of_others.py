@@ -67,7 +67,7 @@ B16 | hazelcast 13409               | a clear leaves no timers behind
 B17 | keydb 367                     | after a cut, bytes are proportional to what changed
     protocol/test_bugs_of_others.py::test_b17_after_a_cut_bytes_are_proportional_to_what_changed
 B18 | delta_crdt_ex 47, olric 209   | a slow peer costs its sender no memory, and others no time
-    unit/core/exchange/test_outbox.py::test_a_slow_peer_costs_a_cursor_and_gets_the_current_state_once
+    unit/core/test_outbox.py::test_a_slow_peer_costs_a_cursor_and_gets_the_current_state_once
     system/chaos/test_stalls.py::test_a_peer_that_stands_still_costs_a_cursor
 B19 | keydb 367, akka 25529         | a value of 20 MB delays neither signs of life nor small keys
     protocol/test_large_values.py::test_small_writes_go_first

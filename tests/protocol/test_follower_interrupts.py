@@ -12,8 +12,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from crdtcache.roles.channel import Channel
-from crdtcache.roles.connection import Connection
+from crdtcache.followers.channel import Channel
+from crdtcache.followers.connection import Connection
 from tests.protocol.following import cluster
 
 LIMIT = 1_000_000

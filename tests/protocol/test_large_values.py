@@ -10,7 +10,7 @@ import pytest
 from crdtcache.core.clock import Reading
 from crdtcache.core.content import announced, part_of, value_of
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Packed, Value
-from crdtcache.core.exchange.fetches import Fetches
+from crdtcache.core.values.fetches import Fetches
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Fetch, Part, Push, Slice
 from crdtcache.tuning import Tuning

@@ -9,7 +9,7 @@ import pytest
 
 from crdtcache.cluster.repair import Repairing
 from crdtcache.core.clock import Reading
-from crdtcache.core.exchange.sessions import Sessions
+from crdtcache.core.repair.anti_entropy import Sessions
 from sim.engine.manual import FAST, World
 
 

@@ -13,10 +13,10 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import Version
-from crdtcache.core.exchange.session import Phase
+from crdtcache.core.repair.session import Phase
 from sim.engine.manual import FAST, HOUR_MS, Pipe, World
-from tests.unit.core.exchange.test_pruning import C, wrote
-from tests.unit.core.exchange.test_sessions import session_of
+from tests.unit.core.gc.test_origins import C, wrote
+from tests.unit.core.repair.test_anti_entropy import session_of
 
 #: Nobody waits for long, a comparison is rare, and one session is enough.
 AWAY = replace(FAST, gc_hold_ms=1_000, silent_ms=800, compare_ms=2_000, compare_remote_ms=2_000, session_leaves=512)

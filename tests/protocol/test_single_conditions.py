@@ -7,7 +7,7 @@ from dataclasses import replace
 from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import EXPIRES, live_entry
 from crdtcache.core.map.lwwmap import Verdict
-from crdtcache.core.members.joining import JoinStage
+from crdtcache.core.members.readiness import JoinStage
 from sim.engine.manual import FAST, HOUR_MS, World
 from tests.protocol.test_rounds import FLAGS, Cluster
 from tests.unit.core.map.test_checkpoint import Disk, restarted

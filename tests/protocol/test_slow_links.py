@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtcache.core.entry import LIVE, STATE, VALUE
-from crdtcache.core.exchange.topology import Tell
+from crdtcache.core.spread.topology import Tell
 from sim.checks.base import Check
 from sim.engine import network
 from sim.engine.machines import Machine

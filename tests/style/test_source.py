@@ -16,7 +16,7 @@ from tests.style import checks
 
 TOP = Path(__file__).resolve().parents[2]
 PACKAGE = sorted(TOP.glob("crdtcache/**/*.py"))
-PURE = [path for folder in ("core", "follow") for path in sorted(TOP.glob(f"crdtcache/{folder}/**/*.py"))]
+PURE = [path for folder in ("core", "followers/protocol") for path in sorted(TOP.glob(f"crdtcache/{folder}/**/*.py"))]
 SIMULATOR = sorted(TOP.glob("sim/**/*.py"))
 TESTS = sorted(TOP.glob("tests/**/*.py"))
 DEPENDENCIES = (

@@ -36,9 +36,9 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.author import Author
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counter_value import Tally, amount, fits, number_of, sum_of, with_later_lease
+from crdtcache.core.map.expired import Lapses
 from crdtcache.core.map.journal import Journal
 from crdtcache.core.map.keys import FOLDED, counter_of, named, register_key
-from crdtcache.core.map.lapses import Lapses
 from crdtcache.core.table.digest import GROUPS
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CounterError

@@ -23,8 +23,8 @@ from crdtcache.core.entry import (
     expired_entry,
 )
 from crdtcache.core.map import eviction
+from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.keys import named
-from crdtcache.core.map.lapses import Cutoff
 from crdtcache.core.map.lwwmap import LWWMap
 
 __all__ = ["expire", "free_overdue"]

@@ -72,7 +72,7 @@ class Table(ABC):
     prefixes: Prefixes
     #: With more entries, a clear builds no index: that would hold the lock for longer than a scan does.
     scans_above = sys.maxsize
-    #: The writer or a reader of the shared memory of this host (`roles.mirror`). Only the native table uses it.
+    #: The writer or a reader of the shared memory of this host (`followers.mirror`). Only the native table uses it.
     mirror: object = None
     _sums: dict[Key, Entry]
     _digest: Tree | None

@@ -6,8 +6,9 @@ Its key names the home, so every process applies the rule without any setting:
 >>> home_of(key), home_of("user:42")
 ('eu', None)
 
-Both encoders (`frames.encode`, `follow.messages.portable`) take the home of the receiver, and remove all other regional
-values. The entry remains as a ghost without size and hash, so logs and digests are the same in all regions.
+Both encoders (`frames.encode`, `followers.protocol.messages.portable`) take the home of the receiver, and remove
+all other regional values. The entry remains as a ghost without size and hash, so logs and digests are the same in all
+regions.
 
 Decision: the default receiver has no home. So a sender that forgets the argument withholds a value, and leaks none.
 Processes of releases before this rule have no home either, because they would pass the values on.

@@ -1,4 +1,4 @@
-"""Followers in the simulated world: the real `crdtcache.follow`, driven as `crdtcache.roles` drives it.
+"""Followers in the simulated world: the real `crdtcache.followers`, driven as `crdtcache.runtime` drives it.
 
 A machine has `workers`, which follow its replica and take over when that is killed, and `jobs`, which follow any
 replica over the network. An operation names its follower in `Op.by`.

@@ -10,8 +10,8 @@ from crdtcache.core.members.correction import Correction
 from crdtcache.core.outcome import Anew
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import MemberRow
-from crdtcache.follow.messages import Broken
-from crdtcache.follow.served import Served
+from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.messages import Broken
 from sim.checks.base import Check
 from sim.checks.followers import FollowerCheck
 from sim.checks.losses import is_unrecorded
@@ -19,7 +19,7 @@ from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.followers.process import Process
 from sim.engine.followers.serving import Made, UpstreamProcess
-from sim.engine.followers.shifts import RoleChanges
+from sim.engine.followers.roles import RoleChanges
 from sim.engine.followers.site import FollowedWorld
 from sim.engine.followers.stream import Stream
 from sim.engine.plan import Op

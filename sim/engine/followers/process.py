@@ -1,4 +1,4 @@
-"""A process that follows, as `crdtcache.roles.connection` and `follower_driver` run it."""
+"""A process that follows, as `crdtcache.followers.connection` and `follower_driver` run it."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from typing import Protocol
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Version, order_of
 from crdtcache.core.members.correction import Correction
-from crdtcache.follow.attachment import Attachment
-from crdtcache.follow.calls import Call
-from crdtcache.follow.follower import Follower
-from crdtcache.follow.messages import WRITE, Broken, Identity
-from crdtcache.follow.queue import QueuedWrite
-from crdtcache.follow.role import RoleMachine
+from crdtcache.followers.protocol.attachment import Attachment
+from crdtcache.followers.protocol.calls import Call
+from crdtcache.followers.protocol.follower import Follower
+from crdtcache.followers.protocol.messages import WRITE, Broken, Identity
+from crdtcache.followers.protocol.queue import QueuedWrite
+from crdtcache.followers.protocol.role import RoleMachine
 from sim.engine.adapter import LONGEST_LOAD_MS, SimNode
 from sim.engine.followers.serving import Made, UpstreamProcess
 from sim.engine.followers.stream import DOWN, UP, Stream

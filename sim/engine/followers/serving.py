@@ -1,4 +1,4 @@
-"""The upstream of one replica process, as `crdtcache.roles.serving` runs it."""
+"""The upstream of one replica process, as `crdtcache.followers.server` runs it."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.keys import counter_of
 from crdtcache.core.outcome import Change, Event
 from crdtcache.core.replica import Replica
-from crdtcache.follow import messages
-from crdtcache.follow.attachment import Attachment
-from crdtcache.follow.messages import Broken
-from crdtcache.follow.served import Served
-from crdtcache.follow.upstream import Upstream
-from crdtcache.follow.waits import Wait
+from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.attachment import Attachment
+from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.messages import Broken
+from crdtcache.followers.protocol.upstream import Upstream
+from crdtcache.followers.protocol.waits import Wait
 from sim.checks.losses import is_unrecorded
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode

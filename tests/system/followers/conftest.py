@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from crdtcache import assembly
-from crdtcache.roles import connection
+from crdtcache.followers import connection
 from tests.system.followers.support import eventually, replicas_in
 
 

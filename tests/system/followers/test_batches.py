@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.roles.connection import Connection
+from crdtcache.followers.connection import Connection
 from tests.system.followers.support import led
 
 ITEMS = {str(number): number for number in range(600)}

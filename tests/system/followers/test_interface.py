@@ -191,7 +191,7 @@ def test_django_and_flask_use_followers():
             from django.conf import settings
             from flask import Flask
             from flask_caching import Cache
-            from crdtcache.roles import connection
+            from crdtcache.followers import connection
 
             connection._THREAD_NS = 8 * 10**9
             backend = "crdtcache.contrib.django.CrdtCache"

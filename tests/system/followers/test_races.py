@@ -16,14 +16,14 @@ import pytest
 
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.state import State
+from crdtcache.cluster import follower_view
 from crdtcache.cluster.waiting import Waiting
 from crdtcache.core.entry import VALUE
-from crdtcache.follow.calls import Calls
+from crdtcache.followers.protocol.calls import Calls
 from crdtcache.network.run import Run
 from crdtcache.node import Node, parts_of
-from crdtcache.roles import followed
-from crdtcache.roles.lifecycle import Lifecycle
-from crdtcache.roles.roles import Roles
+from crdtcache.runtime.lifecycle import Lifecycle
+from crdtcache.runtime.roles import Roles
 from tests.system.followers.support import Worker, address_of, led
 from tests.waiting import eventually
 
@@ -50,7 +50,7 @@ def test_a_lookup_has_its_entry_as_soon_as_it_is_done(monkeypatch):
 def test_a_fetch_goes_on_if_another_thread_finds_the_follower_ready(monkeypatch):
     with led() as (replica, follower):
         replica["session"] = "Ada"
-        cluster, now, back = parts_of(follower).roles.cluster, followed.now, threading.Event()
+        cluster, now, back = parts_of(follower).roles.cluster, follower_view.now, threading.Event()
 
         def come_back():
             back.set()
@@ -58,7 +58,7 @@ def test_a_fetch_goes_on_if_another_thread_finds_the_follower_ready(monkeypatch)
             return now()
 
         monkeypatch.setattr(cluster, "_is_fresh", back.is_set)
-        monkeypatch.setattr(followed, "now", come_back)
+        monkeypatch.setattr(follower_view, "now", come_back)
         assert follower.fetch("session") == "Ada"
 
 
@@ -66,7 +66,7 @@ def test_the_wait_for_an_upstream_does_not_count_from_an_earlier_loss(monkeypatc
     with led() as (_, follower):
         cluster, fresh, at_s = parts_of(follower).roles.cluster, False, 1.0
         monkeypatch.setattr(cluster, "_is_fresh", lambda: fresh)
-        monkeypatch.setattr(followed, "now", lambda: at_s)
+        monkeypatch.setattr(follower_view, "now", lambda: at_s)
         assert not cluster.is_settled()
         fresh = True
         eventually(lambda: cluster._unsure_s is None)  # by a keepalive, without any lookup

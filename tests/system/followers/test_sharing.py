@@ -20,9 +20,9 @@ import pytest
 
 from crdtcache.cli.commands import main
 from crdtcache.errors import ConfigError
+from crdtcache.followers.host_lock import HostLock
 from crdtcache.node import Node
-from crdtcache.roles import roles
-from crdtcache.roles.host_lock import HostLock
+from crdtcache.runtime import roles
 from tests.system.followers.support import Worker
 from tests.system.frameworks.stage import free_port
 from tests.system.server.support import Peer
@@ -345,7 +345,7 @@ def test_a_thread_waits_for_each_part_of_a_large_answer(host):
     """The value is larger than the buffers of the socket, and than all that a follower keeps."""
     with Worker(host) as first, Worker(host, first.address) as second:
         first("cache.set('large', b'x' * 9_000_000) and None")
-        second("setattr(sys.modules['crdtcache.roles.connection'], '_THREAD_NS', 30 * 10**9)")  # for a busy machine
+        second("setattr(sys.modules['crdtcache.followers.connection'], '_THREAD_NS', 30 * 10**9)")  # for a busy machine
         assert second("cache.wait_ready() and [len(cache.get('large', '')) for _ in range(2)]") == [9_000_000] * 2
 
 

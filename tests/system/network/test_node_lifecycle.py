@@ -15,8 +15,8 @@ import pytest
 import trio
 
 from crdtcache.config.security import new_secret
-from crdtcache.core.exchange.backlog import Backlog
-from crdtcache.core.members import joining
+from crdtcache.core.members import readiness
+from crdtcache.core.spread.backlog import Backlog
 from crdtcache.errors import ConfigError, JoinRefused, WouldBlock
 from crdtcache.network import supervisor
 from crdtcache.network import transport as discovery
@@ -395,12 +395,12 @@ def test_the_last_machine_of_a_service_can_be_restarted(monkeypatch):
     secret, other = "k3-Vq8_example_secret_of_the_tests", "another-Vq8_example_secret_of_tests"
     with make(["127.0.0.1:1"]) as alone, monkeypatch.context() as patch:
         assert alone.status()["ready"] is False
-        patch.setattr(joining, "IN_VAIN_MS", 300)
+        patch.setattr(readiness, "IN_VAIN_MS", 300)
         eventually(lambda: alone.status()["ready"])
         assert alone.wait_ready(0) is True
     with make(secret=secret) as first, make([address(first)], secret=other) as refused:
         eventually(lambda: any("refused" in text for text in refused.status()["conditions"]))
-        monkeypatch.setattr(joining, "IN_VAIN_MS", 300)  # not before: a slow refusal would come too late
+        monkeypatch.setattr(readiness, "IN_VAIN_MS", 300)  # not before: a slow refusal would come too late
         time.sleep(0.4)
         assert refused.status()["ready"] is False
 

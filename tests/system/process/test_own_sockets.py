@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from crdtcache import Node
+from crdtcache.followers import server
 from crdtcache.network import control
 from crdtcache.network.local_nodes import nodes
 from crdtcache.process.own_sockets import directory
-from crdtcache.roles import serving
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="no Unix sockets here")
@@ -38,7 +38,7 @@ def test_the_kernel_lists_the_sockets_under_their_names_so_that_systemd_spares_t
 
 def test_a_node_makes_its_files_again(monkeypatch):
     monkeypatch.setattr(control, "LOOK_S", 0.02)
-    monkeypatch.setattr(serving, "LOOK_S", 0.02)
+    monkeypatch.setattr(server, "LOOK_S", 0.02)
     with Node(listen="127.0.0.1:0", one_copy_per_host=True) as full:
         files = set(directory().iterdir())
         for turn in range(2):

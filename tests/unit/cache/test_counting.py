@@ -108,7 +108,7 @@ def test_a_refused_increment_repairs_nothing(monkeypatch: pytest.MonkeyPatch) ->
     cache = Node()
     cache["name"], cache["full"] = "Ada", 2**63 - 1
     monkeypatch.setattr(
-        "crdtcache.core.exchange.state.recover", lambda *_: pytest.fail("the whole map is computed again")
+        "crdtcache.core.replica_state.recover", lambda *_: pytest.fail("the whole map is computed again")
     )
     with pytest.raises(TypeError, match="no whole number"):
         cache.incr("name")

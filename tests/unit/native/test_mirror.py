@@ -12,9 +12,9 @@ from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import DEAD, GHOST, VALUE, Packed, live_entry
 from crdtcache.core.members.correction import Correction
 from crdtcache.core.table.choice import new_table
-from crdtcache.follow.follower import Follower
+from crdtcache.followers import mirror
+from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
-from crdtcache.roles import mirror
 from tests.unit.native.twins import ODD_KEYS
 
 pytestmark = pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension")

@@ -20,7 +20,7 @@ from crdtcache.cache import shortcuts
 from crdtcache.core.entry import LIVE
 from crdtcache.node import parts_of
 from crdtcache.process import forks
-from crdtcache.roles import backends
+from crdtcache.runtime import backends
 from crdtcache.testing import FakeClock
 from tests.unit.native import needs_extension
 

@@ -9,7 +9,7 @@ import pytest
 
 from crdtcache.core.clock import Clock
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, dead_entry, live_entry
-from crdtcache.core.exchange.pruning import prune
+from crdtcache.core.gc.origins import prune
 from crdtcache.core.outcome import Change
 from sim.bugs import planted
 from sim.checks.base import Check, Violation

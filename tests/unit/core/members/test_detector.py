@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.core.exchange.link import Link
+from crdtcache.core.link_state import Link
 from crdtcache.core.members.claims import Claim, Standing
 from crdtcache.core.members.detector import Detector
 from crdtcache.core.members.directory import Directory

@@ -1,0 +1,231 @@
+"""Waiting until other nodes have the writes of this one.
+
+The node asks all members how far they have accounted for its writes (`ReceiptBook.ask`). Members that relay the
+question also relay the answers. A node counts only after its answer, although it may have the write before.
+
+Decision: the wait looks at what the replica knows (`process.wait`). The replica keeps no record of it, so a write
+without a waiter pays nothing, and a wait that fails leaves nothing behind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Literal, NamedTuple
+
+from crdtcache.core.entry import Version
+from crdtcache.core.replica import Replica
+from crdtcache.core.report import Peer
+from crdtcache.followers.protocol.barrier import Barrier, Showing
+from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.messages import Identity
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wait import now
+from crdtcache.process.wake import Wakeable
+
+__all__ = ["Reach", "Receipts", "Replicated", "Stalled", "check_reach"]
+
+Reach = Literal["one", "region", "majority", "regions", "all"] | int
+"""How far a write is to get before a wait is over; a number: so many other nodes."""
+
+_ASK_S = 0.25  # the first time after which it is asked again; then twice as long, and so on
+
+
+class Replicated(NamedTuple):
+    """The result of `Node.wait_replicated`.
+
+    `ok`: whether enough nodes have the write. `acked`: the names of the nodes that have it. `missing`: the names of the
+    nodes that are up and have not confirmed it. `elapsed`: seconds. `why`: the reason if it is not `ok`, else empty.
+
+    >>> cache.wait_replicated(to="all", timeout=0)
+    Replicated(ok=True, acked=[], missing=[], elapsed=..., why='')
+    """
+
+    ok: bool
+    acked: list[str]
+    missing: list[str]
+    elapsed: float
+    why: str = ""
+
+    def __bool__(self) -> bool:
+        """As `ok`. A plain tuple would be true after a timeout, too."""
+        return self.ok
+
+
+Stalled = dict[int, list[Version]]
+"""The members and followers that have let a wait time out, each with the writes that it owes a receipt for."""
+
+
+def check_reach(to: object) -> None:
+    """Raise ValueError unless `to` is a `Reach`."""
+    if to not in ("one", "region", "majority", "regions", "all") and (type(to) is not int or to < 0):
+        raise ValueError(f"wait_replicated(to={to!r}): one, region, majority, regions, all, or a number of nodes")
+
+
+class Receipts:
+    """One wait: call `step` until it returns True or the time is over, then `result`.
+
+    `versions`: returns the last write of each origin that is waited for; None while they are not known. `asks_for`:
+    these are of this replica or of its followers, so the members can be asked. `stalled`: shared by the waits that pass
+    over stalled nodes. A node is awaited again when its receipt has come.
+
+    "region" and "all" promise that readers see the writes. So they also wait for followers: those of `showing` but for
+    the `caller`, and through their receipts those of the members. All other waits count only nodes that store them.
+
+    `commit`: as `Saver.commit`. A follower takes over from the disk if its upstream crashes, and would show the old
+    value again. So if no other replica has the writes, those two waits last until the disk has them.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        driver: Callable[[], Wakeable | None],
+        versions: Callable[[], list[Version] | None],
+        to: Reach,
+        *,
+        alone_is_enough: bool,
+        stalled: Stalled | None = None,
+        asks_for: bool = True,
+        showing: Showing | None = None,
+        caller: Served | None = None,
+        commit: Callable[[], Callable[[], bool]] | None = None,
+    ) -> None:
+        self._replica, self._lock, self._clock, self._driver = replica, lock, clock, driver
+        self._find, self._to, self._alone_is_enough = versions, to, alone_is_enough
+        self._stalled, self._asks_for, self._caller = stalled, asks_for, caller
+        self._shown = to in ("region", "all")
+        self._showing = showing if self._shown else None
+        self._barrier: Barrier | None = None
+        self._commit = commit if self._shown else None
+        self._committed: Callable[[], bool] | None = None
+        self._versions: list[Version] | None = None
+        self._began = now()
+        self._ask_at, self._asks = self._began, 0
+        self._acked: list[Peer] = []
+        self._missing: list[Peer] = []
+        self._lagging: list[Identity] = []  # followers here
+        self._passed = True  # the barrier, but for those
+        self._saved = True
+        self._theirs: list[Version] | None = None
+
+    def step(self) -> bool:
+        """Look which nodes have the write, and ask again from time to time. Returns whether it is enough."""
+        with self._lock:
+            self._look()
+            if self.is_enough() or self._is_futile():
+                return True
+            at = now()
+            ask = at >= self._ask_at and self._versions is not None
+            if ask:
+                self._ask_at = at + _ASK_S * 2**self._asks
+                self._asks += 1
+                for version in self._versions or () if self._asks_for else ():
+                    self._replica.receipts.ask(self._clock.reading(), version.origin)
+        driver = self._driver()
+        if ask and driver is not None and driver.asleep:
+            driver.flush()
+        return False
+
+    def has_their_writes(self) -> bool:
+        """After the last `step`: whether the writes that the members had made before their receipts are here.
+
+        A receipt overtakes them if they fill more than a frame, or travel through other members.
+        """
+        with self._lock:
+            if self._theirs is None:
+                near = [peer.origin for peer in self._acked if peer.region == self._replica.profile.region]
+                self._theirs = [Version(self._replica.report.expected(origin), origin) for origin in near]
+            return all(self._replica.report.has_seen(version) for version in self._theirs if version.stamp)
+
+    def result(self) -> Replicated:
+        """End the wait, and return its result. The nodes that have not answered count as stalled."""
+        with self._lock:
+            ok = self.is_enough()
+            if not ok:
+                self._look()
+                ok = self.is_enough()
+            if not ok and self._stalled is not None and self._asks and self._versions is not None:
+                for node in (*(peer.origin for peer in self._awaited()), *(each.number for each in self._lagging)):
+                    self._stalled.setdefault(node, self._versions)
+            acked, missing = [peer.name for peer in self._acked], [peer.name for peer in self._missing]
+            missing += [follower.name for follower in self._lagging]
+            return Replicated(ok, acked, missing, now() - self._began, "" if ok else self._why())
+
+    def _has(self, versions: list[Version]) -> set[int]:
+        return set.intersection(*({*self._replica.receipts.acknowledged(each, shown=self._shown)} for each in versions))
+
+    def _look(self) -> None:
+        self._versions = self._versions or self._find()
+        has = self._has(self._versions) if self._versions is not None else set()
+        members = [p for p in self._replica.report.peers() if p.connected or p.standing in ("alive", "suspect")]
+        members = [peer for peer in members if self._shown or not peer.indirect]
+        self._acked = [peer for peer in members if peer.origin in has]
+        self._missing = [peer for peer in members if peer.origin not in has]
+        if self._showing is not None and self._versions is not None:
+            reading = self._clock.reading()
+            self._barrier = self._barrier or self._showing.begin(reading, self._caller)
+            self._lagging = self._showing.lagging(self._barrier, reading)
+            self._passed = self._showing.has_aged(self._barrier, reading)
+        self._saved = True
+        if self._commit is not None and self._versions is not None and not self._acked and not self._awaited():
+            self._committed = self._committed or self._commit()
+            self._saved = self._committed()
+
+    def _is_futile(self) -> bool:
+        """Whether no answer that is needed can be expected: this node does not run, or those nodes are stalled."""
+        if self._driver() is None:
+            return True
+        stalled = self._stalled
+        if stalled is None or self._versions is None or not self._passed or not self._saved:
+            return False
+        up = {peer.origin for peer in (*self._acked, *self._missing)}
+        behind = {each.number for each in self._showing.silent(self._clock.reading())} if self._showing else set()
+        for node, versions in list(stalled.items()):
+            if node not in behind and (node not in up or node in self._has(versions)):
+                del stalled[node]
+        awaited = (*(peer.origin for peer in self._awaited()), *(each.number for each in self._lagging))
+        return all(node in stalled for node in awaited)
+
+    def _why(self) -> str:
+        """The reason why it is not enough yet."""
+        if self._driver() is None:
+            return "this node does not run: call start()"
+        if self._versions is None:
+            return "earlier writes have not reached the replica that this node follows"
+        if not self._saved:
+            return "no other replica has the writes, and the disk does not have them yet"
+        met = len(self._acked) + len(self._missing)
+        if not met and not self._lagging:
+            return "no other node is known to be up"
+        if self._to.__class__ is int and self._to > met:
+            more = self._caller is not None  # this replica counts
+            to, met = self._to + more, met + more
+            return f"to={to}, and only {met} other {'node is' if met == 1 else 'nodes are'} known to be up"
+        silent = [f"{peer.name}{'' if peer.connected else ' (not connected)'}" for peer in self._awaited()]
+        return f"not yet heard from {', '.join([*silent, *(follower.name for follower in self._lagging)])}"
+
+    def is_enough(self) -> bool:
+        """Whether enough nodes had the write at the last look."""
+        acked, missing = self._acked, self._missing
+        if self._versions is None or self._lagging or not self._passed or not self._saved:
+            return False
+        if self._to.__class__ is int:
+            return len(acked) >= self._to
+        if self._to == "one":
+            return bool(acked)
+        if not acked and not missing:
+            return self._alone_is_enough
+        if self._to == "majority":
+            return 2 * (len(acked) + 1) > len(acked) + len(missing) + 1
+        return not self._awaited()
+
+    def _awaited(self) -> list[Peer]:
+        """Those of the missing nodes that have to answer."""
+        own, reached = self._replica.profile.region, {peer.region for peer in self._acked}
+        if self._to == "region":
+            return [peer for peer in self._missing if peer.region == own]
+        if self._to == "regions":
+            return [peer for peer in self._missing if peer.region != own and peer.region not in reached]
+        return self._missing

@@ -1,0 +1,153 @@
+"""An `add` with one winner: write, wait for the receipts of the region, and look whose write has won.
+
+A rival that wrote the key did so before it received this node's write, or its own check would have failed. So its
+write is older than its receipt, and arrives with it. Both nodes then see both writes and rank them alike.
+
+A value is written as a load is (`map.loads`), as of a time before now. So it never replaces a concurrent `set`, and
+it never removes the increments that a third node has made to a rival's number.
+
+The first increment of a counter must count on both sides of a split. So it is written as a register, and the register
+that was begun first wins. A loser takes its increment back. But registers are never evicted, and `add(key, 1)` is often
+just a mark. So if all members take part in the election, the number is written as a value. It is turned into a register
+only if a member then fails to answer.
+
+The winner's value is pinned (`table.pins`), because a second winner follows once it is forgotten.
+
+Decision: no message of its own, so nodes of earlier releases take part as voters. A member that does not answer in time
+is passed over: each side of a split has a winner.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from crdtcache.cache.backend import Backend
+from crdtcache.cluster.acks import Receipts
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, Entry, Key, Value, Version, cleared, version_of
+from crdtcache.core.replica import Replica
+from crdtcache.core.table.budget import weight
+
+__all__ = ["Bid", "Election", "add_here", "bid_count", "bid_value", "has_all_voters"]
+
+
+class Bid(NamedTuple):
+    """The write of one candidate, made at `wall_ms`. `counted`: its increment, if it begins a counter."""
+
+    key: Key
+    version: Version
+    wall_ms: int
+    counted: int = 0
+    in_register: bool = False
+
+
+def bid_value(backend: Backend, key: Key, value: Value, expires_at: int, reading: Reading, *, pin: bool) -> Bid | None:
+    """Write `value` unless `key` is visible; with a `pin`, if there is room for one. Call it under the lock."""
+    if backend.entry(key, reading) is not None:
+        return None
+    long_ago = reading._replace(wall_ms=reading.wall_ms - backend.tuning.load_ms())
+    pin = pin and backend.admits_pin(key, weight(value), reading)
+    version = backend.put_loaded(key, value, expires_at, backend.began(key, long_ago), reading, pin=pin)
+    return Bid(key, version, reading.wall_ms) if version is not None else None
+
+
+def add_here(
+    backend: Backend, key: Key, value: Value, expires_at: int, reading: Reading, *, counter: bool, pin: bool
+) -> bool:
+    """An `add` without an election. `counter`: the value is a first increment. Call it under the lock."""
+    if not counter or value.__class__ is not int:
+        return bid_value(backend, key, value, expires_at, reading, pin=pin) is not None
+    if backend.entry(key, reading) is not None:
+        return False
+    backend.add(key, value, expires_at, reading)
+    return True
+
+
+def has_all_voters(replica: Replica, reading: Reading) -> bool:
+    """Whether all members are up and in this region, as far as this replica knows."""
+    members = [peer for peer in replica.report.peers(reading.mono_ns) if peer.standing != "left"]
+    return all(peer.standing == "alive" and peer.region == replica.profile.region for peer in members)
+
+
+def bid_count(
+    replica: Replica, key: Key, number: int, expires_at: int, reading: Reading, *, as_value: bool
+) -> Bid | None:
+    """Begin a counter with `number` unless `key` is visible. Call it under the lock."""
+    if as_value:
+        bid = bid_value(replica.operations, key, number, expires_at, reading, pin=True)
+        return bid and bid._replace(counted=number)
+    if replica.operations.entry(key, reading) is not None:
+        return None
+    replica.operations.add(key, number, expires_at, reading)
+    register = replica.table.entries[replica.map.counters.counting[key]]
+    return Bid(key, Version(register[AS_OF], register[ORIGIN]), reading.wall_ms, number, in_register=True)
+
+
+class Election:
+    """The wait of one candidate: call `step` until it returns True or the time is over, then `result`.
+
+    `receipts` begins a wait for the region. `change` runs a function under the lock, as `State.change_now`.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        bid: Bid,
+        receipts: Callable[[], Receipts],
+        change: Callable[[Callable[[Reading], bool], bool], bool],
+    ) -> None:
+        self._replica = replica
+        self._bid = bid
+        self._begin_receipts = receipts
+        self._change = change
+        self._receipts = receipts()
+        self._won: bool | None = None
+
+    def step(self) -> bool:
+        """Whether the election is decided, and the region knows of an increment that was taken back."""
+        if self._won is not None:
+            return self._receipts.step()
+        if not (self._receipts.step() and self._receipts.has_their_writes()):
+            return False
+        if self._decide() or not (self._bid.in_register and self._bid.counted):
+            return True
+        self._receipts = self._begin_receipts()
+        return self._receipts.step()
+
+    def result(self) -> bool:
+        """Whether this candidate has won among the members that have answered."""
+        self._receipts.result()
+        if self._won is not None:
+            return self._won
+        return self._decide()
+
+    def _decide(self) -> bool:
+        self._won = self._change(self._count_won if self._bid.in_register else self._value_won, False)
+        return self._won
+
+    def _value_won(self, reading: Reading) -> bool:
+        """An entry keeps its version when it is touched, evicted or has expired."""
+        key, replica = self._bid.key, self._replica
+        entry = replica.table.entries.get(key)
+        if entry is None or version_of(entry) != self._bid.version or cleared(entry, replica.map.clears.mark_of(key)):
+            return False
+        if self._bid.counted and not self._receipts.is_enough() and replica.operations.entry(key, reading) is not None:
+            replica.operations.put_loaded(key, 0, entry[EXPIRES], entry[AS_OF], reading)
+            replica.operations.add(key, self._bid.counted, entry[EXPIRES], reading)
+        return True
+
+    def _count_won(self, reading: Reading) -> bool:
+        key, version, wall_ms, counted, _ = self._bid
+        ranks = sorted(map(_rank, self._replica.map.counters.tally(key).parts(wall_ms).values()))
+        own = (True, *version)
+        if own not in ranks:  # deleted, or expired during the wait
+            return not ranks and self._replica.operations.latest(key) < version.stamp
+        if ranks[0] != own and counted and self._replica.operations.entry(key, reading) is not None:
+            self._replica.operations.add(key, -counted, 0, reading)
+        return ranks[0] == own
+
+
+def _rank(part: Entry) -> tuple[bool, int, int]:
+    """A number that was set comes first, then the registers in the order in which they were begun."""
+    return part[STATE] == COUNT, part[AS_OF], part[ORIGIN]

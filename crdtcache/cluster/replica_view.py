@@ -1,0 +1,312 @@
+"""The cluster as a replica sees it (`view.Cluster`). The same methods answer the calls of its followers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from crdtcache.cluster.acks import Reach, Receipts, Stalled, check_reach
+from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value, has_all_voters
+from crdtcache.cluster.isolation import isolation_of
+from crdtcache.cluster.listing import Swept, keys_below, keys_in, scan
+from crdtcache.cluster.pressure import pressure_of
+from crdtcache.cluster.readiness import Readiness
+from crdtcache.cluster.repair import Repairing
+from crdtcache.cluster.view import Trace
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import Key, Value, Version, version_of
+from crdtcache.core.replica import Replica
+from crdtcache.core.report import Peer
+from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.messages import check_numbers, checked_key, checked_value, portable
+from crdtcache.followers.protocol.upstream import Service, Upstream
+from crdtcache.followers.protocol.waits import Done, Until, Wait
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wake import Wakeable
+
+__all__ = ["Changer", "Local"]
+
+T = TypeVar("T")
+
+
+class Changer(Protocol):
+    """Calls a function under the lock, and wakes the driver: `State.change`."""
+
+    def __call__(self, change: Callable[[Reading], T], instead: T, /) -> T: ...  # noqa: D102
+
+
+class Local:
+    """`upstream` is set once the replica has followers. `former`: this process as a follower, before it took over.
+
+    `commit`: `Saver.commit`, if the replica has a disk.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        readiness: Readiness,
+        driver: Callable[[], Wakeable | None],
+        change: Changer,
+        commit: Callable[[], Callable[[], bool]] | None = None,
+    ) -> None:
+        self._commit = commit
+        self.upstream: Upstream | None = None
+        self.former: Served | None = None
+        self.readiness = readiness
+        #: Whether the replica is a process of its own. A worker then waits as a replica inside that worker would.
+        self.is_process = False
+        self.can_serve, self.is_filling = readiness.can_serve, readiness.is_filling
+        self.is_behind, self.is_settled = readiness.thaw.is_behind, readiness.is_settled
+        self.is_authoritative = readiness.is_authoritative
+        self._replica, self._lock, self._clock, self._driver, self._change = replica, lock, clock, driver, change
+        self._stalled: Stalled = {}
+
+    def peers(self, *, fresh: bool = True) -> list[Peer]:  # noqa: ARG002 - they are always fresh here
+        """The members, and the followers of this host."""
+        with self._lock:
+            members = self._replica.report.peers(self._clock.reading().mono_ns)
+            return members + self.upstream.siblings() if self.upstream is not None else members
+
+    def voters(self) -> list[int]:
+        """The origins of this replica and of the members that it is connected to."""
+        with self._lock:
+            return [self._replica.origin, *(peer.origin for peer in self._replica.report.peers() if peer.connected)]
+
+    def digest(self) -> int:
+        """A hash over all visible entries."""
+        with self._lock:
+            return self._replica.report.digest()
+
+    def count(self) -> int:
+        """The number of values in memory."""
+        return self._replica.table.budget.live
+
+    def keys(self) -> list[Key]:
+        """The keys of the values in memory."""
+        with self._lock:
+            return self._replica.table.keys()
+
+    def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
+        """Those of `keys` that begin with one of `prefixes`."""
+        with self._lock:
+            return keys_in(self._replica, prefixes)
+
+    def known_keys(self) -> list[Key]:
+        """As `keys`, with those of evicted values."""
+        with self._lock:
+            return keys_below(self._replica, "", known=True)
+
+    def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
+        """As `listing.scan`."""
+        with self._lock:
+            return scan(self._replica, cursor, count, prefix)
+
+    def trace(self, key: Key) -> Trace:
+        """The state of `key`. If a follower has written it, that one is the last of the peers."""
+        replica = self._replica
+        with self._lock:
+            entry, mark, seen = replica.report.trace(key)
+            peers = replica.report.peers(self._clock.reading().mono_ns)
+            writer = self.upstream.writer_of(*version_of(entry)) if self.upstream is not None and entry else None
+            peers += [writer] if writer is not None else []
+            return Trace(entry, mark, seen, peers, replica.map.journal.evicted, replica.report.bytes_here(key))
+
+    def conflicts(self) -> list[tuple[Key, Version, Version]]:
+        """The latest concurrent writes: key, winner, loser."""
+        with self._lock:
+            return list(self._replica.map.journal.conflicts)
+
+    def conditions(self) -> list[str]:
+        """A line for each lack of memory, and for being cut off."""
+        with self._lock:
+            reading = self._clock.reading()
+            return [*isolation_of(self._replica, reading.mono_ns), *pressure_of(self._replica, reading.wall_ms)]
+
+    def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
+        """As `Node.wait_ready`."""
+        readiness, wanted = self.readiness, (min_peers, coverage)
+        return Until(partial(readiness.is_ready, *wanted), readiness.is_refused, partial(readiness.result, *wanted))
+
+    def seen(self, version: Version, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
+        """As `Node.wait_seen`."""
+
+        def has_seen() -> bool:
+            with self._lock:
+                return self._replica.report.has_seen(version)
+
+        return Until(has_seen)
+
+    def repair(self, peer: str | None, seconds: float) -> Repairing:  # noqa: ARG002 - as above
+        """As `Node.repair`."""
+        return Repairing(self._replica, self._lock, self._clock, self._driver, peer)
+
+    def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Receipts:  # noqa: ARG002
+        """As `Node.wait_replicated`."""
+        check_reach(to)
+        with self._lock:
+            own = version is None or (self.former is not None and version.origin in self.former.versions)
+            written = self._replica.operations.written
+        versions = partial(self._versions, self.former, written) if own else lambda: [version or written]
+        return self._receipts(versions, to, skips=skips, asks_for=own)
+
+    def _versions(self, served: Served | None, *others: Version) -> list[Version] | None:
+        """`others`, and the last writes for a follower. None while some of these cannot be spread yet (N4)."""
+        if served is None:
+            return list(others)
+        if self.upstream is not None and self.upstream.intake.is_stranded(served):
+            return None
+        context = self._replica.map.context
+        own = [Version(stamp, origin) for origin, stamp in served.versions.items() if origin in context.frontier]
+        return [*own, *others] or [Version(0, self._replica.origin)]
+
+    def _receipts(
+        self,
+        versions: Callable[[], list[Version] | None],
+        to: Reach,
+        *,
+        skips: bool,
+        asks_for: bool = True,
+        caller: Served | None = None,
+    ) -> Receipts:
+        showing = self.upstream.showing if self.upstream is not None else None
+        followed = caller is not None or (self.upstream is not None and bool(self.upstream.served))
+        siblings = len(self.upstream.served) > 1 if self.is_process and self.upstream is not None else followed
+        return Receipts(
+            self._replica,
+            self._lock,
+            self._clock,
+            self._driver,
+            versions,
+            to,
+            alone_is_enough=siblings or self.readiness.alone,
+            stalled=self._stalled if skips else None,
+            asks_for=asks_for,
+            showing=showing,
+            caller=caller,
+            commit=self._commit if followed else None,
+        )
+
+    def elect(
+        self,
+        key: Key,
+        value: Value,
+        expires_at: int,
+        seconds: float,  # noqa: ARG002
+        *,
+        counter: bool,
+        pin: bool = True,
+    ) -> Wait[bool]:
+        """As `Node.add` with `confirm="region"`."""
+        return self._elect(None, self._change, key, value, expires_at, counter, pin)
+
+    def _elect(
+        self, caller: Served | None, change: Changer, key: Key, value: Any, expires_at: int, counter: bool, pin: bool
+    ) -> Wait[bool]:
+        if not self.is_authoritative():  # the entry of a lock that is held may still be on its way here
+            return Done(False)
+        replica = self._replica
+
+        def write(reading: Reading) -> Bid | None:
+            if not counter:
+                return bid_value(replica.operations, key, value, expires_at, reading, pin=pin)
+            as_value = bool(value) and has_all_voters(replica, reading)
+            return bid_count(replica, key, value, expires_at, reading, as_value=as_value)
+
+        bid = change(write, None)
+
+        def receipts() -> Receipts:
+            written = [self._replica.operations.written]
+            return self._receipts(lambda: written, "region", skips=True, caller=caller)
+
+        return Done(False) if bid is None else Election(replica, bid, receipts, change)
+
+    # ---- the calls of followers, under the lock ---------------------------------------------------------------------
+
+    def services(self) -> dict[str, Service]:
+        """By the names that `followed.Followed` and the mapping use."""
+        replica = self._replica
+        return {
+            "sync": lambda _: self._swept(lambda: True, lambda: not replica.map.clears.pending),
+            "count": lambda _: self._swept(self.count),
+            "keys": self._keys_for,
+            "keys_in": self._keys_in_for,
+            "scan": self._scan_for,
+            "digest": lambda _: Done(self.digest()),
+            "peers": lambda _: Done(self.upstream and self.upstream.peers(self._clock.reading().mono_ns)),
+            "conflicts": lambda _: Done(self.conflicts()),
+            "trace": self._trace_for,
+            "repair": lambda _, peer: self.repair(peer if peer != replica.name else None, 0),
+            "replicated": self._replicated_for,
+            "elect": self._elect_for,
+            "authoritative": lambda _: Done(self.is_authoritative()),
+            "admits_pin": self._admits_pin_for,
+        }
+
+    def _swept(self, result: Callable[[], object], is_ready: Callable[[], bool] = lambda: True) -> Wait[object]:
+        return Swept(self._replica, self._clock, result, is_ready)
+
+    def _keys_for(self, _served: Served, below: str, known: bool) -> Wait[object]:
+        listed = partial(keys_below, self._replica, str(below), known=bool(known))
+        return self._swept(listed, lambda: not self._replica.operations.index_step(str(below)))
+
+    def _keys_in_for(self, _served: Served, *prefixes: str) -> Wait[object]:
+        return self._swept(partial(self.keys_in, tuple(map(str, prefixes))))
+
+    def _scan_for(self, _served: Served, cursor: int, count: int, prefix: str) -> Wait[object]:
+        check_numbers(cursor, count, bits=64)
+        return self._swept(partial(self.scan, cursor, count, str(prefix)))
+
+    def _trace_for(self, served: Served, key: Key) -> Wait[object]:
+        assert self.upstream is not None
+        assert served.identity is not None
+        entry, mark, seen, peers, *rest = self.trace(checked_key(key))
+        own, caller = self.upstream.peers(0)[0]._replace(connected=False, standing="left"), served.identity.name
+        others = [peer for peer in peers if (peer.name, peer.origin) != (caller, served.origin)]
+        return Done((portable(entry, key, served.home), mark, seen, [own, *others], *rest))
+
+    def _replicated_for(
+        self, served: Served, version: tuple[int, int] | None, logged: tuple[int, int], to: Any, skips: bool
+    ) -> Wait[object]:
+        """`logged`: the follower's last set or delete. An earlier upstream may have had it. This replica counts."""
+        check_reach(to)
+        check_numbers(*logged, *(version or ()), bits=64)
+        replica, earlier = self._replica, Version(*logged)
+        own = version is None or version[1] in served.versions
+
+        def versions() -> list[Version] | None:
+            if version is not None and not own:
+                return [Version(*version)] if replica.report.has_seen(version) else None
+            if earlier.stamp and earlier.origin not in served.versions:
+                if replica.report.has_seen(earlier):
+                    served.versions[earlier.origin] = earlier.stamp
+                elif self.upstream is not None and not self.upstream.ready and not self.readiness.is_settled():
+                    return None
+            return self._versions(served)
+
+        others = 0 if to == "one" else max(0, to - 1) if to.__class__ is int else to
+        return self._receipts(versions, others, skips=bool(skips), asks_for=own, caller=served)
+
+    def _admits_pin_for(self, _served: Served, key: Key, size: int) -> Wait[object]:
+        check_numbers(size)
+        return Done(self._replica.operations.admits_pin(checked_key(key), size, self._clock.reading()))
+
+    def _elect_for(self, served: Served, key: Key, value: Value, expires_at: int, counter: bool | None) -> Wait[object]:
+        """`counter` is None for a value without a pin. An upstream of release 0.3.0 takes no further argument."""
+        check_numbers(expires_at, bits=54)
+        if counter and value.__class__ is not int:
+            raise ValueError("a counter begins with a whole number")
+
+        def change(function: Callable[[Reading], T], _instead: T) -> T:
+            result = function(self._clock.reading())
+            if isinstance(result, Bid) and self.upstream is not None and served.identity is not None:
+                self.upstream.adds.append((result.version.stamp, served.identity))
+            self._replica.take_events()
+            served.versions[self._replica.origin] = self._replica.operations.written.stamp
+            return result
+
+        key, value = checked_key(key), checked_value(value)
+        return self._elect(served, change, key, value, expires_at, bool(counter), counter is not None)

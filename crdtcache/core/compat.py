@@ -1,0 +1,206 @@
+"""Serves the partial members of release 0.2.0 during a rolling upgrade. This file goes with wire version 2.
+
+Such a member holds only some keys, and accounts for writes that it does not store. So the absence of an entry tells
+nothing there. It holds no sessions, forwards nothing, and no replica relies on it (`full_links`, `full_members`).
+
+    it hears of every write    from one replica of its region                           `TopologyWithPartial`
+    it asks for single keys    QUESTION -> ANSWER                                       `PartialMembers.asked`
+    it needs to be told        of removals and writes that are in no log: GONE, TOO_OLD `PartialMembers.tell_*`
+    its own log may be short   then it offers what it still holds, with TOO_OLD         `offered`
+
+Decision: answers are made when the link can take them. A service may ask for a thousand keys at once. All their values
+together would look like those of a peer that does not read, and it would lose its link.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import STAMP, Key, order_of
+from crdtcache.core.link_state import Link
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.members.members import Member, Members
+from crdtcache.core.spread.topology import GROUPS, Receiver, Role, Tell, Topology, group_of, nearest
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Answer, Question, Slice, TooOld
+
+__all__ = [
+    "PartialMembers",
+    "TopologyWithPartial",
+    "awaits_fill",
+    "closes_gaps",
+    "full_links",
+    "full_members",
+    "inherit",
+    "note_slice",
+    "offered",
+    "reopen",
+]
+
+
+def full_links(links: Iterable[Link]) -> list[Link]:
+    """The links to members that know all keys."""
+    return [link for link in links if not link.hello.partial]
+
+
+def full_members(members: Iterable[Member]) -> list[Member]:
+    """The members that know all keys."""
+    return [member for member in members if not member.row.partial]
+
+
+# ---- pulls from a partial member ------------------------------------------------------------------------------------
+
+
+def closes_gaps(link: Link, origin: int) -> bool:
+    """Whether the peer can give the writes of `origin` beyond its log: in a session, or its own under a new origin."""
+    return not link.hello.partial or link.hello.origin == origin
+
+
+def offered(link: Link, origin: int) -> int:
+    """The stamp up to which a partial peer has offered what it still holds of `origin`; 0: it has not.
+
+    No frontier rises by such offers. The next pull on this link begins behind them.
+    """
+    return link.too_old.get(origin, 0) if link.hello.partial else 0
+
+
+def note_slice(link: Link, part: Slice, *, whole: bool) -> None:
+    """A slice may continue the offers of a partial peer. `whole`: no item of it was left out here."""
+    upto = offered(link, part.origin)
+    if upto and part.lo <= upto < part.hi:
+        if whole:
+            link.too_old[part.origin] = part.hi
+        else:  # the next pull begins at the own frontier again, so the peer offers all that it holds
+            del link.too_old[part.origin]
+
+
+def inherit(link: Link, held: LWWMap, keys: Iterable[Key]) -> None:
+    """V3 for the values that a partial peer has sent, the earliest first. It tells no order of use.
+
+    Its memory is full, so a value that is old and still there is in use. The latest writes are evicted first.
+    """
+    if link.hello.partial:
+        entries, born = held.table.entries, held.horizon.born
+        held.table.inherit([key for key in keys if key in entries and entries[key][STAMP] < born], used=False)
+
+
+def awaits_fill(link: Link, links: Iterable[Link], since_ns: int) -> bool:
+    """Whether a joiner puts off its pull from a partial peer, for a replica that has been connected since `since_ns`.
+
+    A replica sends its values in their order of use only to a joiner that holds nearly nothing.
+    """
+    return link.hello.partial and any(
+        not each.repairs.compared and each.start_ns > since_ns for each in full_links(links)
+    )
+
+
+def reopen(links: Iterable[Link], origin: int) -> None:
+    """Others have brought some writes of `origin`. The log of a partial peer may have the rest."""
+    for link in links:
+        if link.hello.partial:
+            link.too_old.pop(origin, None)
+
+
+# ---- answers and notices for partial members ------------------------------------------------------------------------
+
+
+class PartialMembers:
+    """The answers of one replica to its partial members."""
+
+    def __init__(self, held: LWWMap, members: Members, links: dict[int, Link], ready: dict[int, None]) -> None:
+        self._held = held
+        self._members = members
+        self._links = links
+        self._ready = ready
+        self._unlogged: dict[int, int] = {}  # origin -> its last known write to which no log here leads
+
+    def asked(self, link: Link, question: Question, reading: Reading) -> None:
+        """A partial member asks for a key that it does not hold."""
+        behind = self._answer(question, reading).behind
+        link.compat.questions.append((question._replace(forgotten=[]), behind))  # which may be thousands of rows
+        self._ready[link.number] = None
+
+    def answer(self, link: Link, reading: Reading) -> None:
+        """Answer as many questions as fill a frame. Large values are only announced: the peer fetches their parts."""
+        while link.compat.questions and link.waiting < self._held.tuning.frame_bytes:
+            question, behind = link.compat.questions.popleft()
+            told = self._answer(question, reading)
+            entries = [(key, self._held.large.as_sent(key, entry)) for key, entry in told.entries]
+            link.say(encode(told._replace(behind=behind, entries=entries)))
+
+    def _answer(self, question: Question, reading: Reading) -> Answer:
+        """The entries of a key, with the clears of its namespaces, and whether the asker may know of newer ones."""
+        held, (key, number, forgotten) = self._held, question
+        entries = held.counters.tally(key).parts(reading.wall_ms)
+        for each in (key, *held.clears.clears_of(key)):
+            if each in held.table.entries:
+                entries[each] = held.table.entries[each]
+        found = {each: entry for each, entry in entries.items() if not held.removes(each, entry)}
+        # Of the entries that the asker has forgotten, only those matter that may beat the one that is held here.
+        order, reach = order_of(found[key]) if key in found else (0, 0, 0), held.context.reach
+        behind = any(reach(origin) < stamp and (stamp, stamp, origin) > order for origin, stamp in forgotten)
+        return Answer(key, number, behind, list(found.items()))
+
+    def tell_gone(self, gone: list[tuple[Key, int, int]]) -> None:
+        """Pass on versions that have died here by GONE or in a session. No log has that."""
+        for link in self._links.values() if gone else ():
+            if link.hello.partial:
+                link.say_gone(gone, self._held.table.entries)
+                self._ready[link.number] = None
+
+    def not_logged(self, versions: Iterable[tuple[int, int]]) -> None:
+        """No log here leads up to these versions: they came in a session or from a disk, or the log was dropped."""
+        unlogged = self._unlogged
+        for stamp, origin in versions:
+            if stamp > unlogged.get(origin, 0):
+                unlogged[origin] = stamp
+
+    def tell_gaps(self, link: Link) -> None:
+        """Tell a partial peer, once, that writes of ended processes are in no log. It then drops what it holds."""
+        reach = self._held.context.reach
+        self._unlogged = {origin: last for origin, last in self._unlogged.items() if reach(origin) < last}
+        for origin, last in self._unlogged.items() if link.hello.partial else ():
+            if link.compat.lost.get(origin, 0) < last and self._members.has_ended(origin):
+                link.compat.lost[origin] = last
+                link.say(encode(TooOld(origin, last)))
+
+    def clear(self) -> None:
+        """The replica begins again with an empty context."""
+        self._unlogged.clear()
+
+
+class TopologyWithPartial(Topology):
+    """Adds the partial members to the receivers. They have no place in the orders, and compute the same as this.
+
+    Each one gets all writes from one replica of its region, and sends its own to the gateway. If its region has no
+    replica, it is alone: it gets every write as a region does, and sends its own to all regions.
+    """
+
+    def see(self, members: Iterable[Receiver]) -> None:
+        """As `Topology.see`."""
+        places = list(members)
+        super().see(place for place in places if not place.partial)
+        self._region_of |= {place.origin: place.region for place in places}
+        partial, here = [place for place in places if place.partial], self._regions[self.region]
+        self._alone = [origin for origin, region, _ in partial if region not in self._regions]
+        self._above = {origin: nearest(here, origin) for origin, region, _ in partial if region == self.region}
+
+    def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Tell]:
+        """As `Topology.targets`."""
+        told = [leaf for leaf, above in self._above.items() if above == self.origin]
+        if self._crosses(origin, role):
+            told += self._alone
+        copies = {member: Tell.COPY for member in told if member in linked and member != origin}
+        return super().targets(origin, role, linked) | copies
+
+    def neighbours(self) -> dict[int, None]:
+        """As `Topology.neighbours`."""
+        found = [
+            leaf
+            for leaf, above in self._above.items()
+            if self.origin in (above, *self.order(self.region, group_of(leaf))[:2])
+        ]
+        if self._alone and any(self.origin in self._crossing(self.region, group) for group in range(GROUPS)):
+            found += self._alone
+        return dict.fromkeys(found) | super().neighbours()

@@ -1,0 +1,41 @@
+"""Builds the parts of one replica on its `ReplicaState`. Each part knows only those that were built before it."""
+
+from __future__ import annotations
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.follower_relay import FollowerRelay
+from crdtcache.core.gc.keys import Rounds
+from crdtcache.core.gc.memory_limits import MemoryLimits
+from crdtcache.core.gc.sweeper import Sweeper
+from crdtcache.core.inbox import Inbox
+from crdtcache.core.members.readiness import Joining
+from crdtcache.core.outbox import Outbox
+from crdtcache.core.repair.anti_entropy import Sessions
+from crdtcache.core.repair.handover import Handover
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread.acks import ReceiptBook
+from crdtcache.core.spread.backlog import Backlog
+from crdtcache.core.spread.forwarding import Forwarding
+from crdtcache.core.values.pushes import Pushes
+
+__all__ = ["Exchange"]
+
+
+class Exchange:
+    """The parts of the exchange, for the faces of a replica."""
+
+    def __init__(self, state: ReplicaState, zone: str, reading: Reading) -> None:
+        self.backlog = backlog = Backlog(state)
+        self.outbox = Outbox(state, Pushes(state))
+        self.joining = Joining(
+            state.directory, state.links, backlog.has_all, self.outbox.say_after_rows, backlog.missing
+        )
+        self.forwarding = Forwarding(state, self.outbox.deferral)
+        self.receipts = ReceiptBook(state, self.forwarding)
+        self.sessions = Sessions(state, self.outbox)
+        self.rounds = Rounds(state)
+        self.memory = MemoryLimits(state, self.rounds, zone)
+        self.sweeper = Sweeper(state, reading)
+        self.relay = FollowerRelay(state, self.forwarding, self.sessions, self.memory)
+        self.handover = Handover(state, self.sessions)
+        self.inbox = Inbox(state, self.outbox, self.forwarding, self.receipts, self.sessions)

@@ -1,0 +1,182 @@
+"""A replica's service to its followers (`crdtcache.followers`): it stores and spreads their writes, and shows keys.
+
+A follower's write is an offer that also moves the frontier of its origin, and is logged, as a slice does (C2). To all
+other members, that origin is a process without a link, such as one that has ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from crdtcache.core.clock import COUNTER_BITS, NEVER, Reading, stamp_ms
+from crdtcache.core.entry import (
+    AS_OF,
+    COUNT,
+    DEAD,
+    EXPIRES,
+    GHOST,
+    LIVE,
+    LOADING,
+    STATE,
+    TOUCH,
+    VALUE,
+    Entry,
+    Key,
+    cleared,
+    dead_entry,
+    order_of,
+)
+from crdtcache.core.gc.memory_limits import MemoryLimits
+from crdtcache.core.map.keys import counter_of
+from crdtcache.core.map.lwwmap import Verdict
+from crdtcache.core.repair.anti_entropy import Sessions
+from crdtcache.core.replica_state import ReplicaState, recovering
+from crdtcache.core.spread.forwarding import Forwarding
+from crdtcache.core.spread.topology import Role
+
+__all__ = ["Record", "FollowerRelay", "ceiling"]
+
+_AHEAD = 10 << COUNTER_BITS  # 10 ms, or 10,000 stamps
+
+
+def ceiling(limit: int, last: int) -> int:
+    """The greatest stamp of a follower that a replica takes. `limit` is that of its drift guard, `last` its clock.
+
+    A replica without peers is not corrected if its wall clock is set back. Its stamps stay ahead, and those of its
+    followers must be beyond them.
+    """
+    return limit if last <= limit else last + _AHEAD
+
+
+class Record(NamedTuple):
+    """One write of `origin`, whose stamp before was `lo`. A clear has no key and no entry."""
+
+    origin: int
+    lo: int
+    stamp: int
+    key: Key | None
+    entry: Entry | None
+
+
+class FollowerRelay:
+    """The part of one replica in serving followers. `loaders`: key -> the follower for which it announces a load."""
+
+    def __init__(self, state: ReplicaState, forwarding: Forwarding, sessions: Sessions, memory: MemoryLimits) -> None:
+        self._state = state
+        self._held = state.map
+        self._forwarding = forwarding
+        self._sessions = sessions
+        self._memory = memory
+        self._unspread: dict[int, int] = {}  # origin -> its frontier before the writes that `finish` will send
+        self.loaders: dict[Key, int] = {}
+
+    def watch(self, changed: Callable[[Key | None], None] | None, keys: dict[Key, int] | None = None) -> None:
+        """Call `changed` with None for a clear, and with the key of each entry that changes, at least if in `keys`."""
+        self._held.journal.on_change, self._held.journal.watched = changed, {} if keys is None else keys
+        self._held.loads.needed |= changed is not None
+
+    def limit(self, reading: Reading) -> int:
+        """The greatest stamp that a follower can have made by now."""
+        return ceiling(self._held.clock.limit(reading.wall_ms), self._held.clock.last)
+
+    def accepts(self, record: Record, reading: Reading) -> bool:
+        """Whether a follower can have made this write by now."""
+        origin, lo, stamp, key, entry = record
+        if not (origin and lo < stamp <= self.limit(reading)):
+            return False
+        if key is None or entry is None:
+            return key is entry
+        is_register = counter_of(key) is not None
+        fits = entry[STATE] == DEAD or is_register == (entry[STATE] == COUNT)
+        return fits and entry[:2] == (stamp, origin) and entry[TOUCH] <= stamp
+
+    def follows(self, record: Record) -> bool:
+        """Whether all earlier writes of its origin are accounted for here."""
+        return self._held.context.reach(record.origin) >= record.lo
+
+    def write(self, record: Record, reading: Reading) -> bool:
+        """N2: apply a write. After a gap it is only stored, and the result is False. Call `finish` after the last."""
+        held, context = self._held, self._held.context
+        origin, _, stamp, key, entry = record
+        if origin == held.origin:
+            return True  # a fork has inherited it from this process
+        follows = self.follows(record)
+        if key is not None and entry is not None:
+            self._offer(key, self._guarded(key, entry, reading), reading, (origin, stamp) if follows else (0, 0))
+        elif held.raise_clear_mark((stamp, origin)):
+            self._sessions.interrupt()
+        if follows and stamp > context.reach(origin):
+            self._unspread.setdefault(origin, context.reach(origin))
+            context.know(origin)
+            held.log.append(origin, stamp, key, order_of(entry) if entry and entry[AS_OF] != stamp else None)
+            context.advance(origin, stamp)
+            context.note_last(origin, stamp)
+            held.clock.accept(stamp)
+        return follows
+
+    def _guarded(self, key: Key, entry: Entry, reading: Reading) -> Entry:
+        """N3: a tombstone in the place of a value that a forgotten change may have beaten."""
+        held, tuning = self._held, self._held.tuning
+        late = stamp_ms(entry[AS_OF]) < reading.wall_ms - tuning.min_dead_age_ms + 2 * tuning.max_drift_ms
+        if not self._state.members.known:  # it evicts without leaving a ghost
+            late = late or entry[AS_OF] < held.loads.changed(key)
+        known = held.table.entries.get(key)
+        # An announced load, and the tombstone that it leaves, are older than a delete that was collected before.
+        if late and entry[STATE] != DEAD and (known is None or known[STATE] in (DEAD, LOADING)):
+            return dead_entry(*entry[:2], as_of=entry[AS_OF])
+        return entry
+
+    def _offer(self, key: Key, entry: Entry, reading: Reading, upto: tuple[int, int]) -> None:
+        held = self._held
+        slowest_ms = self._state.slowest_ms(reading) if 0 < entry[EXPIRES] <= reading.wall_ms else None
+        reading = Reading(max(reading.wall_ms, held.clock.due_ms(entry[TOUCH])), reading.mono_ns)  # see `ceiling`
+        sent, held.sent = held.sent, NEVER  # a follower can see the writes here, so replacing one is no conflict
+        try:
+            if held.offer(key, entry, reading, slowest_ms, upto=upto) is Verdict.TAKEN:
+                self._sessions.brought([key])
+        finally:
+            held.sent = sent
+
+    def take(self, entries: Iterable[tuple[Key, Entry]], reading: Reading) -> None:
+        """Store what this process held as a follower, before it became a replica."""
+        for key, entry in entries:
+            self._offer(key, entry, reading, (0, 0))
+            self._held.table.promote(key)
+
+    def adopt(self, record: Record, reading: Reading) -> None:
+        """N4: spread a write whose origin has a gap here, as a touch of this replica. A clear mark needs no log."""
+        held, key = self._held, record.key
+        entry = held.table.entries.get(key) if key is not None else None
+        if key is not None and entry is not None and entry[:2] == (record.stamp, record.origin):
+            held.renew(key, entry, entry[EXPIRES], reading)
+
+    def touch(self, key: Key, version: tuple[int, int], expires_at: int, reading: Reading) -> None:
+        """N5: a follower's touch. It concerns the version that the follower saw, or any sum of a counter."""
+        entry = self._held.visible(key, reading)
+        if entry is not None and (entry[:2] == version or key in self._held.table.sums):
+            self._held.touch(key, expires_at, reading)
+
+    @recovering
+    def finish(self, reading: Reading) -> None:
+        """Send the writes since the last call to the members, like own ones. Call it before the lock is released."""
+        for origin, since in self._unspread.items():
+            self._forwarding.took(origin, since, Role.WRITER)
+        self._unspread.clear()
+        self._held.hide_cleared()
+        self._memory.keep(reading)
+
+    def view(self, key: Key, reading: Reading, *, loading: bool) -> Entry:
+        """The entry of `key` for a follower. The sum of a counter has the state COUNT.
+
+        Without a visible entry it is a tombstone, as of the latest change. `loading`: another process loads the key.
+        """
+        held, table = self._held, self._held.table
+        if key in held.counters.registers and (total := held.counters.value(key, reading.wall_ms)) is not None:
+            return (*total[:STATE], COUNT, total[VALUE])
+        entry = table.entries.get(key)
+        if entry is not None and entry[STATE] in (LIVE, GHOST) and held.visible(key, reading) == entry:
+            return table.former.get(key, entry)
+        if entry is not None and (loading or entry[STATE] == DEAD) and not cleared(entry, held.clears.mark_of(key)):
+            return entry
+        return dead_entry(0, 0, as_of=held.loads.known(key))

@@ -1,0 +1,1 @@
+"""Garbage collection of tombstones, of the keys of evicted values, and of the origins of ended processes."""

@@ -1,0 +1,100 @@
+"""What other processes may have done that is not known here yet. Expiry (D2) and collection (G1) both wait for it.
+
+A frontier proves that every write and touch of its origin up to that time is accounted for. So no clock of an absent
+member is extrapolated: time stands still at its frontier until it is back, or out of use.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtcache.core.clock import COUNTER_BITS, MS, Reading, stamp_ms
+from crdtcache.core.map.expired import Cutoff
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.members.members import Member, Members
+from crdtcache.core.spread.gaps import Gaps
+
+__all__ = ["Absences"]
+
+_SIGNED: Final = 8  # with more members than this, an idle one sends its frontier less often than every `keepalive_ms`
+
+
+class Absences:
+    """The origins that one replica waits for. `seeded`: peers were configured."""
+
+    def __init__(self, lww: LWWMap, members: Members, gaps: Gaps, *, seeded: bool) -> None:
+        self._map, self._members, self._gaps, self._tuning = lww, members, gaps, lww.tuning
+        self._seeded = seeded
+        self._ended_ns: dict[int, int] = {}  # origin -> when this replica noticed that the member has ended
+
+    @property
+    def unmet(self) -> bool:
+        """Whether peers were configured and no member is known. Then anything may still arrive."""
+        return self._seeded and not self._members.known
+
+    def members(self, now_ns: int) -> list[Member]:
+        """The members in use, and for `session_idle_ms` those that turn out to have ended behind a partition.
+
+        The news of such an end can arrive before the news of the member's last writes, or of its successors.
+        """
+        tuning, members, awaited, ended = self._tuning, self._members, [], {}
+        since, grace_ns = now_ns - tuning.gc_hold_ms * MS, tuning.session_idle_ms * MS
+        for origin, member in members.known.items():
+            if member.link is not None or (member.down_ns > since and members.may_return(member)):
+                awaited.append(member)
+            elif member.down_ns > since:
+                witnessed = now_ns - member.down_ns < tuning.keepalive_ms * MS
+                ended[origin] = self._ended_ns.get(origin, now_ns - grace_ns if witnessed else now_ns)
+                if now_ns - ended[origin] < grace_ns:
+                    awaited.append(member)
+        self._ended_ns = ended
+        return awaited
+
+    def missing(self, now_ns: int) -> list[int]:
+        """The origins with writes that are known to be missing here: of members, followers or ended processes."""
+        return self._gaps.origins(self._map.context.reach, now_ns)
+
+    def cutoff(self, reading: Reading) -> Cutoff | None:
+        """D2: which expired entries may die now. None while `unmet`."""
+        if self.unmet:
+            return None
+        now, tuning, members, reach = reading.mono_ns, self._tuning, self._members, self._map.context.reach
+        awaited = self.members(now)
+        alone = all(member.link is None for member in awaited)
+        if alone:  # this may be the replica that is away, however long
+            awaited += filter(members.may_return, members.known.values())
+        # Frontiers move in steps, at different moments on each replica. With a delay that they have usually passed,
+        # all replicas let an entry die at the same time, and their digests stay equal.
+        steps_ms = 2 * tuning.keepalive_ms * max(1, len(awaited) // _SIGNED)
+        usual_ms = reading.wall_ms - (min(tuning.max_drift_ms + steps_ms, tuning.load_ms()) if awaited else 0)
+        present, absent, departed_ms = [], [], 0
+        for member in awaited:
+            frontier = reach(member.row.origin)
+            if member.link is not None or not (alone or member.claim.gone or members.succeeded(member)):
+                present.append(frontier)
+            else:
+                absent.append(frontier)
+                departed_ms = max(departed_ms, stamp_ms(frontier), reading.wall_ms - (now - member.down_ns) // MS)
+        for origin in self.missing(now):
+            if self._gaps.target(origin):
+                present.append(reach(origin))
+            else:  # no connected peer has its writes
+                absent.append(reach(origin))
+                departed_ms = max(departed_ms, stamp_ms(reach(origin)))
+        # A stamp can be `max_drift` ahead of the clock by which its writer still finds an entry alive.
+        present_ms = stamp_ms(min(present)) - tuning.max_drift_ms if present else reading.wall_ms
+        proven_ms = min(present_ms, stamp_ms(min(absent)) - tuning.max_drift_ms) if absent else present_ms
+        unseen = departed_ms + tuning.silent_ms + tuning.max_drift_ms << COUNTER_BITS
+        return Cutoff(max(1, usual_ms), max(1, proven_ms), max(1, present_ms), unseen)
+
+    def widen_horizon(self, now_ns: int) -> None:
+        """F5: let the horizon judge all that absent members have written since they were last heard.
+
+        Call it while no connected peer has writes that are missing here.
+        """
+        horizon, reach = self._map.horizon, self._map.context.reach
+        missing = dict.fromkeys(self.missing(now_ns))
+        for member in self._members.in_use(now_ns):
+            origin = member.row.origin
+            if member.link is None and reach(origin) and origin not in missing:
+                horizon.since = min(horizon.since, reach(origin) - (self._tuning.load_ms() << COUNTER_BITS))

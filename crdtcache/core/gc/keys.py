@@ -1,0 +1,317 @@
+"""Rounds of forgetting: the replicas drop the keys of values that none of them has in memory (F1 to F4).
+
+    any replica     writes ROUND: a span of touch stamps that leaves the newer ghosts
+    each replica    writes NAMES: hashes of the keys in the span whose values it has. The last part says "done"
+    each replica    forgets the unnamed entries in the span, once all members are done
+
+Rounds and names are entries under reserved keys, with a short ttl. So they reach every member as writes do, and "done"
+follows all earlier writes of its member. They have the state LOADING, of which no release tells lookups or handlers.
+Of two rounds that begin at once, the later one wins, as with any key.
+
+Decision: a replica that knows a member to be done may forget, whatever the others do. One that misses a round learns
+of the forgotten keys from the next one, or by GONE. Refused: to renew the keys in use by a touch. That undoes the
+touches of users, and sends each value again.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_right
+from dataclasses import dataclass, field
+from typing import Final
+
+from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading, stamp_ms
+from crdtcache.core.compat import full_members
+from crdtcache.core.entry import GHOST, LOADING, ORIGIN, STAMP, STATE, TOUCH, VALUE, Key
+from crdtcache.core.map.keys import begins_with
+from crdtcache.core.map.shedding import forget_unnamed, names_of, room_of
+from crdtcache.core.members.members import Member
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.table.digest import GROUPS
+
+__all__ = ["Rounds", "is_note"]
+
+_ROUND: Final = (b"crdtcache round",)
+_NAMES: Final = b"crdtcache names"  # with the origin of the writer, and the number of the part
+_SPAN: Final = struct.Struct(">QQ")  # the value of ROUND: low, high
+_HEAD: Final = struct.Struct(">QQ?")  # that of NAMES: the version of its round, done; then four bytes for each name
+_UNSPARED: Final = 1  # as the low end of a span: members are absent, and cannot be spared any longer
+_SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
+_KEY_BYTES: Final = 100  # of a usual ghost, besides its part of the index
+
+
+def is_note(key: Key) -> bool:
+    """Whether `key` is that of a round or of names."""
+    return key.__class__ is tuple and (begins_with(key, _ROUND[0]) or begins_with(key, _NAMES))
+
+
+@dataclass(slots=True)
+class _Round:
+    """One round, as far as this replica has come with it."""
+
+    version: tuple[int, int]
+    low: int  # 0 if the replica that began it missed no member
+    high: int
+    named: dict[int, None] = field(default_factory=dict)
+    done: dict[int, int] = field(default_factory=dict)  # origin -> the stamp of its last part
+    keys: list[Key] | None = None  # of the values here that are still to be looked at, the most used last
+    own: list[int] = field(default_factory=list)  # the names of those in the span, the most used first
+    speak_ns: int = 0  # when they are written
+    blocked: bool = False  # it does not spare a member that is absent
+    waiting: list[Key] = field(default_factory=list)  # the keys that forgetting has not come to, the earliest last
+    listed: int = 0  # how many keys there were
+    group: int = 0  # of the digest: the next one to be tidied after that
+    kept: int = 0  # the bytes of the ghosts that it has passed over
+
+
+class Rounds:
+    """The rounds of one replica. Call `step` at `due_ns`."""
+
+    def __init__(self, state: ReplicaState) -> None:
+        self._state = state
+        self._held = state.map
+        self._patience_ms = state.tuning.session_idle_ms
+        self._round: _Round | None = None
+        self._latest = (0, 0)  # the version of the last round that was heard of
+        self._early: dict[Key, None] = {}  # names that may have come before their round
+        self._unanswered: dict[int, tuple[int, int]] = {}  # origin -> the first round without an answer: stamp, ns
+        self._spared = 0  # the low end of spans while members are absent
+        self._kept = (0, 0)  # a low end, and the bytes of the old ghosts that stayed in the last round with it
+        self._own_low: int | None = None  # the low end that a round of this replica would have
+        self._look_ns = 0
+        self._odd = False
+        self.may_begin = True  # False beside a much larger member (F8)
+
+    def due_ns(self) -> int:
+        """When `step` is due."""
+        if self._held.journal.notes or self._held.horizon.forgetting:
+            return 0
+        return self._look_ns if self._round is not None or self._is_full() else NEVER
+
+    def drop(self) -> None:
+        """The replica goes on under another origin, perhaps with another time."""
+        self._round, self._held.horizon.forgetting = None, False
+        self._unanswered.clear()
+        self._spared = self._look_ns = 0
+
+    def step(self, reading: Reading) -> None:
+        """Do the next bounded piece of work, if any is due."""
+        held = self._held
+        if self.due_ns() > reading.mono_ns:
+            return
+        self._look_ns = reading.mono_ns + held.tuning.sweep_ms * MS
+        if not held.horizon.forgetting:
+            self._read(reading)
+        current = self._round
+        if current is not None and held.horizon.forgetting:
+            self._forget(current, reading)
+        elif current is not None and reading.wall_ms - stamp_ms(current.version[0]) > 2 * self._patience_ms:
+            self._round = None
+        elif current is not None and held.origin not in current.done:
+            self._name(current, reading)
+        elif not self._state.filling:
+            if current is not None:
+                self._judge(current, reading)
+            if (current is None or current.blocked) and self._is_full():
+                self._begin(reading)
+
+    # ---- F1 and F4: the span ----------------------------------------------------------------------------------------
+
+    def _is_full(self) -> bool:
+        """Whether the ghosts have filled their room. Each replica has a threshold of its own, so few begin at once."""
+        budget = self._held.table.budget
+        if budget.max_bytes is None or not self.may_begin or 10 * budget.sizes[GHOST] < budget.max_bytes:
+            return False
+        return 512 * budget.sizes[GHOST] > (512 - self._held.origin % 64) * room_of(budget)
+
+    def _begin(self, reading: Reading) -> None:
+        """Write a round, unless too few of the ghosts could go."""
+        held, table = self._held, self._held.table
+        entries = map(table.entries.__getitem__, held.table.digest.keys_from(0, _SAMPLE)[0])
+        stamps = sorted([entry[TOUCH] for entry in entries if entry[STATE] == GHOST])
+        if not stamps or held.clears.pending:
+            return
+        room, ghosts = room_of(table.budget), table.budget.sizes[GHOST]
+        low = self._own_low = self._low(stamps, ghosts // len(stamps), room, reading)
+        older = bisect_right(stamps, low)
+        kept = max(ghosts * older // len(stamps), self._kept[1] if self._kept[0] == low else 0)
+        if 4 * (ghosts - kept) < max(room, kept) or older == len(stamps):
+            return
+        left = max(0, min(room // 2, 3 * room // 4 - kept)) * len(stamps) // ghosts
+        self._write(_ROUND, _SPAN.pack(low, stamps[max(older, len(stamps) - 1 - left)]), reading)
+
+    def _low(self, stamps: list[int], each: int, room: int, reading: Reading) -> int:
+        """The low end of the next span. `stamps` are those of a sample of the ghosts, which stand for `each` bytes.
+
+        It follows the member that left last, as long as the older ghosts fit. Otherwise members that come and go would
+        let the index grow without end.
+        """
+        held = self._held
+        departures = [since for member in self._members(reading) if (since := self._absent_since(member, reading))]
+        unheard = self._state.seeded or reading.wall_ms - stamp_ms(held.horizon.born) < held.tuning.min_dead_age_ms
+        if not self._state.members.known and not held.isolated and unheard:
+            departures.append(held.horizon.born)  # members that it has not met may hold the entries of its disk
+        if not departures:
+            return 0
+        left = max(departures)
+        moved = stamp_ms(left) - stamp_ms(self._spared) > 1  # the two clocks are rounded to ms
+        if not self._spared or (moved and 4 * each * bisect_right(stamps, left) <= 5 * room):
+            self._spared = left
+        elif reading.wall_ms - stamp_ms(self._spared) > held.tuning.gc_hold_ms and (
+            (moved and self._state.links) or each * bisect_right(stamps, self._spared) > 2 * room
+        ):
+            return _UNSPARED
+        return self._spared
+
+    def _members(self, reading: Reading) -> list[Member]:
+        """The members that may hold keys. A replica that is cut off from all of them never stops sparing."""
+        members = self._state.members
+        if self._state.links:
+            return full_members(members.in_use(reading.mono_ns))
+        return full_members(filter(members.may_return, members.known.values()))
+
+    def _absent_since(self, member: Member, reading: Reading) -> int:
+        """The stamp since which a member cannot be heard, or does not answer; 0 if it is there."""
+        origin, now = member.row.origin, reading.mono_ns
+        if member.link is None:
+            lost_ms = max(1, reading.wall_ms - (now - member.down_ns) // MS)
+            heard = self._held.context.frontier.get(origin, 0)  # others may forward its writes
+            if member.claim.gone or stamp_ms(heard) <= lost_ms + self._held.tuning.max_drift_ms:
+                return max(lost_ms << COUNTER_BITS, heard)
+        stamp, asked_ns = self._unanswered.get(origin, (0, now))
+        return stamp if now - asked_ns >= self._patience_ms * MS else 0
+
+    # ---- F2: the names ----------------------------------------------------------------------------------------------
+
+    def _write(self, key: Key, content: bytes, reading: Reading) -> None:
+        held = self._held
+        stamp, expires = held.clock.issue(reading.wall_ms), reading.wall_ms + 2 * self._patience_ms
+        entry = (stamp, held.origin, stamp, held.origin, expires, stamp, LOADING, content)
+        held.write(key, entry, held.table.entries.get(key), reading)
+
+    def _content(self, key: Key) -> bytes:
+        entry = self._held.table.entries.get(key)
+        content = entry[VALUE] if entry is not None and entry[STATE] == LOADING else None
+        return content if content.__class__ is bytes else b""
+
+    def _read(self, reading: Reading) -> None:
+        """Take in the rounds and names that have come."""
+        held = self._held
+        fresh, held.journal.notes = held.journal.notes, {}
+        self._read_names(fresh)
+        content = self._content(_ROUND) if _ROUND in fresh else b""
+        if len(content) < _SPAN.size or (version := held.table.entries[_ROUND][:2]) == self._latest:
+            return
+        if self._round is not None and held.origin in self._round.done and not self._state.filling:
+            self._judge(self._round, reading)  # the last member to be done may have begun the next round at once
+        if held.horizon.forgetting:
+            held.journal.notes[_ROUND] = None
+            return
+        low, high = _SPAN.unpack_from(content)
+        late = reading.wall_ms - stamp_ms(version[0]) > self._patience_ms  # no member waits for the answer any more
+        self._latest, self._round = version, None if late else _Round(version, low, min(high, version[0]))
+        early, self._early = self._early, {}
+        self._read_names(early)
+
+    def _read_names(self, fresh: dict[Key, None]) -> None:
+        held = self._held
+        for key in fresh:
+            content = self._content(key)
+            if not begins_with(key, _NAMES) or len(content) < _HEAD.size:
+                continue
+            entry, (stamp, origin, done) = held.table.entries[key], _HEAD.unpack_from(content)
+            self._unanswered.pop(entry[ORIGIN], None)
+            if self._round is not None and self._round.version == (stamp, origin):
+                names = struct.unpack_from(f">{(len(content) - _HEAD.size) // 4}I", content, _HEAD.size)
+                self._round.named.update(dict.fromkeys(names))
+                if done:
+                    self._round.done[entry[ORIGIN]] = entry[STAMP]
+            elif (stamp, origin) > self._latest:
+                self._early[key] = None
+
+    def _name(self, current: _Round, reading: Reading) -> None:
+        """Look at the next values here. After the last one, write the names that no other member has written."""
+        table, tuning, now = self._held.table, self._held.tuning, reading.mono_ns
+        if current.keys is None:
+            current.keys = table.recent()
+            current.keys.reverse()
+        if current.keys:
+            some = current.keys[: -2 * tuning.step_entries - 1 : -1]
+            current.own += names_of([key for key in some if self._is_at_stake(current, key)], current.version[0])
+            del current.keys[-2 * tuning.step_entries :]
+            self._look_ns = 0
+            return
+        new = [name for name in current.own if name not in current.named]
+        count = len(self._members(reading)) + 1
+        ghost_bytes = table.budget.index_bytes + _KEY_BYTES
+        most = room_of(table.budget) // (2 * ghost_bytes) if table.budget.max_bytes is not None else 1 << 63
+        if not current.speak_ns and count * len(new) > most and current.version[1] != self._held.origin:
+            # Members that use the same keys would all name them. So each waits for a moment of its own.
+            longest_ms = min(count * tuning.graft_delay_ms, self._patience_ms // 2)
+            current.speak_ns = now + round(self._state.rng.uniform(0, longest_ms) * MS)
+        if now < current.speak_ns and count * len(new) > most:
+            self._look_ns = current.speak_ns
+            return
+        if len(current.named) - (len(current.own) - len(new)) > most:  # the values of others fill half of the room
+            del new[max(1, most // (2 * count)) :]
+        size = max(1, (tuning.inline_bytes - _HEAD.size) // 4)
+        self._odd = not self._odd  # two rounds in a row use different keys, so that one slice can carry both answers
+        for number, start in enumerate(range(0, max(1, len(new)), size)):
+            part = new[start : start + size]
+            head = _HEAD.pack(*current.version, start + size >= len(new))
+            key = (_NAMES, self._held.origin, 2 * number + self._odd)
+            self._write(key, head + struct.pack(f">{len(part)}I", *part), reading)
+
+    def _is_at_stake(self, current: _Round, key: Key) -> bool:
+        """Whether a member may find `key` in the span. It may not have heard of a touch since the round began."""
+        entry = self._held.table.entries.get(key)
+        if entry is None or entry[STAMP] > current.high:
+            return False
+        return current.low < entry[TOUCH] <= current.high or entry[TOUCH] > current.version[0]
+
+    # ---- F3: forgetting ---------------------------------------------------------------------------------------------
+
+    def _judge(self, current: _Round, reading: Reading) -> None:
+        """Begin to forget if each member is done, or was absent from the beginning and is spared."""
+        held, unanswered = self._held, {}
+        waits = current.blocked = False
+        for member in self._members(reading):
+            origin = member.row.origin
+            if held.context.reach(origin) >= current.done.get(origin, NEVER):
+                continue
+            since = self._absent_since(member, reading)
+            if not since or member.link is not None:
+                unanswered[origin] = self._unanswered.get(origin, (current.version[0], reading.mono_ns))
+            waits = waits or not since
+            if since and (not current.low or since >= current.version[0]):
+                current.blocked = True
+        self._unanswered = unanswered
+        if not waits and not current.blocked:
+            current.waiting, held.horizon.forgetting = held.table.all_keys(), True
+            current.waiting.reverse()
+            current.listed = len(current.waiting)
+
+    def _forget(self, current: _Round, reading: Reading) -> None:
+        """Look at the next keys, in the order of their arrival.
+
+        Decision: a list of all keys, which takes less time than one resize of their dict. Refused: the groups of the
+        digest, which need no list. In their random order, each entry misses the CPU's caches several times.
+        """
+        held, count = self._held, 2 * self._held.tuning.step_entries
+        keys, span = current.waiting[: -count - 1 : -1], (current.low, current.high)
+        del current.waiting[-count:]
+        current.kept += forget_unnamed(held, keys, span, current.named, current.version[0], reading)
+        if not current.waiting:
+            end = min(current.group + 1 + 4 * count * GROUPS // (current.listed + 1), GROUPS)
+            held.table.digest.tidy(range(current.group, end))
+            current.group = end
+        if current.group < GROUPS:
+            return
+        if self._own_low in (None, current.low):
+            self._kept = current.low, current.kept
+        else:  # members that lost an absent one at different times would otherwise answer each other's rounds for ever
+            self._kept = self._kept[0], min(self._kept[1], held.table.budget.sizes[GHOST])
+        if current.low <= _UNSPARED:
+            self._spared = 0
+        self._round, held.horizon.forgetting, self._look_ns = None, False, 0
+        self._state.counts["rounds"] += 1

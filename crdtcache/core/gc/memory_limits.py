@@ -1,0 +1,100 @@
+"""Keeps a replica within its memory limits: it evicts values, and makes room in a full index (F1 to F8)."""
+
+from __future__ import annotations
+
+from crdtcache.core.clock import MS, NEVER, Reading
+from crdtcache.core.entry import GHOST
+from crdtcache.core.gc.keys import Rounds
+from crdtcache.core.map import eviction, expiry, shedding
+from crdtcache.core.members.members import Member
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.table.table import Table
+
+__all__ = ["MemoryLimits", "is_larger"]
+
+
+class MemoryLimits:
+    """The memory of one replica. `due_ns`: when `compare_limits` must look whether a larger member is still there."""
+
+    def __init__(self, state: ReplicaState, rounds: Rounds, zone: str) -> None:
+        self._state, self._held, self._members, self._links = state, state.map, state.members, state.links
+        self._rounds, self._zone = rounds, zone
+        self.due_ns = NEVER
+
+    def keep(self, reading: Reading) -> None:
+        """Make room if a limit is exceeded."""
+        if self._held.table.budget.over():
+            self.make(reading)
+
+    def make(self, reading: Reading) -> None:
+        """Free a bounded amount of memory. A limit is exceeded."""
+        held, table, step = self._held, self._held.table, self._held.tuning.step_entries
+        crowded = table.budget.crowded()
+        most = max(step, held.tuning.frame_bytes // 32)  # more than come in one frame
+        if held.lapses.overdue and crowded:
+            expiry.free_overdue(held, reading, step, unmet=self._state.absences.unmet)
+        sheds = self._rounds.may_begin
+        if crowded and sheds:
+            shedding.drop_dead(held, reading, most)
+        sent = held.sent if self._links else held.clock.last  # without a peer, none is spared
+        eviction.make_room(held, reading, most, sent, alone=self.is_alone())
+        if crowded and sheds:
+            shedding.drop_counters(held, reading, most)
+        if crowded or 2 * table.budget.sizes[GHOST] > (table.budget.max_bytes or NEVER):
+            self._rounds.step(reading)  # writers must not outrun a round
+
+    def is_alone(self) -> bool:
+        """Whether no other node was ever told of an entry."""
+        return not self._state.seeded and not self._members.known
+
+    def met(self, member: Member, reading: Reading) -> None:
+        """A link to `member` is up. F8: beside a much larger one, this replica forgets no keys."""
+        if is_larger(member, self._held.table):
+            self.due_ns, self._rounds.may_begin = reading.mono_ns, False
+
+    def compare_limits(self, reading: Reading) -> None:
+        """F8: look whether a much larger member is still there. Without one, this replica makes room again."""
+        now, tuning = reading.mono_ns, self._held.tuning
+        since = now - 10 * tuning.silent_ms * MS
+        near = [member for member in self._members.in_use(now) if member.link is not None or member.down_ns > since]
+        if any(is_larger(member, self._held.table) for member in near):
+            self.due_ns = now + tuning.keepalive_ms * MS
+            return
+        self.due_ns, self._rounds.may_begin = NEVER, True
+
+    def larger_member(self) -> str | None:
+        """F8: the address of a much larger member to follow, if the index does not fit here. Otherwise None.
+
+        It is the nearest one that is connected, ready, and not about to leave. Without one, this replica goes on
+        beyond its limit.
+        """
+        if not self._has_too_many_keys():
+            return None
+        staying = [link for link in self._links.values() if link.is_ready and not link.peer.leaves]
+        members = [self._members.known[link.hello.origin] for link in staying]
+        larger = [member for member in members if is_larger(member, self._held.table)]
+        nearest = min(larger, key=self._distance, default=None)
+        return nearest.row.advertise if nearest is not None else None
+
+    def _distance(self, member: Member) -> tuple[bool, bool, int]:
+        return member.row.region != self._state.region, member.row.zone != self._zone, member.round_trip_ms
+
+    def _has_too_many_keys(self) -> bool:
+        """F8: whether the index does not fit, and a round would make a much larger member forget keys, too."""
+        held, table = self._held, self._held.table
+        if self._rounds.may_begin or held.clears.pending:
+            return False
+        passing = len(held.lapses.overdue) + len(held.tombstones)
+        # Expired entries make room by themselves.
+        stuck = table.budget.crowded() and not table.budget.evicts() and not held.lapses.overdue
+        return stuck or eviction.has_many_ghosts(held, passing)
+
+
+def is_larger(member: Member, table: Table) -> bool:
+    """Whether a member has more than twice the memory of `table`, and could be followed.
+
+    One of release 0.2.0 tells no limit. One without an address cannot be called. Both count as equal: beside them the
+    index would grow without end.
+    """
+    most = table.budget.max_bytes
+    return most is not None and (member.max_bytes or 0) > 2 * most and bool(member.row.advertise)

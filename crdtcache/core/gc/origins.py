@@ -1,0 +1,94 @@
+"""C6: forgets the rows of processes that ended long ago, once all connected peers agree on them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container
+
+from crdtcache.core.clock import COUNTER_BITS, Reading
+from crdtcache.core.compat import full_links
+from crdtcache.core.link_state import Link
+from crdtcache.core.map.lwwmap import LWWMap
+
+__all__ = ["adopt", "lasts", "prune", "to_prune", "youngest"]
+
+
+def to_prune(
+    held: LWWMap, used: Container[int], links: Collection[Link], wall_ms: int, *, only: bool = False
+) -> list[int]:
+    """The origins with rows that may go: their processes ended long ago, and all connected peers agree on the rows.
+
+    They are older than `forget_ms`. If there are more than `origins`, those that ended first may go earlier. A replica
+    without peers prunes nothing, because no peer could restore the rows. Nor does a replica prune before it has adopted
+    a greater mark of a peer. It may lack writes of processes without a row, and would answer them with GONE.
+
+    `only`: all other replicas that it knows have left. Then it needs no peer that agrees. Otherwise the rows of a
+    service on one host would grow with each worker that ends.
+    """
+    frontier, ends, tuning = held.context.frontier, held.context.ends, held.tuning
+    least, mark = youngest(held, wall_ms), held.context.prune_mark
+    full = full_links(links)
+    if not (full or only) or any(mark < link.prune_mark <= least for link in full):
+        return []
+    gone = sorted(
+        (ends(origin), origin)
+        for origin, now in frontier.items()
+        if ends(origin) < least
+        and origin not in used
+        and origin != held.origin
+        and all(_agrees(link, origin, now if origin in held.context.last else 0, ends(origin) <= mark) for link in full)
+    )
+    excess = len(frontier) - tuning.origins
+    most = excess + tuning.origins // 16 if excess > 0 else 0  # not one by one
+    old = max((wall_ms - tuning.forget_ms) << COUNTER_BITS, mark + 1)
+    return [origin for number, (end, origin) in enumerate(gone) if number < most or end < old]
+
+
+def youngest(held: LWWMap, wall_ms: int) -> int:
+    """The greatest stamp that a node may have pruned when its clock says `wall_ms`."""
+    return (wall_ms - held.tuning.least_prune_ms()) << COUNTER_BITS
+
+
+def lasts(held: LWWMap, wall_ms: int) -> int:
+    """A hash of the rows that no node may have pruned at `wall_ms`: two replicas compare it at a time that both know.
+
+    Other rows may be gone on one side only. Two equal replicas would compare their whole maps until both had pruned.
+    """
+    return held.context.lasts(youngest(held, wall_ms))
+
+
+def adopt(held: LWWMap, mark: int, reading: Reading) -> None:
+    """Raise the prune mark to that of a peer, after a session in which all its entries were taken over."""
+    if held.context.prune_mark < mark <= youngest(held, reading.wall_ms):
+        prune(held, [], mark, ())
+
+
+def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
+    """Whether the peer has accounted for just as much of this origin.
+
+    A peer without a row agrees too if the own mark covers the row. Otherwise the row would stay for as long as a peer
+    lives that joined after the others had pruned it.
+    """
+    told = link.rows.get(origin, 0)
+    # A peer that has told no rows yet agrees with nothing: on a new link, it may still lack these writes.
+    return bool(link.rows) and (told == now or (pruned and not told))
+
+
+def prune(held: LWWMap, origins: list[int], mark: int, links: Collection[Link]) -> None:
+    """Forget these origins: from now on, a process without a row here is accounted for up to `mark`.
+
+    The cost: a process may be away until its row is pruned. Then its writes up to the mark are lost if no other node
+    had heard of them, and the entries that they had replaced are lost as well. After a split of that length, this also
+    holds for processes that began on the other side, even if all nodes there have their writes. Refused: to let such a
+    process begin anew with an empty context. Values that it had deleted and forgotten would come back, and a miss does
+    less harm.
+    """
+    held.context.prune(origins, mark)
+    held.log.prune(origins, mark)
+    for link in links:
+        feed = link.feed
+        notes = feed.cursors, feed.runs, feed.doubted, feed.pulled, feed.ahead, feed.deletes
+        for of_origin in (link.rows, link.gossip.said, link.too_old, *notes):
+            for origin in origins:
+                of_origin.pop(origin, None)
+        for origin in origins:
+            link.feed.asks.pop(origin, None)  # otherwise the link would wait for a frame for ever

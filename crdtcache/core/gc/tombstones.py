@@ -1,0 +1,84 @@
+"""G1 to G5: decides when a tombstone is forgotten. `sweeper` calls `collect`; a full cache does not wait (F6)."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
+from crdtcache.core.entry import (
+    EXPIRES,
+    ORIGIN,
+    STAMP,
+    TOUCH,
+)
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.shedding import forget_early
+from crdtcache.core.replica_state import ReplicaState
+
+__all__ = ["collect", "watermark"]
+
+
+def collect(state: ReplicaState, reading: Reading) -> int:
+    """Forget dead entries that are old enough, at most `step_entries`. Returns how many.
+
+    A delete waits until its stamp is at or below both the `watermark` and `_heard_out`. The second can take months, so
+    only `dead_share` of the index waits for it.
+    """
+    held, count = state.map, state.tuning.step_entries
+    mark, least = watermark(state, reading.mono_ns), watermark(state, 0)
+    entries, dead, held_ns = held.table.entries, held.tombstones, held.tuning.min_dead_age_ms * MS
+    collected = 0
+    for queue in dead.queues:
+        budget = len(dead.aged) + len(dead.deleted) - held.tuning.dead_share * max(len(entries), 1_000)
+        for key, since in list(islice(queue.items(), max(count - collected, 0))):
+            entry = entries[key]
+            young = reading.mono_ns - since < held_ns
+            above = entry[STAMP] > mark and not entry[EXPIRES]
+            waits = above or (entry[STAMP] > _heard_out(state, entry[ORIGIN], least) and not entry[EXPIRES])
+            waits = waits or (entry[TOUCH] > mark and held.counters.ends_others(key, entry))
+            forced = waits and not above and budget > 0 and not young
+            if queue is not dead.aged and (young or above):
+                break  # so are all that died after it
+            forget = forget_early if forced else LWWMap.forget
+            if (waits and not forced) or not forget(held, key, entry, reading):
+                dead.aged[key] = queue.pop(key)  # not yet, or no room for its dots: looked at again
+                continue
+            held.journal.unsafe_gc += forced
+            budget -= 1
+            collected += 1
+    return collected
+
+
+def watermark(state: ReplicaState, now_ns: int) -> int:
+    """The least frontier here over the origins in use: below it, no unknown write can still arrive.
+
+    With `now_ns` = 0, over all known members that may come back, however long they have been away.
+    """
+    context = state.map.context
+    used = [member.row.origin for member in (state.absences.members(now_ns) if now_ns else state.members.in_use(0))]
+    lows = [context.reach(origin) for origin in used]
+    # A member's row does not stand for the writes of its followers or predecessors. It comes together with theirs.
+    lows += map(context.reach, state.absences.missing(now_ns) if now_ns else ())
+    for link in state.links.values():
+        if link.session is not None:  # its peer may adopt the rows that it was given, and no more than these
+            given = {row.origin: row.now for row in link.session.own.rows}
+            lows += [given.get(origin, link.session.own.prune_mark) for origin in used]
+    if not lows and state.absences.unmet:
+        return 0  # peers are configured and none was heard: anything may still arrive
+    if not lows:
+        return max(context.frontier[state.map.origin], state.map.clock.last)
+    # A value whose load began before a delete may have been written until `load_ms` after it. With `now_ns` = 0
+    # that does not count: a delete would wait for its own writer, which has crashed.
+    return min(lows) - (state.tuning.load_ms() << COUNTER_BITS if now_ns else 0)
+
+
+def _heard_out(state: ReplicaState, writer: int, least: int) -> int:
+    """G3: the stamp up to which the deletes of `writer` may go. `least`: the watermark over all that may come back."""
+    member = state.members.known.get(writer)
+    if writer == state.map.origin:
+        return NEVER
+    if member is None:
+        return least
+    # A living member without a link here has told others. They tell this replica, long before the delete is old.
+    indirect = not (member.claim.gone or state.members.worth(writer))
+    return NEVER if indirect else max(least, member.heard_out)

@@ -1,0 +1,217 @@
+"""The state of one connection. Each part of the exchange has a record of its own in it."""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Container
+from dataclasses import dataclass
+from itertools import islice
+
+from crdtcache.core.clock import MS
+from crdtcache.core.entry import Entry, Key
+from crdtcache.core.members.connection import ControlLink
+from crdtcache.core.repair.session import Session
+from crdtcache.core.spread.topology import Tell
+from crdtcache.core.spread.window import Window
+from crdtcache.core.values.pace import FetchPace
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Fetch, Gone, Hello, Question, Row, TooOld
+
+__all__ = ["DIRECT", "FrameTimes", "Link", "Outgoing"]
+
+DIRECT = (Tell.COPY, Tell.GATEWAY)
+"""How a peer is told of own writes if it gets them from here."""
+
+_GIVEN_UP_MS = 2_000  # without a request for another part
+_MOST_TAKEN = 1_024  # values that a peer is noted to fetch at once
+_MOST_ASKED = 16_384  # if more questions wait, the first ones get no answer
+
+
+class FrameTimes:
+    """When frames were sent and came, for `Replica.receive` and for round trips."""
+
+    def __init__(self, now_ns: int) -> None:
+        self.their_ms = 0  # the peer's monotonic time in its last frame
+        self.came_ns = 0  # when that frame came
+        self.age_ms: int | None = None  # the least (own ms - peer's ms) of all frames on this link
+        self._aged_ns = now_ns  # when that frame came
+        self.late_ms = 0  # how much longer than that frame the last one took
+
+    def came(self, their_ms: int, now_ns: int) -> int:
+        """Note a frame. Returns how many ms longer it took than the quickest one."""
+        self.their_ms, self.came_ns = their_ms, now_ns
+        age = now_ns // MS - their_ms
+        # Two monotonic clocks may differ by a thousandth. So the least age grows, or it would be out of reach after
+        # weeks.
+        if self.age_ms is None or age < self.age_ms + (now_ns - self._aged_ns) // (1_000 * MS):
+            self.age_ms, self._aged_ns, self.late_ms = age, now_ns, 0
+        else:
+            self.late_ms = age - self.age_ms
+        return self.late_ms
+
+
+class Feed:
+    """The writes that are to be sent. `forwarding` and pulls set it, and `outbox` works it off."""
+
+    def __init__(self) -> None:
+        self.cursors: dict[int, int] = {}  # origin -> up to which stamp its log was sent on this link
+        self.carries: Tell | None = None  # how the peer gets own writes; None: from another member
+        self.gateway: dict[int, bool] = {}  # origin -> whether the peer acts as its gateway
+        self.asks: dict[int, None] = {}  # origins that wait for the peer's row; the next slice requests it
+        self.due_rows: dict[int, None] = {}  # origins with a row to be sent to the peer
+        self.better: OrderedDict[Key, None] = OrderedDict()  # keys whose entries follow `control`, looked up late
+        self.runs: dict[int, tuple[int, int]] = {}  # origin -> the last unbroken stretch of its log that was sent
+        self.doubted: dict[int, int] = {}  # origin -> the last pull within that stretch (X2)
+        self.pulled: dict[int, None] = {}  # origins that this side has pulled from another region on this link
+        self.ahead: dict[int, int] = {}  # origin -> up to which stamp versions have overtaken its cursor (X4)
+        self.behind_ns = 0  # since when slices have been left over after each frame; 0: none were
+        self.credit = 0  # bytes that such versions may take
+        self.ahead_ns = 0  # no more of them are sent before this
+        self.deletes: dict[int, int] = {}  # origin -> up to which stamp deletes alone have overtaken its cursor
+        self.delete_credit = 0  # bytes that such deletes may take
+        self.parts_lead = 0  # by how many bytes parts and sessions are ahead of the slices that wait
+        self.rowed = 0  # the last own write for which a second member of another region got a row
+
+
+class Gossip:
+    """The context messages so far, by which `outbox` makes the next one short."""
+
+    def __init__(self) -> None:
+        self.said: dict[int, int] = {}  # origin -> the own frontier, as last told
+        self.told_ns = 0  # when a context message was last sent
+        self.met = 0  # the number of the last member that was named
+        self.signed = 0  # the last own write that a keepalive has told
+        self.signed_ns = 0  # when that was
+        self.told = 0  # the peer's own stamp when it last told all that it had accounted for (G3)
+
+
+class Repairs:
+    """The past sessions, by which `sessions` decides on the next one."""
+
+    def __init__(self, now_ns: int) -> None:
+        self.retry_ns = 0  # no OPEN is sent before this
+        self.opens = 0  # received from the peer since `opens_ns`, or since a session that moved entries
+        self.opens_ns = now_ns
+        self.compared = 0  # sessions that compared the whole maps and left no difference
+        self.owed = 0  # the peer needs a session until `compared` has reached this, because a log was too old for it
+        self.incomplete = 0  # sessions in a row that were not complete
+        self.roots = (0, 0)  # the own digest and that of the peer, at its last context message
+        self.differ_ns = now_ns  # since when both have been unchanged
+
+
+@dataclass(slots=True)
+class Outgoing:
+    """The large value that is being pushed. The bytes before `offset` were sent."""
+
+    key: Key
+    version: tuple[int, int]
+    kind: int
+    content: bytes
+    offset: int = 0
+
+
+class ValueRequests:
+    """The parts of large values in both directions: those that are requested (`fetches`), and `pushes`."""
+
+    def __init__(self, times: FrameTimes) -> None:
+        self.fetches: dict[Key, None] = {}  # values of which parts are requested on this link, in this order
+        self.pace = FetchPace()  # of these requests
+        self.requests: deque[tuple[Fetch, Entry | None]] = deque()  # of the peer, to be answered now, with the value
+        self.requested = 0  # the same, and those that wait until the part is here
+        self.takes: dict[Key, tuple[tuple[int, int], int]] = {}  # values that it fetches here: version, when
+        self.pushes: dict[Key, tuple[int, int]] = {}  # the versions that are to be pushed, in this order
+        self.outgoing: Outgoing | None = None
+        self.pushed_last = False  # pushes and answers to requests take turns
+        self.relayed: dict[Key, tuple[int, int]] = {}  # the former values that were pushed within the region
+        self.promised: dict[Key, tuple[int, int]] = {}  # the versions that the peer will push
+        self.incoming: tuple[Key, tuple[int, int]] | None = None  # the key and version that it is pushing
+        self.chunks: list[bytes] = []  # what has come of that value
+        self.got = 0  # the bytes of these chunks
+        self._times = times
+
+    @property
+    def has_pushes(self) -> bool:
+        """Whether a value is to be pushed."""
+        return bool(self.pushes) or self.outgoing is not None
+
+    def unpushed(self, most: int | None = 1) -> list[tuple[int, int]]:
+        """The version that is being pushed, and `most` of those that follow it."""
+        return [*([self.outgoing.version] if self.outgoing is not None else ()), *islice(self.pushes.values(), most)]
+
+    def note_request(self, fetch: Fetch) -> None:
+        """Note that the peer requests a part of a value. With length 0 it says that it has the whole."""
+        if fetch.length or self.takes.get(fetch.key, (None,))[0] == fetch[1:3]:
+            self.takes.pop(fetch.key, None)
+        if fetch.length:
+            self.takes[fetch.key] = fetch[1:3], self._times.their_ms
+        if len(self.takes) > _MOST_TAKEN:
+            del self.takes[next(iter(self.takes))]
+
+    def is_taking(self, origin: int, upto: int) -> bool:
+        """Whether the peer is fetching a value that `origin` wrote until `upto`. One that it gave up does not count."""
+        since_ms = self._times.their_ms - _GIVEN_UP_MS
+        fetched = [version for version, asked_ms in self.takes.values() if asked_ms > since_ms]
+        return any(by == origin and at <= upto for at, by in fetched + self.unpushed(None))
+
+
+class PartialPeer:
+    """For `compat`: what a partial member has asked, and was told."""
+
+    def __init__(self) -> None:
+        self.questions: deque[tuple[Question, bool]] = deque(maxlen=_MOST_ASKED)  # each with `Answer.behind`
+        self.lost: dict[int, int] = {}  # origin -> the end of the gap that it was told of
+
+
+class Link(ControlLink):
+    """One connection: what the peer has accounted for, the running session, and the records of the parts."""
+
+    def __init__(self, number: int, hello: Hello, now_ns: int, *, our_dial: bool, window: int = 65_536) -> None:
+        super().__init__(number, hello, now_ns, our_dial=our_dial)
+        # Origin -> the peer's frontier, as last heard. Origins that never wrote are left out: a thousand idle members
+        # would take 100 kB on each link.
+        self.rows: dict[int, int] = {}
+        self.prune_mark = 0  # that of the peer, as last heard
+        self.too_old: dict[int, int] = {}  # origins for which the peer's log could not answer a pull -> its floor
+        self.session: Session | None = None
+        self.times, self.repairs = FrameTimes(now_ns), Repairs(now_ns)
+        self.feed, self.gossip, self.window = Feed(), Gossip(), Window(window)
+        self.values, self.compat = ValueRequests(self.times), PartialPeer()
+
+    def heard(self, row: Row) -> None:
+        """Note how far the peer has accounted for one origin."""
+        origin, last, now = row
+        if last or origin in self.rows or origin == self.hello.origin:
+            self.rows[origin] = now
+
+    def too_old_for(self, origin: int, floor: int) -> bytes:
+        """The message TOO_OLD. The peer needs a session from now on."""
+        self.repairs.owed = self.repairs.compared + 1
+        return encode(TooOld(origin, floor))
+
+    @property
+    def needs_session(self) -> bool:
+        """Whether one side lacks writes that the other one's log does not have any more."""
+        return bool(self.too_old) or self.repairs.compared < self.repairs.owed
+
+    def say_gone(self, gone: list[tuple[Key, int, int]], held: Container[Key]) -> None:
+        """O3's answer: GONE, then the current entries of those keys that are `held`.
+
+        The entries are looked up when the link can take them, because they may be a thousand times as large as the
+        slice that is answered.
+        """
+        for start in range(0, len(gone), 512):
+            self.say(encode(Gone(gone[start : start + 512])))
+        self.feed.better.update((key, None) for key, _, _ in gone if key in held)
+
+    @property
+    def goes_on(self) -> bool:
+        """Whether there may be more to send without new writes: for a session, a pull or a push."""
+        pulled = len(self.feed.cursors) > (self.feed.carries in DIRECT)
+        return self.session is not None or pulled or self.values.has_pushes
+
+    @property
+    def waits(self) -> bool:
+        """Whether something other than own writes is to be sent."""
+        feed = self.feed
+        queued = self.control or feed.better or feed.due_rows or feed.asks
+        return bool(queued or self.values.requests or self.compat.questions) or self.goes_on

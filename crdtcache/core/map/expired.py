@@ -1,0 +1,75 @@
+"""D2: entries that have expired by the local clock and are hidden, and when they may die."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import NamedTuple
+
+from crdtcache.core.clock import MS, Reading
+from crdtcache.core.entry import EXPIRES, STAMP, TOUCH, Entry, Key
+from crdtcache.tuning import Tuning
+
+__all__ = ["Cutoff", "Lapses"]
+
+
+class Cutoff(NamedTuple):
+    """Which expired entries may die at one moment. `gc.absences` computes it. Times are in Unix ms."""
+
+    #: Entries that expired until this time are due, if the frontiers allow it.
+    usual_ms: int
+    #: Every touch that any process has made until this time is known here.
+    proven_ms: int
+    #: The same for the processes that are not absent.
+    present_ms: int
+    #: No absent member has seen a write above this stamp, so none can have touched it.
+    unseen: int
+
+    @property
+    def all_ms(self) -> int:
+        """Any entry that expired until this time may die."""
+        return min(self.usual_ms, self.proven_ms)
+
+    def of(self, entry: Entry) -> int:
+        """`entry` may die if it expired until this time."""
+        return min(self.usual_ms, self.present_ms if entry[STAMP] > self.unseen else self.proven_ms)
+
+
+class Lapses:
+    """The entries that have expired and not died. `restored`: entries that others may hold have come from a disk."""
+
+    def __init__(self, tuning: Tuning) -> None:
+        self._tuning = tuning
+        # Each with the stamp of the lease that has expired, because the key may be written again meanwhile.
+        self.overdue: OrderedDict[Key, int] = OrderedDict()
+        self.recent: OrderedDict[Key, None] = OrderedDict()  # of these, those that have not reached the cutoff yet
+        self.valued: list[Key] = []  # of these, those that may still have a value, in the same order
+        self.restored = self._met = False
+        self._begun_ns: int | None = None  # since when `doubted_until_ms` waits
+
+    def begin(self, now_ns: int, *, met: bool) -> None:
+        """This replica has `met` a member, or else has read a disk. Nothing after the first meeting counts."""
+        self.restored |= not met
+        if not self._met:
+            self._begun_ns, self._met = now_ns, met
+
+    def has_lapsed(self, entry: Entry, reading: Reading, slowest_ms: int | None) -> bool:
+        """Whether `entry` has expired by the local clock and until the cutoff `slowest_ms` (None: there is none)."""
+        expires = entry[EXPIRES]
+        lapsed = bool(expires) and slowest_ms is not None and expires <= min(reading.wall_ms, slowest_ms)
+        return lapsed and expires > self.doubted_until_ms(reading)
+
+    def doubted_until_ms(self, reading: Reading) -> int:
+        """Entries that expired until this time, in Unix ms, may not die yet. 0 if none has to wait.
+
+        They had expired before this replica met a member, as those of an old disk have. Other members may have touched
+        them in time. The members that are met first may not know that, because they have started beside this one.
+        A replica without peers of its own waits as long for the first member to call it.
+        """
+        if self._begun_ns is None:
+            return 0
+        since_ms = (reading.mono_ns - self._begun_ns) // MS
+        return reading.wall_ms - since_ms if since_ms < self._tuning.min_dead_age_ms else 0
+
+    def told_expired(self, key: Key, entry: Entry, reading: Reading) -> bool:
+        """Whether subscribers were told that `entry` has expired. It may die later."""
+        return self.overdue.get(key) == entry[TOUCH] and 0 < entry[EXPIRES] <= reading.wall_ms

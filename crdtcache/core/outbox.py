@@ -1,0 +1,384 @@
+"""Makes the outgoing frames, when a link can take them.
+
+Control messages come first, then slices, then sessions. A part of a large value has a frame of its own, if there is
+nothing else to send. While the window of a connection is full (X1), only control messages and versions (X4) are sent.
+
+Batching needs no timers. A frame holds everything since the last one. So frames are small on an idle link and large on
+a busy one. A slice of the same `(origin, lo, head)` is encoded once, and its bytes are reused for every peer at that
+cursor.
+
+Decision: frames are made at the last moment. Refused: to queue messages when a key is written. A slow peer gets the
+current state once, and memory does not grow with the slowest peer.
+"""
+
+from __future__ import annotations
+
+from heapq import nlargest
+from itertools import islice
+from typing import NamedTuple, TypeVar
+
+from crdtcache.core.clock import MS, Reading
+from crdtcache.core.entry import GHOST, ORIGIN, STATE, VALUE, Key
+from crdtcache.core.link_state import DIRECT, Link
+from crdtcache.core.map.slices import make_slice
+from crdtcache.core.members.members import Member
+from crdtcache.core.repair.answers import offer_of
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread import versions_ahead
+from crdtcache.core.spread.regional_batches import Deferral
+from crdtcache.core.values.pushes import Pushes
+from crdtcache.core.wire.frames import encode, frame
+from crdtcache.core.wire.messages import ContextMessage, ItemColumns, Offer, Row
+from crdtcache.tuning import LARGEST_FRAME
+
+__all__ = ["MOST_ROWS", "Outbox"]
+
+_T = TypeVar("_T")
+MOST_ROWS = 8_000  # in one message; at 28 bytes each, they fit a frame that peers accept
+_MOST_MEMBERS = 500
+_HEAD_BYTES = 16  # of a frame
+_ROW_BYTES = 28
+_MEMBER_BYTES = 40  # besides its names
+_SIGNED = 8  # links per `keepalive_ms` on which a keepalive has the own row and clock
+_IDLE_ROWS = 8  # the least number of rows of idle origins in one message
+_IDLE_TURNS = 32  # messages, on any links, that together tell all idle rows
+_OLD_MEMBERS = 4  # members named again in each message, so that peers wait for them, or learn of them again
+
+
+class _Encoded(NamedTuple):
+    """A slice as it is sent."""
+
+    data: bytes
+    hi: int
+    items: int
+    announced: list[tuple[Key, tuple[int, int]]]  # the large values that its origin wrote; only for another region
+
+
+class Outbox:
+    """Makes the frames of one replica."""
+
+    def __init__(self, state: ReplicaState, pushes: Pushes) -> None:
+        self._pushes = pushes
+        self.deferral = Deferral(state)
+        self._held = state.map
+        self._links = state.links
+        self._region = state.region
+        self._ready = state.ready
+        self._fetches = state.fetches
+        self._compat = state.compat
+        self._keepalive_ns = state.tuning.keepalive_ms * MS
+        self._correction = state.correction
+        self._members = state.members
+        self._counts = state.counts
+        self._turn = 0  # selects the idle rows and old members that are told next
+        self._basis: tuple[object, ...] = ()  # all that the last slice was made from
+        self._slice = _Encoded(b"", 0, 0, [])
+
+    def poll(self, target: Link, reading: Reading) -> bytes | None:
+        """The next frame for a link that can take one. None if there is nothing to send."""
+        is_far = target.hello.region != self._region
+        if is_far and reading.mono_ns - target.sent_ns < self._keepalive_ns and self.deferral.holds(target, reading):
+            return None
+        last = self._held.context.last.get(self._held.origin, 0)
+        messages: list[bytes] = []
+        room = self._held.tuning.frame_bytes - 64
+        if target.window.size:
+            room = min(room, target.window.frame_bytes())
+        if target.waits or target.window.size:
+            self._all(target, messages, room, reading)
+        elif target.feed.cursors.get(self._held.origin, last) < last:
+            self._slices_of(self._held.origin, last, target, messages, _HEAD_BYTES, room)
+        marks = is_far and (bool(messages) or target.window.full)
+        if not messages:
+            if reading.mono_ns - target.sent_ns < self._keepalive_ns:
+                return None
+            # A keepalive has the own row and clock. With many links, most are empty, because there is nothing new.
+            rare_ns = self._keepalive_ns * len(self._links) // _SIGNED
+            if last > target.gossip.signed or reading.mono_ns - target.gossip.signed_ns >= rare_ns:
+                target.gossip.signed, target.gossip.signed_ns = last, reading.mono_ns
+                messages.append(encode(self._rows([self._held.origin], target, reading)))
+        if marks:  # a keepalive on a full link has one, too: the last one may have been lost
+            mark = target.window.sent(_HEAD_BYTES + sum(map(len, messages)), reading.mono_ns)
+            if mark is not None:
+                messages.append(encode(mark))
+        target.sent_ns = reading.mono_ns
+        self._counts["frames_sent"] += 1
+        return frame(reading.mono_ns // MS, messages)
+
+    def _all(self, target: Link, messages: list[bytes], room: int, reading: Reading) -> None:
+        """The messages for a link on which more than own writes is to be sent."""
+        last = self._held.context.last.get(self._held.origin, 0)
+        self._compat.answer(target, reading)
+        size = _HEAD_BYTES
+        while target.control and size + len(target.control[0]) <= room:
+            messages.append(target.take())
+            size += len(messages[-1])
+        if target.control and not messages:
+            messages.append(target.take())
+            size += len(messages[-1])
+        receipt = target.hello.origin in target.feed.due_rows
+        if target.feed.due_rows and not target.control:
+            messages.append(encode(self._rows(list(target.feed.due_rows)[:MOST_ROWS], target, reading)))
+            target.feed.due_rows.clear()
+            size += len(messages[-1])
+        if target.control:
+            return
+        feed, values, is_open = target.feed, target.values, not target.window.full
+        if target.window.size:
+            size = self._between_regions(target, messages, size, room, reading)
+        else:
+            size = self._slices(target, messages, self._better(target, messages, size, room), room)
+        if receipt and feed.cursors.get(self._held.origin, last) < last:
+            # The receipt overtakes own writes. A peer in a confirmed `add` must know that they will follow.
+            messages.append(encode(self._rows([self._held.origin], target, reading)))
+        if is_open and target.session is not None and size < room // 2:
+            self._session(target, messages, size, room, reading)
+        if is_open and not messages and (values.requests or values.has_pushes):  # parts delay nothing else
+            self._part(target, messages)
+
+    def _between_regions(self, link: Link, messages: list[bytes], size: int, room: int, reading: Reading) -> int:
+        """Versions ahead, and then as many slices as the window allows."""
+        feed, values, now = link.feed, link.values, reading.mono_ns
+        has_backlog = 0 < feed.behind_ns <= now - self._held.tuning.graft_delay_ms * MS
+        if link.window.closed or has_backlog:  # the socket may be full before the window is
+            before, size = size, self._overtake(link, messages, size, reading)
+            if size > before or link.window.closed:
+                return size
+        if has_backlog and feed.parts_lead <= 0:  # a backlog may never end, so it gets only half of the bytes
+            count = len(messages)
+            if link.session is not None and link.needs_session:
+                self._session(link, messages, size, room, reading)
+            if len(messages) == count and (values.requests or values.has_pushes):
+                self._part(link, messages)
+            feed.parts_lead = sum(map(len, messages[count:]))
+            if feed.parts_lead:
+                return size + feed.parts_lead
+        before = self._better(link, messages, size, room)
+        size = self._slices(link, messages, before, room)
+        feed.parts_lead = max(0, feed.parts_lead - (size - before))
+        versions_ahead.earn(link, size - before)
+        last = self._held.context.last
+        is_behind = any(cursor < last.get(origin, 0) for origin, cursor in feed.cursors.items())
+        feed.behind_ns = (feed.behind_ns or now) if is_behind else 0
+        return size
+
+    def _part(self, link: Link, messages: list[bytes]) -> None:
+        values, most = link.values, self._held.tuning.inline_bytes
+        values.pushed_last = values.has_pushes and not (values.requests and values.pushed_last)
+        length = min(most, link.window.size // 3 or most)
+        part = self._pushes.next_chunk(link, length) if values.pushed_last else self._fetches.answer(link)
+        messages.append(encode(part, link.hello.home))
+        self._counts["parts_sent"] += 1
+
+    def _overtake(self, link: Link, messages: list[bytes], size: int, reading: Reading) -> int:
+        serves = link.is_ready or True in link.feed.gateway.values()  # a joiner serves nothing, but may forward
+        for data, count in versions_ahead.overtake(self._held, link, reading) if serves else ():
+            messages.append(data)
+            self._counts["versions_ahead"] += count
+            size += len(data)
+            if size > self._held.tuning.frame_bytes // 4:
+                break
+        return size
+
+    def lags(self, link: Link, reading: Reading) -> bool:
+        """Whether writes have been waiting for this connection."""
+        return versions_ahead.lag_ms(self._held, link, reading.wall_ms) >= self._held.tuning.graft_delay_ms // 2
+
+    def _better(self, link: Link, messages: list[bytes], size: int, room: int) -> int:
+        """Send the current entries of the keys that the peer has named, after the control messages about them."""
+        while link.feed.better and size < room // 2:
+            keys = list(islice(link.feed.better, self._held.tuning.window_entries))
+            offer, rest = offer_of(0, 0, keys, self._held, room - size, {})
+            for key in keys[: len(keys) - len(rest)]:
+                del link.feed.better[key]
+            if offer.entries:
+                messages.append(encode(offer, link.hello.home))
+                size += len(messages[-1])
+        return size
+
+    def _slices(self, link: Link, messages: list[bytes], size: int, room: int) -> int:
+        own, frontier = self._held.origin, self._held.context.frontier
+        # The cursor of the own origin stays for new writes. All others are for pulls and forwarded writes. They go up
+        # to the frontier, even if there are no newer writes, because the peer waits for that and asks no other member.
+        stays = own if link.feed.carries in DIRECT else None
+        heads = {o: self._held.context.last.get(o, 0) if o == stays else frontier.get(o, 0) for o in link.feed.cursors}
+        for origin, head in heads.items():
+            size = self._slices_of(origin, head, link, messages, size, room)
+        return size
+
+    def _slices_of(self, origin: int, head: int, link: Link, messages: list[bytes], size: int, room: int) -> int:
+        feed = link.feed
+        stays = origin == self._held.origin and feed.carries in DIRECT
+        while (feed.cursors[origin] < head or origin in feed.asks) and (size < room // 2 or not messages):
+            flags = feed.gateway.get(origin, False), origin in feed.asks
+            lo = feed.cursors[origin]
+            overtaken = feed.ahead.get(origin, 0) if link.window.size else None
+            made = self._encode(link.hello.home, origin, lo, room - size, flags, overtaken)
+            for cursors in (feed.ahead, feed.deletes) if overtaken is not None else ():
+                if made is None or made.hi >= min(head, cursors.get(origin, 0)):
+                    cursors.pop(origin, None)
+            if made is None:
+                messages.append(link.too_old_for(origin, self._held.log.floor(origin)))
+                del feed.cursors[origin]
+                feed.asks.pop(origin, None)
+                if stays:
+                    feed.cursors[origin] = self._held.context.frontier[origin]
+                break
+            data, hi, items, announced = made
+            if announced and link.is_ready:  # a joiner requests the values for which it has room
+                promises = self._pushes.promise(link, announced)
+                messages += promises
+                size += sum(map(len, promises))
+            self._counts["items_sent"] += items
+            messages.append(data)
+            size += len(data)
+            feed.cursors[origin] = hi
+            start, end = feed.runs.get(origin, (lo, lo))
+            unbroken = lo == end or self._held.log.back(origin, lo) <= end < lo
+            feed.runs[origin] = start if unbroken else lo, hi
+            if hi >= head:
+                feed.asks.pop(origin, None)
+                if not stays:
+                    del feed.cursors[origin]
+                    feed.gateway.pop(origin, None)
+                break
+        return size
+
+    def _encode(
+        self, home: str, origin: int, lo: int, budget: int, flags: tuple[bool, bool], overtaken: int | None
+    ) -> _Encoded | None:
+        """The next slice, as `make_slice` makes it. The bytes are reused for every peer at the same cursor."""
+        held, context = self._held, self._held.context
+        # The entries matter, not only the log. An item may have been replaced by a write of another origin, or removed.
+        # An old copy would bring it to a joiner that has already adopted the row that covers its removal.
+        changes = held.journal.replaced, context.last.get(held.origin, 0)
+        basis = origin, lo, context.frontier[origin], flags, changes, overtaken, home
+        if self._basis == basis and len(self._slice.data) <= budget + 1_024:
+            return self._slice
+        part = (
+            make_slice(held, origin, lo, budget)
+            if overtaken is None
+            else make_slice(held, origin, lo, budget, overtaken)
+        )
+        if part is None:
+            return None
+        flagged = part._replace(gateway=flags[0], ack=flags[1]) if True in flags else part
+        data, items = encode(flagged, home), len(part.items)
+        announced = [] if overtaken is None else _announced(ItemColumns.of(part.items), origin)
+        self._basis, self._slice = basis, _Encoded(data, part.hi, items, announced)
+        self._counts["slices_made"] += 1
+        self._counts["entries_sent"] += items
+        if origin == held.origin and part.hi > held.sent:
+            held.sent = part.hi
+        return self._slice
+
+    def _session(self, link: Link, messages: list[bytes], size: int, room: int, reading: Reading) -> None:
+        session = link.session
+        assert session is not None
+        # Offers send own writes, too. From here on, a peer may have seen all of them.
+        self._held.sent = max(self._held.sent, self._held.context.frontier[self._held.origin])
+        while size < room // 2:
+            message = session.next_message(room - size)
+            if message is None:
+                break
+            if isinstance(message, Offer):
+                self._counts["entries_sent"] += len(message.entries)
+            messages.append(encode(message, link.hello.home))
+            size += len(messages[-1])
+            session.sent_bytes += len(messages[-1])
+            session.active_ns = reading.mono_ns
+
+    def tell(self, link: Link, reading: Reading) -> None:
+        """Queue a context message: the rows of this replica, and the members that it has met.
+
+        The first message on a link has all rows. Later ones have the rows of origins that have written since, and a few
+        others in turn. Otherwise a hundred idle nodes would send 8 kB without news in each message. A row that does not
+        change, because its process is gone, is told once. In a cluster with many restarts, such rows would soon be the
+        largest part.
+
+        The message names members that were met since the last one, and a few others in turn.
+        """
+        said, used = link.gossip.said, self._members.in_use(reading.mono_ns)
+        rows, clock_ms, mark = self.position(reading, said)
+        fresh = [member for member in used if member.number > link.gossip.met][:_MOST_MEMBERS]
+        if not link.gossip.told_ns:
+            others = self._members.former(link.hello)  # the peer then takes a later generation than that process had
+        else:
+            here = {member.row.origin: None for member in used}
+            idle, news = [], []
+            for row in rows:
+                told = said.get(row.origin, 0)
+                if row.last > told or row.origin == self._held.origin:
+                    news.append(row)
+                elif row.now != told and (row.last or row.origin in here):
+                    idle.append(row)
+            named = [member for member in used if member.number <= link.gossip.met]
+            others = _in_turn(named, self._turn * _OLD_MEMBERS, _OLD_MEMBERS)
+            most = max(_IDLE_ROWS, len(idle) // _IDLE_TURNS)
+            rows = news + _in_turn(idle, self._turn * most, most)
+            self._turn += 1
+        fresh = _fitting(fresh, LARGEST_FRAME - 8_192 - _ROW_BYTES * len(rows))
+        said.update((row.origin, row.now) for row in rows if row.last)
+        link.gossip.met = max([link.gossip.met, *(member.number for member in fresh)])
+        members = self._members.rows(reading.mono_ns, fresh + others)
+        root, pruned = self._held.table.digest.root(), self._held.context.prune_mark
+        context = ContextMessage(rows, clock_ms, mark, members, root, *self._clocks(link, reading), pruned)
+        link.say(encode(context))
+        self._compat.tell_gaps(link)
+        link.gossip.told_ns = reading.mono_ns
+        self._counts["contexts_sent"] += 1
+
+    def say_after_rows(self, number: int, message: bytes, reading: Reading) -> None:
+        """Queue a context message on a link, and then `message`."""
+        self.tell(self._links[number], reading)
+        self._links[number].say(message)
+        self._ready[number] = None
+
+    def _rows(self, origins: list[int], link: Link, reading: Reading) -> ContextMessage:
+        """A context message with these rows only. The own row is a keepalive. Other rows announce new writes.
+
+        A process that asks for a row may have none here yet.
+        """
+        own = self._held.context
+        own.advance(self._held.origin, self._held.clock.announce(reading.wall_ms))
+        rows = [
+            Row(origin, own.last.get(origin, 0), own.frontier[origin]) for origin in origins if origin in own.frontier
+        ]
+        return ContextMessage(rows, reading.wall_ms, own.clear_mark, [], 0, *self._clocks(link, reading))
+
+    def _clocks(self, link: Link, reading: Reading) -> tuple[int, int, int]:
+        """The uncorrected clock, and the two numbers from which the peer computes the round trip."""
+        ago_ms = max(0, reading.mono_ns - link.times.came_ns) // MS if link.times.their_ms else 0
+        return max(0, reading.wall_ms - self._correction.ms), link.times.their_ms, ago_ms
+
+    def position(self, reading: Reading, said: dict[int, int]) -> tuple[list[Row], int, tuple[int, int]]:
+        """(rows except those that were `said`, clock, clear mark): how a context message or a session begins."""
+        own = self._held.context
+        own.advance(self._held.origin, self._held.clock.announce(reading.wall_ms))
+        rows = own.rows(said)
+        if len(rows) > MOST_ROWS:  # keep those that moved last; the others belong to ended processes
+            rows = nlargest(MOST_ROWS, rows, key=lambda row: row.now)
+        return rows, reading.wall_ms, own.clear_mark
+
+
+def _announced(items: ItemColumns, origin: int) -> list[tuple[Key, tuple[int, int]]]:
+    return [
+        (key, entry[:2])
+        for key, entry in zip(items.keys, items.entries, strict=True)
+        if entry[STATE] == GHOST and entry[VALUE].__class__ is tuple and entry[ORIGIN] == origin
+    ]
+
+
+def _fitting(members: list[Member], room: int) -> list[Member]:
+    """The first of `members`, as many as take at most `room` bytes in a message."""
+    for count, member in enumerate(members):
+        room -= _MEMBER_BYTES + sum(len(text.encode()) for text in member.row[2:6])
+        if room < 0:
+            return members[:count]
+    return members
+
+
+def _in_turn(those: list[_T], start: int, count: int) -> list[_T]:
+    """`count` of them, beginning at `start` and going round."""
+    start %= max(1, len(those))
+    return (those[start:] + those[:start])[:count]

@@ -1,0 +1,433 @@
+"""Opens sessions with peers, handles their messages, and adopts the peer's rows at the end (C3).
+
+A node compares its map with a random member of its region every `compare_ms`, and with a remote one every
+`compare_remote_ms`. It also does so after TOO_OLD, soon after a link came up, and at once after a session that reached
+its limits. `wire.messages` shows the conversation.
+
+Before they compare, both let expired entries die up to the later of their two cutoffs, as far as their own frontiers
+allow (D2). So replicas in which a thousand entries expire per second compare equal.
+
+Decision: rows are adopted only if a log could not answer a pull. A pull is cheaper, and leaves a log to pass on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
+from crdtcache.core.compat import full_links, inherit
+from crdtcache.core.entry import DEAD, EXPIRES, GHOST, ORIGIN, STAMP, STATE, TOUCH, Entry, Key, beats
+from crdtcache.core.gc import origins, tombstones
+from crdtcache.core.link_state import Link
+from crdtcache.core.map import expiry
+from crdtcache.core.map.bulk import take_new
+from crdtcache.core.map.expired import Cutoff
+from crdtcache.core.map.lwwmap import UNSETTLED, Verdict
+from crdtcache.core.outbox import Outbox
+from crdtcache.core.repair.session import EXPECTED, Phase, Session
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.table.digest import ROOT
+from crdtcache.core.wire import messages as wire
+from crdtcache.core.wire.frames import encode
+
+__all__ = ["Sessions"]
+
+_MOST_OPENS = 16  # of one peer in `busy_ms` that lead to nothing
+
+
+class Sessions:
+    """The sessions of one replica: at most one on a link, one opened here and one opened by a peer."""
+
+    def __init__(self, state: ReplicaState, outbox: Outbox) -> None:
+        self._state = state
+        self._held = state.map
+        self._links = state.links
+        self._gaps = state.gaps
+        self._counts = state.counts
+        self._rng = state.rng
+        self._region = state.region
+        self._outbox = outbox
+        self._number = 0
+        # In the region, and across: when the next comparison is due, and when the last one began.
+        self._due_ns = [0, 0]
+        self._begun_ns = [0, 0]
+
+    # ---- when -----------------------------------------------------------------------------------------------------
+
+    def joined(self, link: Link, reading: Reading) -> None:
+        """A link is up: compare soon, after the first pushes and pulls."""
+        remote, now = self._remote(link), reading.mono_ns
+        soon = now + round(self._held.tuning.compare_ms * self._rng.uniform(0.1, 0.2) * MS)
+        if not now < self._due_ns[remote] < soon:
+            self._due_ns[remote] = soon
+
+    def due_ns(self) -> int:
+        """When the next comparison is due."""
+        near, remote = self._due_ns
+        return min(near or NEVER, remote or NEVER)
+
+    def compare(self, reading: Reading) -> None:
+        """Open the sessions that are due, each with a random member; first with those that have new links."""
+        now = reading.mono_ns
+        for remote in (False, True):
+            if not 0 < self._due_ns[remote] <= now:
+                continue
+            links = [link for link in full_links(self._links.values()) if self._remote(link) is remote]
+            fresh = [link for link in links if link.start_ns > self._begun_ns[remote]]
+            self._put_off(remote, reading)
+            if not links:
+                self._due_ns[remote] = 0
+                continue
+            if self._gaps or (remote and any(self._outbox.lags(link, reading) for link in links)):
+                self._due_ns[remote] = now + self._held.tuning.context_ms * MS  # writes on their way are no difference
+            else:
+                self.open(self._rng.choice(fresh or links), reading, differs=True)
+
+    def _put_off(self, remote: bool, reading: Reading) -> None:
+        tuning = self._held.tuning
+        interval_ms = tuning.compare_remote_ms if remote else tuning.compare_ms
+        self._due_ns[remote] = reading.mono_ns + round(interval_ms * self._rng.uniform(1.0, 1.4) * MS)
+        self._begun_ns[remote] = reading.mono_ns
+
+    def _remote(self, link: Link) -> bool:
+        return link.hello.region != self._region
+
+    # ---- the beginning --------------------------------------------------------------------------------------------
+
+    def open(self, link: Link, reading: Reading, *, differs: bool = False, rows: bool = False) -> None:
+        """Ask for a session, unless one is running, a BUSY is being waited out, or entries are missing here.
+
+        `rows`: the peer is to tell what it accounts for, even if the maps are equal.
+        """
+        if link.session is not None or reading.mono_ns < link.repairs.retry_ns or self._is_removing():
+            return
+        reach = self._held.context.reach
+        for origin, floor in list(link.too_old.items()):
+            if reach(origin) >= floor:
+                del link.too_old[origin]  # another peer had the log
+        if link.hello.partial:
+            return
+        if not link.too_old and not (differs and link.hello.digest_version == self._held.table.digest.version):
+            return
+        if any(other.session is not None and other.session.opener for other in self._links.values()):
+            return  # one outgoing at a time; housekeeping comes back to it
+        if not self._swept(reading):
+            return
+        # The number is odd or even by the side that asks: messages of one session are not taken for the other's.
+        self._number += 1
+        number = 2 * self._number + (self._held.origin > link.hello.origin)
+        own = self._ready(number, reading)
+        link.session = Session(
+            number, own, self._held, opener=True, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
+        )
+        # A node that needs the rows of the peer changes this number, so that the answer is not EQUAL.
+        lasts = origins.lasts(self._held, own.slowest_ms) ^ bool(link.too_old or rows)
+        root = self._held.table.digest.root()
+        link.say(encode(wire.Open(number, lasts, own.slowest_ms, own.clear_mark, root, own.size)))
+
+    def _is_removing(self) -> bool:
+        """Whether a clear or a round is removing entries. The digest is worth no comparison meanwhile."""
+        return bool(self._held.clears.pending) or self._held.horizon.forgetting
+
+    def _ready(self, number: int, reading: Reading, their_ms: int = 0) -> wire.Ready:
+        rows, _, mark = self._outbox.position(reading, {})
+        cutoff = self._cutoff(reading, their_ms)
+        slowest_ms = min(cutoff.all_ms, reading.wall_ms) if cutoff is not None else 0
+        size, prune_mark = len(self._held.table.entries), self._held.context.prune_mark
+        return wire.Ready(number, rows, slowest_ms, mark, size, (), prune_mark)
+
+    def _cutoff(self, reading: Reading, their_ms: int) -> Cutoff | None:
+        cutoff = self._state.absences.cutoff(reading)
+        return cutoff._replace(usual_ms=max(cutoff.usual_ms, their_ms)) if cutoff is not None else None
+
+    def _swept(self, reading: Reading, their_ms: int = 0) -> bool:
+        """Let expired entries die; False if there are more than one step may take."""
+        _, more = expiry.expire(self._held, reading, self._cutoff(reading, their_ms), self._held.tuning.step_entries)
+        return not more
+
+    def on_open(self, link: Link, message: wire.Open, reading: Reading) -> None:
+        """The peer asks for a session: EQUAL, BUSY, or READY and our turn."""
+        session = link.session
+        if session is not None and session.opener:
+            if session.phase is Phase.ASKED and self._held.origin < link.hello.origin:
+                return  # both asked at once: the smaller origin's session is held
+            link.session = None  # so that this one is not answered
+        held = self._held
+        busy = self._is_removing() or self._too_many(link, reading) or self._taken(link, message, reading)
+        if busy or not self._swept(reading, message.slowest_ms):
+            link.say(encode(wire.Busy(message.session, held.tuning.busy_ms)))
+            return
+        self._put_off(self._remote(link), reading)
+        same = message.root == held.table.digest.root() and message.lasts == origins.lasts(held, message.slowest_ms)
+        if same and not link.too_old:
+            link.session = None
+            link.repairs.compared += 1
+            self._counts["sessions_equal"] += 1
+            origins.adopt(held, link.prune_mark, reading)
+            link.say(encode(wire.Equal(message.session)))
+            return
+        own = self._ready(message.session, reading, message.slowest_ms)
+        session = link.session = Session(
+            message.session, own, self._held, opener=False, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
+        )
+        session.size = message.size
+        session.agree(tuple(link.too_old))
+        if link.hello.digest_version == held.table.digest.version:
+            session.comparison.look(ROOT, message.root, message.size)
+        else:
+            session.comparison.stream_all()
+
+    def _too_many(self, link: Link, reading: Reading) -> bool:
+        """Whether the peer asks more often than an honest one, which waits for an answer: each question costs time."""
+        if reading.mono_ns - link.repairs.opens_ns >= self._held.tuning.busy_ms * MS:
+            link.repairs.opens, link.repairs.opens_ns = 0, reading.mono_ns
+        link.repairs.opens += 1
+        return link.repairs.opens > _MOST_OPENS
+
+    def _taken(self, link: Link, message: wire.Open, reading: Reading) -> bool:
+        """Whether enough sessions are running: one incoming, two to fill joiners, none while this node is filled."""
+        incoming = sum(o.session is not None and not o.session.opener for o in self._links.values() if o is not link)
+        is_small = 4 * len(self._held.table.entries) < message.size
+        pulls = self._gaps and (is_small or self._gaps.fills)  # perhaps from a neighbour (X3)
+        waits = self._gaps.values_follow or self._outbox.lags(link, reading)
+        if self._remote(link) and not link.needs_session and (pulls or waits):
+            return True  # the session would send what slices are about to bring
+        joins = 16 * message.size < len(self._held.table.entries)
+        return incoming > joins or (self._state.filling and not (link.session is not None and link.session.filling))
+
+    def interrupt(self) -> None:
+        """End all sessions, because a clear has begun: cleared entries are not offered, so no session is complete.
+
+        Otherwise a peer that adopts the rows shows an old value until the clear reaches it.
+        """
+        for link in self._links.values():
+            if link.session is not None:
+                self._state.say(link, wire.Busy(link.session.number, self._held.tuning.busy_ms))
+                link.session = None
+
+    def yield_to_slices(self) -> None:
+        """End the sessions with other regions that neither side needs: they would repeat a backlog."""
+        for link in self._links.values():
+            if link.session is not None and self._remote(link) and not link.needs_session:
+                self._state.say(link, wire.Busy(link.session.number, self._held.tuning.busy_ms))
+                link.session = None
+
+    # ---- its messages ---------------------------------------------------------------------------------------------
+
+    def receive(self, link: Link, message: wire.Open | wire.InSession, reading: Reading) -> None:  # noqa: C901
+        """Handle one message of a session. Messages that its phase does not expect belong to an earlier session."""
+        session, held = link.session, self._held
+        if isinstance(message, wire.Open):
+            self.on_open(link, message, reading)
+            return
+        if isinstance(message, wire.Offer) and not message.window:
+            self._on_better(link, message, reading)
+            return
+        if session is None or not isinstance(message, EXPECTED[session.phase]) or message.session != session.number:
+            self._on_stray(link, message)
+            return
+        session.active_ns = reading.mono_ns
+        match message:
+            case wire.Equal():
+                self._on_equal(link, session, reading)
+            case wire.Busy():
+                # At random, so that a cluster does not ask as one. Not for long: this replica may lack entries.
+                link.session = None
+                wait = max(message.retry_ms, held.tuning.busy_ms) * self._rng.uniform(0.2, 2.0)
+                link.repairs.retry_ns = reading.mono_ns + round(wait * MS)
+            case wire.Ready():
+                self._on_ready(link, session, message, reading)
+            case wire.Nodes():
+                session.comparison.compare(message)
+            case wire.List():
+                self._on_list(session, message, reading)
+            case wire.Want():
+                session.comparison.find([key for key in message.keys if key in held.table.entries])
+            case wire.Turn():
+                session.turn(message)
+            case wire.Offer():
+                self._on_window(session, message, reading)
+            case wire.Forgotten():
+                held.horizon.stage(session.inheritance, *message[1:])
+            case wire.Answered():
+                session.answered(message.window, message.complete)
+            case wire.End():
+                session.their_end = True
+                session.comparison.limited = session.comparison.limited or message.limited
+                session.answers.window(session.number, [], [], message.window, session.complete)  # with what it listed
+        self.settle(link, reading)
+
+    def _on_stray(self, link: Link, message: wire.InSession) -> None:
+        """READY shows that the peer has begun a session that was given up here. It would wait, and refuse others."""
+        if isinstance(message, wire.Ready):
+            self._state.say(link, wire.Busy(message.session, self._held.tuning.busy_ms))
+
+    def _on_equal(self, link: Link, session: Session, reading: Reading) -> None:
+        link.session = None
+        link.repairs.compared += 1
+        if not session.comparison.found:  # nothing came from other peers meanwhile
+            origins.adopt(self._held, link.prune_mark, reading)
+
+    def _on_window(self, session: Session, offer: wire.Offer, reading: Reading) -> None:
+        self._counts["entries_received"] += len(offer.entries)
+        gone, better = self._offers(session, offer.entries, reading, self._state.slowest_ms(reading))
+        if session.filling:
+            self._held.table.inherit([key for key, _ in offer.entries], used=offer.used)
+        session.moved += len(offer.entries)
+        session.answers.window(session.number, gone, better, offer.window, session.complete)
+
+    def _on_better(self, link: Link, offer: wire.Offer, reading: Reading) -> None:
+        """Entries that answer something offered from here; in a session or outside of one."""
+        session = link.session if link.session is not None and link.session.number == offer.session else None
+        self._counts["entries_received"] += len(offer.entries)
+        gone, _ = self._offers(session, offer.entries, reading, self._state.slowest_ms(reading))
+        inherit(link, self._held, (key for key, _ in offer.entries))
+        if gone:
+            link.say(encode(wire.Gone(gone)))
+
+    def _on_ready(self, link: Link, session: Session, message: wire.Ready, reading: Reading) -> None:
+        if session.rows is not None:
+            return
+        if session.phase is Phase.ASKED:
+            session.agree(tuple(link.too_old))
+            self._swept(reading, message.slowest_ms)
+        session.begin(message)
+        if message.adopts:
+            session.horizon = self._horizon(reading)
+        reach, limit = self._held.context.reach, self._held.clock.limit(reading.wall_ms)
+        for row in message.rows:
+            link.heard(row._replace(now=max(row.now, link.rows.get(row.origin, 0))))
+            if row.origin != self._held.origin and reach(row.origin) < row.last <= limit:
+                self._gaps.want(row.origin, row.last, reading.mono_ns)
+
+    def _horizon(self, reading: Reading) -> Iterator[tuple[int, tuple[int, ...], tuple[int, ...]]]:
+        """F5: the times for a peer that adopts the rows; none unless a write that is older may still be on its way."""
+        horizon, tuning = self._held.horizon, self._held.tuning
+        mark = tombstones.watermark(self._state, reading.mono_ns)
+        if horizon.latest > mark + (tuning.load_ms() << COUNTER_BITS):
+            yield from horizon.export(mark, tuning.frame_bytes // 32)
+
+    def _on_list(self, session: Session, message: wire.List, reading: Reading) -> None:
+        """Treat listed entries as offers without values. An entry that would be taken is asked for instead."""
+        held, slowest = self._held, self._state.slowest_ms(reading)  # once: it looks at all members
+        entries = held.table.entries
+        lately = range((slowest or reading.wall_ms) - held.tuning.max_drift_ms, reading.wall_ms + 1)
+        session.comparison.listed(message.nodes, dict(message.entries))
+        for key, entry in message.entries:
+            mine = entries.get(key)
+            version = entry[:2]
+            if entry[STATE] != DEAD:
+                if (mine is None or beats(entry, mine)) and not held.context.covers(*version):
+                    session.comparison.want(key)
+                    continue
+                entry = (*entry[:STATE], GHOST, None)
+            gone, better = self._offers(session, [(key, entry)], reading, slowest)
+            session.answers.window(session.number, gone, [], 0, True)
+            session.comparison.find(better, version)
+            mine = entries.get(key)
+            if mine is not None and mine[:2] == version and _is_news(mine, entry, lately):
+                session.comparison.find([key], version)
+
+    def _offers(
+        self, session: Session | None, entries: Iterable[tuple[Key, Entry]], reading: Reading, slowest: int | None
+    ) -> tuple[list[tuple[Key, int, int]], list[Key]]:
+        """Apply offers. Returns the versions to answer with GONE, and the keys of entries that have beaten others."""
+        held = self._held
+        gone: list[tuple[Key, int, int]] = []
+        better: dict[Key, None] = {}  # a set number, or the clear of a namespace, may beat several
+        died: list[tuple[Key, int, int]] = []
+        taken, others = take_new(held, entries, reading)
+        for key, entry in others:
+            before = held.table.entries.get(key) if entry[STATE] == DEAD else None
+            verdict = held.offer(key, entry, reading, slowest)
+            if verdict is Verdict.MERGED:
+                if before is not None and before[STATE] != DEAD:
+                    died.append((key, entry[STAMP], entry[ORIGIN]))
+            elif verdict is Verdict.TAKEN:
+                taken.append(key)
+            elif verdict is Verdict.BEATEN:
+                better |= dict.fromkeys([key] if key in held.table.entries else held.clears.removers(key))
+            elif verdict is Verdict.GONE:
+                gone.append((key, entry[0], entry[1]))
+                if key in held.table.entries:
+                    better[key] = None
+            elif verdict in UNSETTLED:
+                if session is not None:
+                    session.complete = False
+                self._counts["rejected" if verdict is Verdict.REJECTED else "parked"] += 1
+        self._state.compat.tell_gone(died)
+        self.brought(taken, session)
+        if taken and not self._state.filling:  # else the rows of the peer are adopted at the end
+            found, reach = map(held.table.entries.get, taken), held.context.reach
+            self._state.compat.not_logged([new[:2] for new in found if new and new[STAMP] > reach(new[ORIGIN])])
+        return gone, list(better)
+
+    def brought(self, keys: list[Key], by: Session | None = None) -> None:
+        """Tell all running sessions but one that new entries of these keys are here: their peers were not asked."""
+        for link in self._links.values() if keys else ():
+            if link.session is not None and link.session is not by:
+                link.session.brought(keys)
+
+    # ---- the end --------------------------------------------------------------------------------------------------
+
+    def settle(self, link: Link, reading: Reading) -> None:
+        """The end, once both sides have offered all and are answered: C3 if it was complete."""
+        session = link.session
+        if session is None or not session.done or session.rows is None:
+            return
+        link.session = None
+        self._counts["sessions" if session.moved or session.own.adopts else "sessions_equal"] += 1
+        if not session.complete:
+            self._counts["sessions_incomplete"] += 1
+            # Parked entries fall due within `reject_ms`, rejected ones perhaps never. Without a longer wait each time,
+            # all members would send their whole maps again and again to one with a wrong clock.
+            tuning = self._held.tuning
+            wait_ms = min(tuning.busy_ms << min(link.repairs.incomplete, 16), tuning.reject_ms)
+            link.repairs.incomplete += 1
+            link.repairs.retry_ns = reading.mono_ns + wait_ms * MS
+            return
+        link.repairs.incomplete = 0
+        if session.moved:
+            link.repairs.opens = 0
+        if not session.comparison.limited:
+            link.repairs.compared += 1
+            self._adopt(link, session, session.rows, reading)
+            return
+        self._counts["sessions_limited"] += 1
+        if session.opener and session.moved:
+            self.open(link, reading, differs=True)
+
+    def _adopt(self, link: Link, session: Session, rows: list[wire.Row], reading: Reading) -> None:
+        """Adopt the rows of the peer's first message (C3), and prune the origins that the peer has pruned."""
+        own = self._held.context
+        limit = self._held.clock.limit(reading.wall_ms)
+        adopts = [origin for origin in session.own.adopts if link.too_old.pop(origin, None) is not None]
+        for row in rows if adopts else ():
+            if row.origin == self._held.origin:
+                continue
+            if not own.apply_row(row, limit):  # C4 is enough where nothing was missing
+                own.advance(row.origin, min(row.now, limit))
+                own.note_last(row.origin, row.last)
+                self._held.log.cut(row.origin, own.frontier[row.origin])
+            self._held.clock.accept(own.reach(row.origin))
+            self._gaps.reached(row.origin, own.reach(row.origin))
+        if adopts:
+            self._held.horizon.inherit(session.inheritance, limit)
+        origins.adopt(self._held, session.prune_mark, reading)
+        told = {row.origin: None for row in rows}
+        for origin in adopts:
+            if origin not in told:
+                link.rows.pop(origin, None)  # the peer has pruned it, and has nothing more to give
+        kept = told | {other.hello.origin: None for other in self._links.values()}
+        rowed = [origin for origin in adopts if origin in own.frontier]  # a peer may name an origin without a row here
+        gone = [origin for origin in rowed if origin not in kept and own.ends(origin) <= own.prune_mark]
+        origins.prune(self._held, gone, 0, self._links.values())
+
+
+def _is_news(mine: Entry, listed: Entry, lately: range) -> bool:
+    """Whether the peer that listed this version must be told of a newer lease, or that the entry is dead.
+
+    An entry that has expired `lately` (Unix ms) dies there by itself. One that is dead before its expiry was deleted.
+    """
+    leased = mine[TOUCH:STATE] != listed[TOUCH:STATE]
+    return leased or (mine[STATE] == DEAD != listed[STATE] and mine[EXPIRES] not in lately)

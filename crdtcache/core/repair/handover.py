@@ -1,0 +1,186 @@
+"""The last task of a replica that leaves: another member must hold everything that is here.
+
+A member has everything if it accounts for the last write of each process that is known here. This replica may hold
+entries for which it does not account itself, such as those of a killed process. Then a session must have left no
+difference, too. A member that is still being filled answers BUSY. So it never counts.
+
+The next replica of a host accounts for the entries a moment after it got them. This replica waits for that, but not
+longer than a second, because that node may lack a write that is lost everywhere.
+
+Two replicas that leave at the same time must not rely on each other. So each one first tells its peers that it leaves,
+and waits as long as an answer may take.
+
+Large values follow their writes. So the replica also waits while others fetch them from it.
+
+Beside a much larger member, only that one counts. It may have got writes from a third member that had evicted their
+values. So it is told which values are here, and fetches those that it lacks. That takes a second, in which the index
+here goes on growing, so it is left out if there is no third member.
+
+Decision: the leaving replica asks for a comparison and sends nothing by itself. The session moves what is missing, and
+equal maps cost one round trip.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from itertools import accumulate
+
+from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.compat import full_links
+from crdtcache.core.entry import LIVE, ORIGIN, STAMP, STATE, Key, key_bytes
+from crdtcache.core.gc.memory_limits import is_larger
+from crdtcache.core.link_state import Link
+from crdtcache.core.repair.anti_entropy import Sessions
+from crdtcache.core.replica_state import ReplicaState, recovering
+from crdtcache.core.wire.messages import InUse, Leaving
+
+__all__ = ["Handover"]
+
+_PATIENCE_NS = 1_000_000_000  # for the next request of a part of a large value, and for a link that was lost
+_MOST_NAMED = 1_024
+_HEIR_NS = 4_000_000_000  # for a follower to look for other replicas, become one, and connect
+
+
+class Handover:
+    """The handover of one replica. Call `step` until it returns True."""
+
+    def __init__(self, state: ReplicaState, sessions: Sessions) -> None:
+        self._state, self._held, self._links, self._book = state, state.map, state.links, state.directory.book
+        self._sessions = sessions
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget the progress of a handover: the driver has stopped, and may start again."""
+        # Link -> when its peer was told, and how many sessions had compared the maps on it by then.
+        self._told: dict[int, tuple[int, int]] = {}
+        self._equal_ns: dict[int, int] = {}  # link -> when a later session had left no difference
+        self._unaccounted: bool | None = None  # whether some entries here are beyond all that this replica accounts for
+        self._answers = -1  # of the requests for parts of large values
+        self._answered_ns = 0
+        self._named = False  # whether a larger member was told which values are here
+        self._heir_ns = 0  # until when a follower may connect as a replica
+
+    def await_heir(self, reading: Reading) -> None:
+        """F10: a follower becomes a replica unless it finds another one. Without a member that stays, wait for it."""
+        self._heir_ns = reading.mono_ns + _HEIR_NS
+
+    def owes(self) -> bool:
+        """Whether some own writes were not sent to any peer, and none is connected.
+
+        A replica that is about to stop waits a little while it `expects` a peer. Writes that were never sent are lost
+        with it.
+        """
+        unsent = self._held.sent < self._held.context.last.get(self._held.origin, 0)
+        return unsent and not self._links and (self._state.seeded or self._book.next_call_ns < NEVER)
+
+    def expects(self, reading: Reading) -> bool:
+        """Whether a link may soon come up."""
+        return (self._state.seeded and not self._book.resolved) or self._book.hopeful(reading.mono_ns)
+
+    def full_members(self) -> int:
+        """The number of connected members that hold all keys, and are not about to leave."""
+        return sum(not link.peer.leaves for link in full_links(self._links.values()))
+
+    @recovering
+    def step(self, reading: Reading) -> bool:
+        """Whether a connected member has everything, or none is connected. Otherwise ask one of them to compare."""
+        return self._others_know(reading) and not (self._links and self._others_fetch(reading))
+
+    def _others_fetch(self, reading: Reading) -> bool:
+        """Whether other members still fetch values here."""
+        answers = self._state.fetches.answers
+        if answers != self._answers:
+            self._answers, self._answered_ns = answers, reading.mono_ns
+        waits = reading.mono_ns - self._answered_ns < _PATIENCE_NS
+        if waits and (self._named or self._held.large.unshared(self._held.origin)):
+            return True
+        # The other members that have a value may be leaving too, as the workers of one pod do.
+        staying = [link for link in self._links.values() if not link.peer.leaves]
+        return any(
+            link.values.is_taking(origin, stamp)
+            for link in staying
+            for (stamp, origin), _ in link.values.takes.values()
+        )
+
+    def _others_know(self, reading: Reading) -> bool:
+        """Whether a member has everything, or none is connected and none will soon be."""
+        held, now = self._held, reading.mono_ns
+        if self._unaccounted is None:
+            self._unaccounted = held.table.has_stamp_above(held.context.reach) and not all(
+                held.context.covers(*entry[:2]) for entry in held.table.entries.values()
+            )
+        links = full_links(self._links.values())
+        self._tell(links, now)
+        staying = [link for link in links if not link.peer.leaves]
+        if not staying and self._may_come(now):
+            return False
+        known = self._state.members.known
+        larger = [link for link in staying if link.is_ready and is_larger(known[link.hello.origin], held.table)]
+        links = larger or staying or links
+        if (heir := next((link for link in links if self._has_all(link, held.context.last, now)), None)) is not None:
+            if larger and held.journal.evicted and len(known) > 1 and not self._named:
+                self._named, self._answered_ns = True, now
+                self._state.say(heir, InUse(self._recent()))
+            return True
+        self._state.rng.shuffle(links)  # one that is busy must not be asked for ever
+        for link in links:
+            self._sessions.open(link, reading, differs=True, rows=True)
+            if link.session is not None:
+                self._state.ready[link.number] = None
+        return not links
+
+    def _recent(self) -> list[Key]:
+        """The keys of the most recently used values, as many as fit into a frame."""
+        keys = self._held.table.recent(_MOST_NAMED)
+        return keys[
+            : bisect_right(list(accumulate(len(key_bytes(key)) for key in keys)), self._held.tuning.frame_bytes)
+        ]
+
+    def _tell(self, links: list[Link], now_ns: int) -> None:
+        """Tell the peers on new links that this replica leaves."""
+        for link in links:
+            if link.number not in self._told:
+                self._told[link.number] = now_ns, link.repairs.compared
+                self._state.say(link, Leaving())
+
+    def _has_all(self, link: Link, last: dict[int, int], now_ns: int) -> bool:
+        """Whether the peer has everything, and has had the time to say that it leaves, too."""
+        since_ns, compared = self._told[link.number]
+        patience_ns = self._state.members.patience_ns(link.hello.origin, last=False)
+        if now_ns - since_ns < patience_ns:
+            return False  # it may have begun to leave before it heard that this replica does
+        equal = link.repairs.compared > compared
+        if _has(link, last) and (equal or not self._unaccounted):
+            return True
+        if any(each.feed.ahead for each in self._links.values()):
+            return False  # the digests are equal before the values are there
+        return equal and now_ns - self._equal_ns.setdefault(link.number, now_ns) >= _PATIENCE_NS
+
+    def _may_come(self, now_ns: int) -> bool:
+        """Whether a member that stays may soon be connected.
+
+        A process that has just become the replica of its host connects anew. A link may also be cut for a moment.
+        """
+        if now_ns < self._heir_ns:
+            return True
+        alive = self._state.members.alive(now_ns)
+        return any(member.link is None and now_ns - member.down_ns < _PATIENCE_NS for member in alive)
+
+    def left_behind(self) -> int:
+        """The number of values that no connected member accounts for, as far as is known."""
+        held, links = self._held, self._links.values()
+        reach = {o: max((_reach(link, o) for link in links), default=0) for o in held.context.frontier}
+        unshared = dict.fromkeys(held.large.unshared(held.origin))
+        return sum(
+            entry[STATE] == LIVE and (entry[STAMP] > reach.get(entry[ORIGIN], 0) or key in unshared)
+            for key, entry in held.table.entries.items()
+        )
+
+
+def _has(link: Link, last: dict[int, int]) -> bool:
+    return bool(link.rows) and all(_reach(link, o) >= stamp for o, stamp in last.items())
+
+
+def _reach(link: Link, origin: int) -> int:
+    """The stamp up to which the peer accounts for the writes of `origin`."""
+    return link.rows.get(origin, link.prune_mark)

@@ -1,0 +1,259 @@
+"""One anti-entropy session over one link: compare the digests, turn by turn, then offer what differs.
+
+    ASKED       OPEN was sent.
+    COMPARING   The sides take turns. In its turn a side sends, for each node of the digest that differs, the sums of
+                its children (NODES), or all entries below it where they are few (LIST), then what it lacks of what
+                was listed (WANT), and TURN. A turn without NODES and LIST is the last one.
+    OFFERING    Both sides offer what they found the other to lack, in windows, a few unanswered at a time.
+
+If one side has less than a quarter of the other's entries below a node, nothing is listed there. Both sides offer all
+they hold below it. So one session fills a joiner. The most recently used values go first, the others in the order of
+the tree. If the link is cut, the branches that were sent before are nearly equal, and the next session sends little of
+them. If the entries take half of either side's limit, all values go first, because the joiner needs their order (V3).
+Refused: a sixteenth instead of a quarter. During a cut, the joiner receives enough new writes in every branch to have
+it listed. (1e6 entries then take 183 s, and 40 s without a cut.)
+
+The map may change during a session, because changes are pushed as well and O1 to O5 make the order irrelevant. Once
+every window is answered, neither side shows a value that the other knows to be removed. Only then are rows adopted
+(C3). The digest omits tombstones, so these are offered apart: an adopted row may cover a delete whose value is still
+on its way (I3), or a write that another node has deleted since (I6).
+
+Decision: the sides take turns. So both know when there is nothing more to compare, without counting messages in flight.
+A session holds no copy of the map, and a slow peer costs nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import IntEnum
+from itertools import filterfalse, islice
+
+from crdtcache.core.entry import DEAD, ORIGIN, STAMP, STATE, Entry, Key
+from crdtcache.core.map.horizon import Inheritance
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.repair.answers import Answers, offer_of
+from crdtcache.core.repair.comparison import Comparison
+from crdtcache.core.table.budget import Budget
+from crdtcache.core.table.digest import LEAF, ROOT
+from crdtcache.core.wire import messages as wire
+
+__all__ = ["EXPECTED", "Phase", "Session", "needs_order"]
+
+
+class Phase(IntEnum):
+    """The phase of a session."""
+
+    ASKED = 0
+    COMPARING = 1
+    OFFERING = 2
+
+
+EXPECTED: dict[Phase, tuple[type[wire.InSession], ...]] = {
+    Phase.ASKED: (wire.Ready, wire.Equal, wire.Busy),
+    Phase.COMPARING: (wire.Ready, wire.Nodes, wire.List, wire.Want, wire.Turn, wire.Busy),
+    Phase.OFFERING: (wire.Ready, wire.Offer, wire.Forgotten, wire.Answered, wire.End, wire.Busy),
+}
+"""The messages that each phase expects. Others belong to an earlier session and are ignored."""
+
+_FIRST = 64  # this part of a map is sent to a joiner first: the entries that were used last
+_FILLING = 4  # times as many windows are in flight while a joiner is filled: new writes to it may wait
+_SCANNED = 4_096  # of the dead, looked at for one window
+
+
+def needs_order(budget: Budget, their_max_bytes: int) -> bool:
+    """V3: whether a joiner with this limit, 0 if it tells none, may soon evict some of the values here."""
+    return budget.is_filled(4) or 0 < their_max_bytes <= 2 * budget.bytes
+
+
+class Windows:
+    """How far one side has come with its offers."""
+
+    def __init__(self) -> None:
+        self.source: Iterator[list[Key]] | None = None
+        self.rest: list[Key] = []  # keys that did not fit into the last window
+        self.used = False  # the values of this group are in use here
+        self.last = 0  # the number of the last window
+        self.unanswered: dict[int, None] = {}  # by number, as an answer may come twice
+        self.ended = False  # END was sent
+
+
+class Session:
+    """The state of one session on one side. `rows` are the peer's, as of its first message."""
+
+    def __init__(
+        self, number: int, own: wire.Ready, held: LWWMap, *, opener: bool, now_ns: int, their_max_bytes: int = 0
+    ) -> None:
+        self.number = number
+        self._held = held
+        self.own = own  # our first message
+        self.opener = opener
+        self._their_max_bytes = their_max_bytes
+        self.phase = Phase.ASKED
+        self.rows: list[wire.Row] | None = None
+        self.prune_mark = 0  # the peer's, as of then
+        self._known: dict[int, int] = {}  # up to where the peer had accounted for each origin, as of then
+        self._theirs: tuple[int, ...] = ()  # the origins that the peer will adopt
+        self.size = 0  # entries that the peer held when it began
+        self.active_ns = now_ns
+        self.complete = True  # nothing in it was parked, rejected or left unapplied
+        self.filling = False  # this side holds much less than the peer, and is being filled
+        self.moved = 0  # entries offered, here and there
+        self.sent_bytes = 0
+        self.their_end = False
+        self.comparison = Comparison(number, held, opener=opener)
+        self.windows = Windows()
+        self.answers = Answers()
+        self.horizon: Iterator[tuple[int, tuple[int, ...], tuple[int, ...]]] = iter(())  # to be sent after the offers
+        self.inheritance = Inheritance()  # the peer's horizon, as far as it has come
+
+    # ---- comparing ------------------------------------------------------------------------------------------------
+
+    def agree(self, adopts: tuple[int, ...]) -> None:
+        """Both want it: say so, with the origins that are to be adopted here at its end."""
+        self.own = self.own._replace(adopts=adopts)
+        self.answers.say(self.own)
+        self.phase = Phase.COMPARING
+
+    def begin(self, ready: wire.Ready) -> None:
+        """Note the peer's first message: all that follows it is at least as new as its rows."""
+        self.rows, self._theirs, self.size = ready.rows, ready.adopts, max(self.size, ready.size)
+        self.prune_mark = ready.prune_mark
+        self._known = {row.origin: row.now for row in ready.rows}
+        early, self.comparison.found = list(self.comparison.found), {}
+        self.brought(early)
+
+    def brought(self, keys: Iterable[Key]) -> None:
+        """Another peer has sent new entries of these keys since the own first message (C3).
+
+        This session's peer may know that such a value was deleted, and the rows to be adopted may cover that delete. So
+        the value is offered to the peer. After the offers have begun it is too late: the session is held again.
+        """
+        if self.rows is None:
+            self.comparison.found.update(dict.fromkeys(keys))  # judged as soon as the rows are here
+        elif self.own.adopts or self.prune_mark > self.own.prune_mark:
+            for key in keys:
+                entry = self._held.table.entries.get(key)
+                if entry is None or entry[STATE] == DEAD or not self._knows(entry):
+                    continue
+                if self.windows.source is None:
+                    self.comparison.find([key])
+                else:
+                    self.comparison.limited = True
+
+    def _knows(self, entry: Entry) -> bool:
+        """Whether the peer had accounted for this version when it sent its first message."""
+        return entry[STAMP] <= self._known.get(entry[ORIGIN], self.prune_mark)
+
+    def turn(self, message: wire.Turn) -> None:
+        """It is our turn; after the last one both offer."""
+        self.comparison.turn(message)
+        if message.last:
+            self._offering()
+
+    # ---- offering -------------------------------------------------------------------------------------------------
+
+    def _offering(self) -> None:
+        self.phase = Phase.OFFERING
+        wide = any(node < LEAF >> 4 for node in self.comparison.streams)
+        self.filling = wide and len(self._held.table.entries) < self.size
+
+    def answered(self, window: int, complete: bool) -> None:
+        """The peer has settled one of our windows."""
+        self.windows.unanswered.pop(window, None)
+        self.complete = self.complete and complete
+
+    @property
+    def done(self) -> bool:
+        """Both sides offered all, and everything is answered and sent."""
+        return self.windows.ended and self.their_end and not self.windows.unanswered and not self.answers
+
+    def next_message(self, budget: int) -> wire.Message | None:
+        """The next message, of at most about `budget` bytes; None while waiting for the peer."""
+        if self.answers:
+            return self.answers.take(self.number, self._held, budget)
+        if self.phase is Phase.COMPARING and self.comparison.our_turn:
+            message = self.comparison.say(budget)
+            if isinstance(message, wire.Turn) and message.last:
+                self._offering()
+            return message
+        if self.phase is Phase.OFFERING and self.rows is not None:
+            return self._window_of_offers(budget)
+        return None
+
+    def _window_of_offers(self, budget: int) -> wire.Message | None:
+        held, windows, found = self._held, self.windows, self.comparison.found
+        most = held.tuning.windows_in_flight * (_FILLING if ROOT in self.comparison.streams else 1)
+        if windows.ended or len(windows.unanswered) >= most:
+            return None
+        if windows.source is None:
+            windows.source = self._to_offer()
+        keys: list[Key] | None = windows.rest or next(windows.source, None)
+        if keys is None and not self.comparison.limited and (times := next(self.horizon, None)):
+            return wire.Forgotten(self.number, *times)
+        windows.last += 1
+        windows.unanswered[windows.last] = None
+        if keys is None:
+            windows.ended = True
+            return wire.End(self.number, windows.last, self.comparison.limited)
+        self.answers.collected(keys, found, held)
+        offer, windows.rest = offer_of(self.number, windows.last, keys, held, budget, found)
+        self.moved += len(offer.entries)
+        return offer._replace(used=True) if windows.used else offer
+
+    def _to_offer(self) -> Iterator[list[Key]]:
+        """Groups of keys: entries found to differ, up to the limit; dead ones for a peer that adopts; streamed ones."""
+        found, most = iter(sorted(self.comparison.found, key=self._may_be_collected)), self._held.tuning.window_entries
+        while batch := list(islice(found, most)):
+            yield batch  # first, so that each session makes progress
+            if self.sent_bytes > self._held.tuning.session_bytes:
+                self.comparison.limited = self.comparison.limited or next(found, None) is not None
+                break
+        yield from self._dead()
+        first: dict[Key, None] = {}
+        if ROOT in self.comparison.streams:
+            yield from self._by_use(first)
+        batch, scanned = [], 0
+        for node in self.comparison.streams:
+            for keys in self._held.table.digest.keys_below(node):
+                batch += filterfalse(first.__contains__, keys)
+                scanned += len(keys)
+                if (batch and len(batch) >= most // 2) or scanned >= _SCANNED:  # a full cache has sent all by use
+                    yield batch
+                    batch, scanned = [], 0
+        if batch:
+            yield batch
+
+    def _may_be_collected(self, key: Key) -> bool:
+        """Whether `key` has a tombstone here and nothing at the peer. It changes no digest there, so it goes last."""
+        entry = self._held.table.entries.get(key)
+        return entry is not None and entry[STATE] == DEAD and self.comparison.found[key] is None
+
+    def _by_use(self, sent: dict[Key, None]) -> Iterator[list[Key]]:
+        """The values that a joiner gets first, the most recently used first. Their keys are added to `sent`."""
+        table, most = self._held.table, self._held.tuning.window_entries
+        keys = table.recent(None if needs_order(table.budget, self._their_max_bytes) else len(table.entries) // _FIRST)
+        for start in range(0, len(keys), most):
+            batch = keys[start : start + most]
+            sent.update(dict.fromkeys(batch))
+            used, unused = list(filter(table.is_used, batch)), list(filterfalse(table.is_used, batch))
+            if used:
+                self.windows.used = True
+                yield used
+                self.windows.used = False
+            if unused:
+                yield unused
+
+    def _dead(self) -> Iterator[list[Key]]:
+        """The dead entries that the peer has not accounted for, of all origins, if it will adopt rows."""
+        if not self._theirs or ROOT in self.comparison.streams:
+            return
+        dead = iter(list(self._held.tombstones))
+        entries, most = self._held.table.entries, self._held.tuning.window_entries
+        while scanned := list(islice(dead, _SCANNED)):
+            batch = []
+            for key in scanned:
+                entry = entries.get(key)
+                if entry is not None and entry[STATE] == DEAD and not self._knows(entry):
+                    batch.append(key)
+            for start in range(0, max(1, len(batch)), most):
+                yield batch[start : start + most]

@@ -1,0 +1,162 @@
+"""What all parts of one replica share: its map, its members, its links, and values computed from all of them."""
+
+from __future__ import annotations
+
+import functools
+import random
+from collections.abc import Callable
+from typing import Concatenate, ParamSpec, Protocol, TypeVar
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.compat import PartialMembers
+from crdtcache.core.gc.absences import Absences
+from crdtcache.core.link_state import Link
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.recovery import recover
+from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.detector import Detector
+from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.members import Members
+from crdtcache.core.outcome import Event
+from crdtcache.core.spread.gaps import Gaps
+from crdtcache.core.values.disk_reads import Recalls
+from crdtcache.core.values.fetches import Fetches
+from crdtcache.core.values.refetch import Refill
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Message
+from crdtcache.errors import CounterError, KeyTypeError
+
+__all__ = ["COUNTS", "ReplicaState", "recovering"]
+
+
+COUNTS = (
+    "begun_anew",
+    "compared_unequal",
+    "contexts_sent",
+    "duplicates",
+    "entries_received",
+    "entries_sent",
+    "frames_bad",
+    "frames_old",
+    "frames_received",
+    "frames_sent",
+    "gone",
+    "items_sent",
+    "links_broken",
+    "messages_skipped",
+    "parked",
+    "parts_sent",
+    "pruned",
+    "pulls",
+    "rejected",
+    "rounds",
+    "sessions",
+    "sessions_equal",
+    "sessions_incomplete",
+    "sessions_limited",
+    "sessions_stuck",
+    "slices_made",
+    "slices_received",
+    "too_old",
+    "versions_ahead",
+)
+"""The events that a replica counts."""
+
+
+class ReplicaState:
+    """The state of one replica.
+
+    `links` are by number. `ready` has the links that may have something to send. `seeded`: peers were configured, so no
+    entry may expire before one of them was heard (D2).
+    """
+
+    def __init__(
+        self,
+        held: LWWMap,
+        members: Members,
+        correction: Correction,
+        rng: random.Random,
+        region: str,
+        generation: int,
+        *,
+        seeded: bool,
+    ) -> None:
+        self.map = held
+        self.members = members
+        self.correction = correction
+        self.rng = rng
+        self.region = region
+        self.seeded = seeded
+        self.tuning = held.tuning
+        self.counts = dict.fromkeys(COUNTS, 0)
+        self.events: list[Event] = []
+        self.links: dict[int, Link] = {}
+        self.ready: dict[int, None] = {}
+        self.shaken_ns: int | None = None  # when an exception interrupted a change
+        self.directory = Directory(members, rng)
+        self.detector = Detector(self.directory, self.links, rng, region, generation)
+        self.compat = PartialMembers(held, members, self.links, self.ready)
+        self.gaps = Gaps(held.tuning, rng, self.compat.not_logged, region)
+        self.absences = Absences(held, members, self.gaps, seeded=seeded)
+        self.fetches = Fetches(held, members, self.links, self.ready, region)
+        self.recalls = Recalls(held, self.links, self.fetches)
+        self.refill = Refill(held, self.fetches, self.recalls)
+
+    def mend(self) -> None:
+        """Repair a change that an exception has interrupted. If this is interrupted as well, the next call does it."""
+        if self.shaken_ns is not None:
+            recover(self.map, self.shaken_ns)
+            self.shaken_ns = None
+
+    def say(self, link: Link, message: Message) -> None:
+        """Queue a control message, and wake its link."""
+        link.say(encode(message))
+        self.ready[link.number] = None
+
+    def link_to(self, origin: int) -> Link | None:
+        """The link to a member, if it is connected."""
+        member = self.members.known.get(origin)
+        return self.links.get(member.link) if member is not None and member.link is not None else None
+
+    @property
+    def filling(self) -> bool:
+        """Whether a session fills this replica. Meanwhile it pulls no gaps, and fills no other replica."""
+        return any(link.session is not None and link.session.filling for link in self.links.values())
+
+    def slowest_ms(self, reading: Reading) -> int | None:
+        """D2: entries that expired until this time may die, in Unix ms. None: no member was heard yet."""
+        cutoff = self.absences.cutoff(reading)
+        return cutoff.all_ms if cutoff is not None else None
+
+
+class _HasState(Protocol):
+    _state: ReplicaState
+
+
+F = TypeVar("F", bound=_HasState)
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def recovering(turn: Callable[Concatenate[F, P], T]) -> Callable[Concatenate[F, P], T]:
+    """Wraps a method that a signal handler may interrupt anywhere. After an exception, it repairs the map.
+
+    A refused increment has changed nothing. To repair a map of 100,000 keys takes a second.
+    """
+
+    @functools.wraps(turn)
+    def whole(face: F, /, *args: P.args, **rest: P.kwargs) -> T:
+        state = face._state  # noqa: SLF001 - this is part of its method
+        if state.shaken_ns is not None:
+            state.mend()
+        try:
+            return turn(face, *args, **rest)
+        except (CounterError, KeyTypeError):
+            raise
+        except BaseException:
+            state.shaken_ns = 0  # at once, because there may be no memory for more
+            state.shaken_ns = max((each.mono_ns for each in args if isinstance(each, Reading)), default=0)
+            state.mend()
+            raise
+
+    return whole

@@ -1,0 +1,56 @@
+"""The writes that peers have named and that are not here yet. Readiness (R1, P4) waits for them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from crdtcache.core import compat
+from crdtcache.core.clock import Reading, stamp_ms
+from crdtcache.core.replica_state import ReplicaState
+
+__all__ = ["Backlog"]
+
+
+class Backlog:
+    """A view of the gaps, the sessions and the fetches of one replica. It has no state of its own."""
+
+    def __init__(self, state: ReplicaState) -> None:
+        self._state, self._held, self._links = state, state.map, state.links
+
+    def caught_up(self) -> bool:
+        """Whether every connected member has told its rows, and none of its writes is missing here."""
+        return not self._state.gaps and all(
+            k.rows and (k.hello.partial or not k.too_old) and (k.session is None or k.session.rows is None)
+            for k in self._links.values()
+        )
+
+    def has_all(self, reading: Reading, late: bool) -> bool:
+        """Whether all writes that the peers have named are here. Unless `late`, also their large values."""
+        context, full = self._held.context, compat.full_links(self._links.values())
+        if not self.caught_up():
+            return False
+        if late:
+            return True
+        # A peer that has pruned the row of a writer does not name its writes. They come with the first session.
+        if any(link.hello.origin not in context.frontier or link.prune_mark > context.prune_mark for link in full):
+            return False
+        earlier = [
+            key
+            for key, (stamp, _) in self._held.large.awaited.items()
+            if stamp_ms(stamp) <= self._state.detector.own.generation
+        ]
+        return not any(self._state.fetches.asks(key, reading.mono_ns) for key in earlier)
+
+    def missing(self) -> Callable[[Reading], bool]:
+        """A function that says whether the writes that are missing now have come, with their large values."""
+        gaps, held, links = self._state.gaps, self._held, self._links.values()
+        named = {origin: gaps.target(origin) for link in links for origin in link.rows if gaps.target(origin)}
+
+        def has_come(reading: Reading) -> bool:
+            if any(gaps.target(origin) and held.context.reach(origin) < stamp for origin, stamp in named.items()):
+                return False
+            earlier = [key for key, (stamp, _) in held.large.awaited.items() if stamp <= latest]
+            return not any(self._state.fetches.asks(key, reading.mono_ns) for key in earlier)
+
+        latest = max([held.clock.last, *named.values()])
+        return has_come

@@ -1,0 +1,206 @@
+"""Forwards writes. It decides which links carry the next writes of which origin, in the order that `topology` computes.
+
+own write        sent on the links of all targets, from a cursor that began when they became targets
+slice received   the part that moved the frontier is sent on to the targets of this member
+pulled           the same. This member takes the place of the one that should have sent the writes.
+
+Decision: a forwarded origin has a cursor on a link only while some of its writes are to be sent. The next slice sets it
+again, to the old frontier. The child is at the same place if it has received everything before. If not, it sees a gap
+and pulls. So there is no state about children to maintain. If a gateway changes, only the view changes, and nothing
+is handed over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
+from crdtcache.core.compat import TopologyWithPartial, full_members
+from crdtcache.core.link_state import Link
+from crdtcache.core.members.members import Member
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread.detours import Detours
+from crdtcache.core.spread.regional_batches import Deferral
+from crdtcache.core.spread.topology import Receiver, Role, Tell, group_of
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Ahead
+
+__all__ = ["Forwarding"]
+
+_AT_ONCE = 32  # up to this many members, the view is computed at every change; with more, after a while
+_MOST_WAITING = 1_048_576  # bytes of control messages; a member that reads none gets no more versions ahead
+_QUICK = 64  # with this many members it takes about 10 ms
+
+
+class Forwarding:
+    """Sets the cursors of one replica's `links`, and puts links with something to send into `ready`."""
+
+    def __init__(self, state: ReplicaState, deferral: Deferral) -> None:
+        self._deferral = deferral
+        self._held = state.map
+        self._members, self._directory = state.members, state.directory
+        self._links = state.links
+        self._ready = state.ready
+        self._tuning = tuning = state.tuning
+        self._spread = TopologyWithPartial(state.map.origin, state.region, tuning.star_members, tuning.fan_out)
+        self._wait_ns = tuning.graft_delay_ms * MS
+        self.detours = Detours(state)
+        self.link_of: dict[int, Link] = {}  # by member, as of the last view
+        self._told: dict[tuple[int, Role], dict[int, Tell]] = {}
+        self._kept: dict[int, None] = {}  # members that stay gateways of own writes until their backlog ends
+        self.due_ns = NEVER  # when the view is computed again, after a change
+
+    def renamed(self) -> None:
+        """The replica has become another member, without links."""
+        self._spread.origin = self._held.origin
+        self._look(0)
+
+    def changed(self, reading: Reading) -> None:
+        """A link has come or gone, or the standing of a member has changed."""
+        # At once, too, when there first are too many members for a full mesh. Otherwise all would be dialled meanwhile.
+        known = len(self._members.known)
+        few = known < self._tuning.full_mesh and len(full_members(self._members.known.values())) == known
+        if known <= _AT_ONCE or (self._members.mesh is None and not few):
+            self._look(reading.mono_ns)
+        elif self.due_ns == NEVER:
+            # The longer it takes, the longer it waits. So no peer keeps this node busy by inventing members or regions.
+            useful = len(self._members.mesh or ())  # at most 75, unless there are many regions
+            slow = max(1, known // _QUICK) * min(16, 1 + useful // self._tuning.full_mesh // 2)
+            self.due_ns = reading.mono_ns + self._wait_ns * slow
+
+    def look(self, reading: Reading) -> None:
+        """Compute the view if that is due."""
+        if self.due_ns <= reading.mono_ns:
+            self._look(reading.mono_ns)
+
+    def _look(self, now_ns: int) -> None:
+        self.due_ns = NEVER
+        self.link_of = {link.hello.origin: link for link in self._links.values()}
+        alive = self._members.alive(now_ns)
+        self._directory.linked_anew(self._mesh(alive, now_ns), now_ns)
+        # A member that should have a link but has none can receive nothing. Members without a useful link get writes
+        # from others.
+        self._spread.see(_places(m for m in alive if m.link is not None or not self._members.worth(m.row.origin)))
+        self._told.clear()
+        self.detours.review(now_ns)
+        own, context = self._held.origin, self._held.context
+        wanted = self._targets(own, Role.WRITER)
+        targets = self._keep_gateways(own, wanted)
+        self._kept = {
+            member: None for member, tell in targets.items() if tell is Tell.GATEWAY is not wanted.get(member)
+        }
+        for member, link in self.link_of.items():
+            tell = targets.get(member)
+            if tell is link.feed.carries:
+                continue
+            link.feed.carries = tell
+            link.feed.gateway[own] = tell is Tell.GATEWAY
+            if tell is not None and link.start_ns < now_ns:  # a new link begins with all rows anyway
+                link.feed.due_rows[own] = None
+                self._ready[link.number] = None
+            if tell in (Tell.COPY, Tell.GATEWAY):
+                # It begins at the end of the log, with a row. The peer pulls the earlier writes that it lacks.
+                link.feed.cursors.setdefault(own, context.frontier[own])
+            elif link.feed.cursors.get(own, 0) >= context.last.get(own, 0):
+                link.feed.cursors.pop(own, None)
+                link.feed.asks.pop(own, None)
+            elif own in link.feed.cursors:
+                self._ready[link.number] = None  # the last writes are still to be sent, and `wrote` now skips this link
+
+    def _mesh(self, alive: list[Member], now_ns: int) -> dict[int, None] | None:
+        """The members with which a link is useful, if there are too many for links with all.
+
+        This includes the useful links of the view with all members that are down. So after a cut in the middle, both
+        halves try to restore the same links.
+        """
+        most = self._tuning.full_mesh if self._members.mesh is None else self._tuning.full_mesh * 3 // 4
+        full = full_members(alive)
+        if len(alive) == len(full) < most:
+            return None
+        self._spread.see(_places(alive))
+        mesh = self._spread.neighbours()
+        away = self._members.alive(now_ns, self._tuning.redial_patience_ms)
+        if len(away) > len(alive):
+            self._spread.see(_places(away))
+            mesh |= self._spread.neighbours()
+        if len(full) < most:
+            mesh |= dict.fromkeys([member.row.origin for member in full])
+        return mesh
+
+    def _targets(self, origin: int, role: Role) -> dict[int, Tell]:
+        targets = self._told.get((origin, role))
+        if targets is None:
+            targets = self._told[origin, role] = self._spread.targets(origin, role, self.link_of)
+        return targets
+
+    def wrote(self) -> None:
+        """This replica has written."""
+        last = self._held.context.last.get(self._held.origin, 0)
+        for number, link in self._links.items():
+            if link.feed.carries is not None:
+                self._ready[number] = None
+                if link.feed.carries is Tell.ROW and self._is_row_due(link, last):
+                    link.feed.due_rows[self._held.origin] = None
+
+    def _is_row_due(self, link: Link, last: int) -> bool:
+        """Rows to another region are at least `graft_delay` apart. One for each write could fill a thin link."""
+        if link.window.size and (last - link.feed.rowed >> COUNTER_BITS) * MS < self._wait_ns:
+            return False
+        since, link.feed.rowed = link.feed.rowed, last
+        return not (link.window.size and self._deferral.can_wait(self._held.origin, since))  # H2: a keepalive will do
+
+    def turn(self, origin: int) -> int:
+        """X3: how many members of this region pull writes of `origin` from another one before this replica does."""
+        return self._spread.order(self._spread.region, group_of(origin)).index(self._held.origin)
+
+    def _keep_gateways(self, origin: int, targets: dict[int, Tell]) -> dict[int, Tell]:
+        """X3: a gateway stays one until its backlog ends. A second feed would take half of the bottleneck."""
+        for member, link in self.link_of.items():
+            feed = link.feed
+            if feed.behind_ns and feed.gateway.get(origin) and targets.get(member) is not Tell.GATEWAY:
+                there = [each for each in targets if self.link_of[each].hello.region == link.hello.region]
+                if any(targets[each] is Tell.GATEWAY for each in there):
+                    targets = targets | dict.fromkeys(there, Tell.ROW) | {member: Tell.GATEWAY}
+        return targets
+
+    def drained(self, link: Link, reading: Reading) -> None:
+        """A connection has no backlog. If its peer was a gateway only for that backlog, its successor takes over."""
+        if link.hello.origin in self._kept:
+            self.changed(reading)
+
+    def pass_ahead(self, ahead: Ahead, role: Role, *, news: bool) -> None:
+        """X4: forward versions within the region, along the path of their slices."""
+        for member, tell in self._targets(ahead.origin, role).items() if news or role is Role.GATEWAY else ():
+            link = self.link_of[member]
+            if tell is not Tell.ROW and link.hello.region == self._spread.region and link.waiting < _MOST_WAITING:
+                link.say(encode(ahead))
+                self._ready[link.number] = None
+
+    def took(self, origin: int, since: int, role: Role, *, ask: bool = False, source: Link | None = None) -> None:
+        """Forward the writes of `origin` between `since` and its frontier.
+
+        `ask`: a caller at `origin` waits for the rows of all members, even of those that have received everything.
+        `source`: the link on which they came. Its peer may have asked for a detour.
+        """
+        targets = self._targets(origin, role)
+        if role is Role.WRITER:  # for a follower
+            targets = self._keep_gateways(origin, targets)
+        elif role is Role.GATEWAY and source is not None and (regions := self.detours.requested(source, origin)):
+            targets = targets | self._spread.onward(origin, regions, self.link_of)
+        last = self._held.context.last.get(origin, 0)
+        for member, tell in targets.items():
+            link = self.link_of[member]
+            if link.rows.get(origin, 0) >= last and not ask:
+                continue
+            if tell is Tell.ROW or (role is Role.JOINED and not ask):
+                link.feed.due_rows[origin] = None
+            else:
+                if ask:
+                    link.feed.asks[origin] = None
+                link.feed.cursors.setdefault(origin, since)
+                link.feed.gateway[origin] = tell is Tell.GATEWAY
+            self._ready[link.number] = None
+
+
+def _places(members: Iterable[Member]) -> list[Receiver]:
+    return [Receiver(member.row.origin, member.row.region, member.row.partial) for member in members]

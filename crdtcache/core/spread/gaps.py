@@ -1,0 +1,255 @@
+"""The writes that are known to be missing here. Each gap is filled by a pull, one per origin at a time.
+
+A gap is a target: a stamp of an origin that a row or a slice named, and that the own frontier has not reached. It first
+waits `graft_delay`, because the writes may be on their way. Then the replica pulls the slice after its frontier. It
+asks a member of its region if one has more, and prefers the origin itself. It does not pull while the frontier moves.
+Before it asks another region, it gives the members of its own their turns (X3).
+
+Decision: a gap is one number, not a list of missing writes. Only a node that has the log can list them.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
+
+from crdtcache.core import compat
+from crdtcache.core.clock import MS, NEVER, Reading, stamp_ms
+from crdtcache.core.link_state import Link
+from crdtcache.core.spread.topology import Role
+from crdtcache.core.wire.messages import Pull
+from crdtcache.tuning import Tuning
+
+__all__ = ["Gaps"]
+
+_TURN_DELAYS = 10
+
+
+@dataclass(slots=True)
+class _Gap:
+    """A gap in the writes of one origin."""
+
+    target: int
+    due_ns: int
+    since_ns: int  # when it was first due
+    asked: int | None = None  # the link of the pull that is under way
+    asked_ns: int = 0
+    source: int = 0  # the link of the last pull
+    still_ns: int = 0  # since when nothing has come; 0: it was not checked yet
+    fed: bool = False  # slices have come that left no hole, even if they were repeated
+    ahead: int = 0  # versions up to this stamp have overtaken their slices (X4)
+    feeder: int = 0  # the link on which they came
+    lo: int | None = None  # the frontier at the last check; None: no further slices are expected
+    is_fill: bool = False  # no write of the origin was accounted for when the gap opened
+    whole: bool = False  # the pull asked for all writes of the origin
+
+
+class Gaps:
+    """The gaps of one replica, by origin. `unfilled` is called with the target of each gap that no peer can fill."""
+
+    def __init__(
+        self, tuning: Tuning, rng: random.Random, unfilled: Callable[[list[tuple[int, int]]], None], region: str = ""
+    ) -> None:
+        self._tuning = tuning
+        self._region = region
+        # X3: for so long nothing must have come before the next member of this region asks another one.
+        self.turn_ms = min(tuning.keepalive_ms, _TURN_DELAYS * tuning.graft_delay_ms)
+        self._rng = rng
+        self._wanted: dict[int, _Gap] = {}
+        self._open: dict[int, tuple[int, int]] = {}  # gaps that no connected peer can fill: target, and since when
+        self._unfilled = unfilled
+
+    def __bool__(self) -> bool:
+        return bool(self._wanted)
+
+    def want(self, origin: int, target: int, due_ns: int, frontier: int | None = None) -> None:
+        """Note that writes of `origin` up to `target` are missing. Pull them at `due_ns` unless they come before."""
+        gap = self._wanted.get(origin)
+        if gap is None:
+            self._wanted[origin] = _Gap(target, due_ns, due_ns, lo=frontier, is_fill=frontier == 0)
+        else:
+            gap.target = max(gap.target, target)
+
+    def overtaken(self, origin: int, upto: int, link: Link, now_ns: int) -> None:
+        """Versions up to `upto` have come on `link`. Their slices are on their way.
+
+        Only those of a neighbour count as progress. The slices of another region may lie behind a hole.
+        """
+        self.want(origin, upto, now_ns + self._tuning.context_ms * MS)
+        gap = self._wanted[origin]
+        gap.ahead, gap.feeder = max(upto, gap.ahead), link.number
+        if not self._is_far(link):
+            gap.still_ns = now_ns
+
+    def fed(self, origin: int, now_ns: int) -> None:
+        """A slice of `origin` has come that left no hole. More are probably on their way."""
+        gap = self._wanted.get(origin)
+        if gap is not None:
+            gap.fed, gap.still_ns = True, now_ns
+
+    def ahead_of(self, origin: int) -> int:
+        """The stamp up to which versions of `origin` have overtaken their slices."""
+        gap = self._wanted.get(origin)
+        return gap.ahead if gap is not None else 0
+
+    @property
+    def values_follow(self) -> bool:
+        """Whether slices are to bring the values of some ghosts."""
+        return any(gap.ahead for gap in self._wanted.values())
+
+    @property
+    def fills(self) -> bool:
+        """Whether slices are to bring all writes of some origin."""
+        return any(gap.is_fill for gap in self._wanted.values())
+
+    def ages_ms(self, now_ns: int) -> dict[int, int]:
+        """For how long writes of each origin have been missing without a break."""
+        return {origin: (now_ns - gap.since_ns) // MS for origin, gap in self._wanted.items()}
+
+    def target(self, origin: int) -> int:
+        """The stamp of the last write of `origin` that is known to be missing; 0 if none is."""
+        gap = self._wanted.get(origin)
+        return gap.target if gap is not None else 0
+
+    def origins(self, reach: Callable[[int], int], now_ns: int) -> list[int]:
+        """The origins with writes that are known to be missing, also if their holder has gone for up to `gc_hold`."""
+        if self._open:
+            since = now_ns - self._tuning.gc_hold_ms * MS
+            self._open = {o: gap for o, gap in self._open.items() if reach(o) < gap[0] and gap[1] > since}
+        return [*self._wanted, *self._open]
+
+    def role(self, origin: int, link: int) -> Role:
+        """The role in which this replica receives writes of `origin` on this link. It depends on its own pull."""
+        gap = self._wanted.get(origin)
+        if gap is None or gap.source != link:
+            return Role.MEMBER
+        return Role.JOINED if gap.whole else Role.PULLED
+
+    def answered(self, origin: int, link: int, due_ns: int) -> None:
+        """The pull of `origin` on `link` is over, if there was one. The next one may be sent at `due_ns`."""
+        gap = self._wanted.get(origin)
+        if gap is not None and gap.asked == link:
+            gap.asked, gap.due_ns = None, due_ns
+
+    def parked(self, origin: int, due_ns: int) -> None:
+        """The next missing write is parked. Do not pull `origin` before it falls due."""
+        gap = self._wanted.get(origin)
+        if gap is not None:
+            gap.due_ns, gap.lo, gap.source, gap.fed = due_ns, None, 0, False
+
+    def reached(self, origin: int, frontier: int) -> None:
+        """The own frontier of `origin` has moved to `frontier`."""
+        gap = self._wanted.get(origin)
+        if gap is not None and frontier >= gap.target:
+            del self._wanted[origin]
+        elif gap is not None and frontier >= gap.ahead:
+            gap.ahead = 0
+
+    def clear(self) -> None:
+        """Drop all gaps: this replica begins again."""
+        self._wanted.clear()
+        self._open.clear()
+
+    def dropped(self, link: int, now_ns: int) -> None:
+        """A link is gone, and so are the answers that were expected on it."""
+        for gap in self._wanted.values():
+            if link in (gap.asked, gap.source):
+                gap.asked, gap.due_ns = None, now_ns
+
+    def pulls(
+        self,
+        reading: Reading,
+        reach: Callable[[int], int],
+        links: Collection[Link],
+        patience_ms: Callable[[int], int] = lambda _: 0,
+    ) -> list[tuple[Link, Pull]]:
+        """The pulls to send now, each with its link. `reach` gives the own frontier of an origin.
+
+        `patience_ms`: for how long nothing of an origin must have come before another region is asked.
+        """
+        now = reading.mono_ns
+        asked = []
+        for origin, gap in list(self._wanted.items()):
+            lo = reach(origin)
+            if lo >= gap.target:
+                del self._wanted[origin]
+                continue
+            if gap.asked is not None and now - gap.asked_ns > 2 * self._tuning.silent_ms * MS:
+                gap.asked, gap.due_ns = None, now
+            if gap.asked is not None or gap.due_ns > now:
+                continue
+            moved = gap.lo is not None and lo > gap.lo
+            gap.due_ns = now + self._tuning.context_ms * MS
+            if moved or not gap.still_ns:
+                gap.lo, gap.still_ns = lo, now
+            if moved and any(link.number == gap.source and _has(link, origin, lo) for link in links):
+                continue  # the gap is being filled: one pull is answered by all slices up to the head
+            if moved:
+                compat.reopen(links, origin)
+            link = self._who_has(origin, lo, links)
+            near = link is not None and not self._is_far(link)
+            if not near and now - gap.still_ns < self._wait_ms(origin, link, links, patience_ms, reading) * MS:
+                gap.due_ns = now + self._tuning.graft_delay_ms * MS
+                continue
+            if link is not None and not lo and compat.awaits_fill(link, links, now - self._tuning.silent_ms * MS):
+                continue
+            if link is not None:
+                gap.asked, gap.asked_ns, gap.source, gap.lo = link.number, now, link.number, lo
+                gap.whole, gap.fed = gap.whole or not lo, False
+                if self._is_far(link):
+                    link.feed.pulled[origin] = None
+                asked.append((link, Pull(origin, max(lo, compat.offered(link, origin)))))
+            elif not any(link.rows.get(origin, 0) > lo and compat.closes_gaps(link, origin) for link in links):
+                # No connected peer has these writes, and perhaps none ever will. A peer that gets them sends a row.
+                del self._wanted[origin]
+                if len(self._open) < self._tuning.origins:
+                    self._open[origin] = gap.target, now
+                self._unfilled([(gap.target, origin)])
+        return asked
+
+    def _wait_ms(
+        self,
+        origin: int,
+        far: Link | None,
+        links: Collection[Link],
+        patience_ms: Callable[[int], int],
+        reading: Reading,
+    ) -> int:
+        """X3: for how long nothing must have come before `far` is asked, or before the gap is given up."""
+        gap = self._wanted[origin]
+        others = [link for link in links if link is not far]
+        if gap.ahead and any(link.number == gap.feeder for link in others):
+            return self._tuning.silent_ms
+        if far is None:
+            return 0
+        pushes = any(link.hello.origin == origin and not link.too_old for link in others)
+        if pushes or gap.fed:
+            return max(patience_ms(origin), self.turn_ms)
+        # A recent write on an old connection is no backlog of a joiner or of a partition. The gateway has failed.
+        is_recent = reading.wall_ms - stamp_ms(gap.target) < self.turn_ms
+        is_settled = reading.mono_ns - far.start_ns > self._tuning.silent_ms * MS
+        return patience_ms(origin) // (_TURN_DELAYS if is_recent and is_settled and not gap.ahead else 1)
+
+    def due_ns(self) -> int:
+        """When the next gap without a pull under way is due."""
+        return min([gap.due_ns for gap in self._wanted.values() if gap.asked is None], default=NEVER)
+
+    def _who_has(self, origin: int, beyond: int, links: Iterable[Link]) -> Link | None:
+        able = [link for link in links if _has(link, origin, beyond)]
+        if any(not self._is_far(link) for link in compat.full_links(able)):
+            able = [link for link in able if not self._is_far(link)]
+        for link in able:
+            if link.hello.origin == origin:
+                return link
+        return self._rng.choice(compat.full_links(able) or able) if able else None
+
+    def _is_far(self, link: Link) -> bool:
+        return link.hello.region != self._region
+
+
+def _has(link: Link, origin: int, beyond: int) -> bool:
+    """Whether the peer can send the writes of `origin` after `beyond`, as far as it has told."""
+    if origin in link.too_old and compat.closes_gaps(link, origin):
+        return False  # a session with the peer, or its new origin, closes the gap
+    return link.rows.get(origin, 0) > max(beyond, compat.offered(link, origin))

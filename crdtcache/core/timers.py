@@ -1,0 +1,197 @@
+"""The timers of a replica, as one table. `deadline` and `advance` both read it, so no work can be due and not be done.
+
+Decision: a timer computes its time from the state whenever it is asked. Refused: a heap of alarms, which each change
+would have to keep true.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import repeat
+from operator import call
+from typing import Final, NamedTuple
+
+from crdtcache.core.clock import MS, NEVER, Reading
+from crdtcache.core.compat import full_members
+from crdtcache.core.components import Exchange
+from crdtcache.core.links import Links
+from crdtcache.core.map import clearing
+from crdtcache.core.members.correction import line_of
+from crdtcache.core.operations import Operations
+from crdtcache.core.outcome import Dial
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.wire.frames import encode
+
+__all__ = ["Upkeep"]
+
+_LATE_NS = 250 * MS  # a deadline that passed so long ago shows that this process stood still
+_MOST_TURNS = 3
+_FILL_MS = 20_000
+
+
+class Upkeep:
+    """The timed work of one replica."""
+
+    def __init__(
+        self, state: ReplicaState, parts: Exchange, links: Links, operations: Operations, reading: Reading
+    ) -> None:
+        self.state, self.held, self.links, self.operations = state, state.map, links, operations
+        self.sweeper, self.memory, self.rounds, self.joining = parts.sweeper, parts.memory, parts.rounds, parts.joining
+        self.forwarding, self.sessions, self.outbox = parts.forwarding, parts.sessions, parts.outbox
+        self.gossip_ns = reading.mono_ns
+        self._expected_ns = 0  # when `advance` was due; shows whether this process stood still
+        self._ran_ns = 0  # when the last frame or timer was handled
+        self._stood_still = False
+
+    def deadline(self) -> int | None:
+        """The earliest time of the table."""
+        due = min(map(call, _DUE, repeat(self)))
+        if due:  # 0 means at once, and does not tell since when
+            # Only a timer that was set ahead can be late. Others, such as the sweeper's, may begin in the past.
+            timers = self.state.detector.due_ns, self.gossip_ns if self.state.links else NEVER, _pull_ns(self)
+            self._expected_ns = min([at for at in timers if self._ran_ns < at < NEVER], default=0)
+        return due if due < NEVER else None
+
+    def advance(self, reading: Reading) -> None:
+        """Run the timers that are due, in the order of the table."""
+        now = reading.mono_ns
+        for due_ns, run, eager in _TIMERS:
+            if eager or due_ns(self) <= now:
+                run(self, reading)
+        for link in self.state.links.values():
+            if link.control:
+                self.state.ready[link.number] = None
+
+    def note_stall(self, now_ns: int) -> None:
+        """Note whether the last deadline has passed long ago."""
+        self._ran_ns = now_ns
+        if 0 < self._expected_ns < now_ns - _LATE_NS:
+            self._stood_still = True
+
+    def forgive_silence(self, now_ns: int) -> None:
+        """The stall rule: if this process stood still, it has not read yet what its peers sent meanwhile."""
+        self.note_stall(now_ns)
+        if self._stood_still:
+            self._stood_still = False
+            for link in self.state.links.values():
+                link.heard_ns = max(link.heard_ns, now_ns - self.state.tuning.keepalive_ms * MS)
+            self.state.detector.stalled(now_ns)
+
+
+def _clear(up: Upkeep, reading: Reading) -> None:
+    clearing.clear_step(up.held, reading)
+
+
+def _keep_limits(up: Upkeep, reading: Reading) -> None:
+    up.sweeper.lead_ms = line_of(*reading)
+    up.memory.keep(reading)
+    if up.sweeper.refills():
+        up.state.refill.look(reading.mono_ns)
+
+
+def _detect(up: Upkeep, reading: Reading) -> None:
+    up.state.detector.look(reading.mono_ns)
+    up.links.judge(reading)
+
+
+def _gossip(up: Upkeep, reading: Reading) -> None:
+    """Send the context to a random peer."""
+    state = up.state
+    up.gossip_ns = reading.mono_ns + round(state.tuning.context_ms * state.rng.uniform(0.8, 1.2) * MS)
+    if not state.gaps:  # no write is missing here that any peer has told of
+        for link in state.links.values():
+            state.members.known[link.hello.origin].heard_out = link.gossip.told
+        state.absences.widen_horizon(reading.mono_ns)
+    number = state.rng.choice(list(state.links))
+    up.outbox.tell(state.links[number], reading)
+    state.ready[number] = None
+
+
+def _pull_ns(up: Upkeep) -> int:
+    return up.state.gaps.due_ns() if up.state.gaps and not up.state.filling else NEVER
+
+
+def _pull(up: Upkeep, reading: Reading) -> None:
+    state = up.state
+    if not state.gaps or state.filling:
+        return
+    patience_ms = partial(_patience_ms, up, reading.mono_ns)
+    for link, pull in state.gaps.pulls(reading, up.held.context.reach, state.links.values(), patience_ms):
+        link.say(encode(pull))
+        state.counts["pulls"] += 1
+
+
+def _patience_ms(up: Upkeep, reading_ns: int, origin: int) -> int:
+    """X3: a ready replica waits for the members before it in the origin's order; a joiner for the older ones."""
+    state = up.state
+    turn_ms = state.gaps.turn_ms
+    near = [m for m in full_members(state.members.alive(reading_ns)) if m.row.region == state.region]
+    if up.joining.ready:
+        # A replica that was ready from its start has yet to meet its region.
+        meets = not up.held.context.reach(origin) and any(member.link is None for member in near)
+        return turn_ms * max(meets, min(up.forwarding.turn(origin), _MOST_TURNS))
+    own = state.detector.own.generation, up.held.origin
+    older = [member for member in near if (member.row.generation, member.row.origin) < own]
+    links = [state.links[member.link] for member in older if member.link is not None]
+    if any(not link.is_ready for link in links):
+        return _FILL_MS  # that one is being filled, and a session shows no progress until its end
+    return turn_ms if older else turn_ms // 2 if near else turn_ms // 4  # pods of one deploy meet in that time
+
+
+def _end_waits(up: Upkeep, reading: Reading) -> None:
+    up.held.end_waits(reading, values_follow=up.state.gaps.values_follow)
+
+
+def _dial(up: Upkeep, reading: Reading) -> None:
+    up.state.events.extend(map(Dial, up.state.directory.book.calls(reading.mono_ns)))
+
+
+class _Chore(NamedTuple):
+    """`run` is due at `due_ns`. If `eager`, every `advance` calls `run`, which checks for itself what is to do."""
+
+    due_ns: Callable[[Upkeep], int]
+    run: Callable[[Upkeep, Reading], object]
+    eager: bool = False
+
+
+_TIMERS: Final = (
+    # The map
+    _Chore(lambda up: 0 if up.held.clears.pending else NEVER, _clear),
+    _Chore(lambda up: up.sweeper.due_ns(), lambda up, now: up.sweeper.sweep(now)),
+    _Chore(lambda up: 0 if up.held.table.prefixes.waiting else NEVER, lambda up, _: up.operations.index_step()),
+    _Chore(lambda up: up.held.large.due_ns(), _end_waits),
+    # Memory. While a limit is exceeded or values can be fetched, the sweeper is due.
+    _Chore(lambda up: up.memory.due_ns, lambda up, now: up.memory.compare_limits(now)),
+    _Chore(lambda _: NEVER, _keep_limits, eager=True),
+    _Chore(lambda up: up.rounds.due_ns(), lambda up, now: up.rounds.step(now)),
+    # Links. Without one, none of these wakes the process.
+    _Chore(
+        lambda up: up.forwarding.due_ns if up.state.links else NEVER,
+        lambda up, now: up.forwarding.look(now),
+        eager=True,
+    ),
+    _Chore(lambda up: up.outbox.deferral.due_ns, lambda up, _: up.outbox.deferral.release()),
+    _Chore(lambda up: up.links.due_ns if up.state.links else NEVER, lambda up, now: up.links.watch(now)),
+    _Chore(
+        lambda up: up.state.fetches.due_ns if up.state.links else NEVER,
+        lambda up, now: up.state.fetches.look(now.mono_ns),
+        eager=True,
+    ),
+    _Chore(lambda up: up.state.detector.due_ns, _detect, eager=True),
+    _Chore(lambda up: up.gossip_ns if up.state.links else NEVER, _gossip),
+    _Chore(_pull_ns, _pull, eager=True),
+    _Chore(
+        lambda up: up.sessions.due_ns() if up.state.links else NEVER,
+        lambda up, now: up.sessions.compare(now),
+        eager=True,
+    ),
+    # Members
+    _Chore(
+        lambda up: min(up.joining.due_ns, up.joining.pauses.due_ns),
+        lambda up, now: up.joining.look(now),
+        eager=True,
+    ),
+    _Chore(lambda up: up.state.directory.book.next_call_ns, _dial),
+)
+_DUE: Final = [timer.due_ns for timer in _TIMERS]

@@ -1,0 +1,1 @@
+"""Values that travel apart from their writes: large ones, and evicted ones that another member or a disk has."""

@@ -1,0 +1,499 @@
+"""Fetches the values of ghosts from other members, part by part (L1, L3, L6).
+
+    receiver -> source   FETCH FETCH FETCH     as many parts as the `pace` of the link allows
+    source -> receiver   PART                  when there is nothing else to send
+    receiver -> source   FETCH(length 0)       the receiver has the value now
+
+If the member that told of the write does not have the value, the nearest other one is asked. A caller may also want
+the value of a ghost that was evicted (`bring`). Then the members of the own region are asked in turn, the nearest
+first, and after them all others at once (L7). If no other one has the value, the slow ones are asked again, with more
+patience.
+
+Decision: the receiver decides which parts it needs, and from which member. A source keeps no state but the requests
+that it has not answered. So a transfer goes on with another source after a link is lost.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from crdtcache.core.clock import MS, NEVER, Reading
+from crdtcache.core.content import part_of, value_of
+from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STATE, VALUE, Key
+from crdtcache.core.link_state import Link
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.members.connection import PeerFault
+from crdtcache.core.members.members import Members
+from crdtcache.core.values.transfer import Transfer
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Fetch, Part
+from crdtcache.core.wire.regional import ABSENT, home_of, is_foreign
+
+__all__ = ["Fetches"]
+
+_UNREAD = Reading(0, 0)  # for changes that need no clock
+_MOST_REQUESTS = 1_024  # of one peer that are not answered yet; it loses its link if it has more
+_MOST_LOST = 4_096
+_MOST_ABSENT = 16_384
+_ABSENT_NS = 60_000 * MS  # a busy disk may have denied a value that it has
+_LEAST_POLL = 256  # bytes that a member is asked for when many are asked at once
+_ROUNDS = 3  # of asking all members, after which an awaited value counts as lost
+_MOST_ROUNDS = 8
+_SLOWEST = 3  # the pause between two rounds is doubled so often
+
+
+class _Denial(NamedTuple):
+    """L7: no member within this round trip had the value of this version. They are not asked again before the end."""
+
+    version: tuple[int, int]
+    within_ms: int
+    end_ns: int
+
+    def answers(self, version: tuple[int, int], within_ms: int | None, now_ns: int) -> bool:
+        """Whether a request for `version` would go to the same members, or to fewer."""
+        is_covered = (NEVER if within_ms is None else within_ms) <= self.within_ms
+        return is_covered and version == self.version and now_ns < self.end_ns
+
+
+class Fetches:
+    """The transfers of one replica, and its answers to those of others."""
+
+    def __init__(
+        self, held: LWWMap, members: Members, links: dict[int, Link], ready: dict[int, None], region: str
+    ) -> None:
+        self.answers = 0  # requests for parts that were answered
+        self._held = held
+        self._members = members
+        self._links = links
+        self._ready = ready
+        self.region = region
+        self._transfers: dict[Key, Transfer] = {}
+        self._begun: dict[Key, Transfer] = {}  # those of which parts were requested
+        self._lost: dict[Key, tuple[int, int]] = {}  # versions that no member had; one may come back with them on disk
+        self._absent: dict[Key, _Denial] = {}
+        self.due_ns = NEVER  # when `look` has something to do
+
+    def bytes_here(self, key: Key) -> int | None:
+        """How many bytes have come of the value of `key`; None if it is not on its way."""
+        transfer = self._transfers.get(key)
+        return transfer.got if transfer is not None else None
+
+    # ---- which values, and from which member ----------------------------------------------------------------------
+
+    def told(self, link: Link, now_ns: int) -> None:
+        """A peer has announced large values. Fetch them."""
+        keys, self._held.large.news = self._held.large.news, []
+        for key in filter(self._held.large.is_awaited, keys):
+            self._begin(key, link.number, now_ns)
+
+    def bring(self, key: Key, now_ns: int, teller: int = 0, within_ms: int | None = None) -> bool:
+        """The value of a ghost is wanted. Returns whether a member is being asked for it.
+
+        A value that is nearer than any member, such as one on disk, is to be looked up before this call.
+        `teller`: the link to a member that is known to have it. `within_ms`: a caller waits, and for another region at
+        most so long. Members of other regions with a longer round trip are not asked.
+        """
+        entry = self._held.table.entries.get(key)
+        if entry is None or entry[STATE] != GHOST or not self._links or is_foreign(key, self.region):
+            return False
+        value = entry[VALUE]
+        if value.__class__ is tuple and value[0] > self._held.large.largest:
+            return False
+        transfer = self._transfers.get(key)
+        if transfer is None or transfer.version != entry[:2]:
+            denial = self._absent.get(key)
+            if denial is not None and not teller and denial.answers(entry[:2], within_ms, now_ns):
+                return False
+            self._begin(key, teller, now_ns, within_ms)
+        elif transfer.within_ms is not None:
+            transfer.within_ms = max(transfer.within_ms, NEVER if within_ms is None else within_ms)
+        elif within_ms is not None:
+            transfer.within_ms = NEVER
+        return self.asks(key, now_ns, NEVER if within_ms is None else within_ms)
+
+    def asks(self, key: Key, now_ns: int, within_ms: int = NEVER) -> bool:
+        """Whether a member is still being asked for the value of `key`; in another region, for under `within_ms`."""
+        self.look(now_ns)
+        transfer = self._transfers.get(key)
+        if transfer is None or transfer.source is None:
+            return False
+        return transfer.far_ns is None or now_ns - transfer.far_ns < within_ms * MS
+
+    def _begin(self, key: Key, teller: int, now_ns: int, within_ms: int | None = None) -> None:
+        entry = self._held.table.entries[key]
+        if key in self._transfers:
+            self._end(key, now_ns)
+        value = entry[VALUE]
+        transfer = self._transfers[key] = Transfer(entry[:2], value if value.__class__ is tuple else None, teller)
+        transfer.within_ms = within_ms
+        writer = self._members.known.get(entry[ORIGIN])
+        if teller and writer is not None and writer.row.region != self.region:
+            transfer.far_ns = now_ns  # also through a gateway of this region
+        self._choose(key, transfer, now_ns)
+
+    def _choose(self, key: Key, transfer: Transfer, now_ns: int) -> None:
+        """Select the next source: the member that told of the write, else the nearest."""
+        for number in [each for each in transfer.polled if each in transfer.refused or each not in self._links]:
+            del transfer.polled[number]
+        if transfer.polled:
+            transfer.source = next(iter(transfer.polled))
+            self.due_ns = min(self.due_ns, self._next_ns(transfer))
+            return
+        left = transfer.left([link for link in self._links.values() if self._is_in_reach(key, transfer, link)])
+        if not left:
+            self._note_absent(key, transfer, now_ns)
+            self._pause(key, transfer, now_ns)
+            return
+
+        def distance(link: Link) -> tuple[bool, bool, int, int]:
+            remote = link.hello.region != self.region
+            return link.number != transfer.teller, remote, self._members.round_trip_ms(link.hello.origin), link.number
+
+        link = min(left, key=distance)
+        transfer.source, transfer.heard_ns = link.number, now_ns
+        is_far = link.hello.region != self.region
+        if is_far and transfer.far_ns is None:
+            transfer.far_ns = now_ns
+        able = [each for each in sorted(left, key=distance) if not each.values.pace.owes_many]
+        if is_far and len(able) > 1 and transfer.within_ms is not None and not (transfer.teller or transfer.got):
+            self._poll(key, transfer, able)
+        else:
+            link.values.fetches[key] = None
+            if not transfer.teller and not transfer.upto and not link.values.pace.owes_many:
+                self._request(key, transfer, link, now_ns)  # a caller waits: before the parts of other values
+            self._ask(link, now_ns)
+        self.due_ns = min(self.due_ns, self._next_ns(transfer))
+
+    def _is_in_reach(self, key: Key, transfer: Transfer, link: Link) -> bool:
+        """Whether the peer may have the value, and can answer before the callers stop waiting."""
+        if is_foreign(key, link.hello.home):
+            return False
+        if link.hello.region == self.region or transfer.within_ms is None or transfer.teller:
+            return True
+        return self._members.round_trip_ms(link.hello.origin) < transfer.within_ms
+
+    def _poll(self, key: Key, transfer: Transfer, links: list[Link]) -> None:
+        """Request the first part on all `links`. It is short enough that all answers take about two usual parts."""
+        inline = self._held.tuning.inline_bytes
+        length = min(inline, max(_LEAST_POLL, 2 * inline // len(links)))
+        for link in self._links.values():
+            transfer.take_back(link)
+            link.values.fetches.pop(key, None)
+        transfer.restart()
+        transfer.source, transfer.polled = links[0].number, {link.number: length for link in links}
+        for link in links:
+            link.values.pace.owed += 1
+            link.say(encode(Fetch(key, *transfer.version, 0, length)))
+            self._ready[link.number] = None
+
+    def _note_absent(self, key: Key, transfer: Transfer, now_ns: int) -> None:
+        """Remember that the members in reach have denied the value.
+
+        Unless these are all members, its writer included, one of them may soon get it from another. Then the denial is
+        only good for the rest of a batch.
+        """
+        if transfer.slow or transfer.teller:
+            return
+        members, writer = self._members, transfer.version[1]
+        asked_all = home_of(key) is not None or self._links.keys() <= transfer.refused.keys()
+        if asked_all and (members.has_ended(writer) or members.known[writer].link is not None):
+            self._absent[key] = _Denial(transfer.version, NEVER, now_ns + _ABSENT_NS)
+        elif transfer.within_ms is not None:
+            brief_ns = self._held.tuning.context_ms * MS
+            self._absent[key] = _Denial(transfer.version, transfer.within_ms, now_ns + brief_ns)
+        if len(self._absent) > _MOST_ABSENT:
+            del self._absent[next(iter(self._absent))]
+
+    def _next_ns(self, transfer: Transfer) -> int:
+        """When another member is to be asked for a value."""
+        if transfer.source is None:
+            return transfer.due_ns
+        link = self._links[transfer.source]
+        if transfer.teller:
+            pace = link.values.pace
+            return pace.heard_ns + self._held.tuning.session_idle_ms * MS if pace.owed else NEVER
+        last = bool(transfer.got) or transfer.patient or len(self._links) <= len(transfer.refused) + 1
+        usual_ns = self._members.patience_ns(link.hello.origin, last=False)
+        return transfer.heard_ns + max(usual_ns, self._members.patience_ns(link.hello.origin, last=last))
+
+    def _pause(self, key: Key, transfer: Transfer, now_ns: int) -> None:
+        """No connected member has the value. Ask again later, or when another one is connected."""
+        transfer.source = None
+        transfer.refused.clear()
+        transfer.due_ns = now_ns + (self._held.tuning.busy_ms << min(transfer.rounds, _SLOWEST)) * MS
+        transfer.rounds += 1
+        self.due_ns = min(self.due_ns, transfer.due_ns)
+        self._follow(transfer, ends=True)
+        if not transfer.got:
+            self._restart(key, transfer)
+        if not transfer.teller and not self._held.large.is_awaited(key):
+            self._end(key, now_ns)  # the caller may load it
+            return
+        if transfer.rounds < _ROUNDS or self._may_return(transfer.version[1]):
+            return
+        if self._held.large.is_awaited(key):
+            self._held.end_wait(key, self._held.table.entries[key], _UNREAD)
+        if transfer.rounds > _MOST_ROUNDS:
+            self._end(key, now_ns)
+            self._lost[key] = transfer.version
+            if len(self._lost) > _MOST_LOST:
+                del self._lost[next(iter(self._lost))]
+
+    def _may_return(self, writer: int) -> bool:
+        """Whether the writer of a value is cut off, and may be back."""
+        members = self._members
+        return not members.has_ended(writer) and members.known[writer].link is None and members.worth(writer)
+
+    # ---- requesting -----------------------------------------------------------------------------------------------
+
+    def _ask(self, link: Link, now_ns: int) -> None:
+        """Request as many parts as the link should carry."""
+        while link.values.fetches and link.values.pace.may_ask(self._members.round_trip_ms(link.hello.origin)):
+            key = next(iter(link.values.fetches))
+            transfer = self._transfers.get(key)
+            if transfer is not None and not self._is_wanted(key, transfer.version):
+                self._end(key, now_ns)
+                continue
+            if transfer is None or transfer.source != link.number or link.values.promised.get(key) == transfer.version:
+                del link.values.fetches[key]
+                continue
+            if key not in self._begun:
+                if not self._has_room(transfer):
+                    begun = [each for each in link.values.fetches if each in self._begun]
+                    if not begun:
+                        return
+                    # They go first: their end makes room.
+                    link.values.fetches = dict.fromkeys([*begun, *link.values.fetches])
+                    continue
+                self._begun[key] = transfer
+            if not self._request(key, transfer, link, now_ns):
+                del link.values.fetches[key]
+
+    def _request(self, key: Key, transfer: Transfer, link: Link, now_ns: int) -> bool:
+        """Request the next part of a value on this link. False if all were requested."""
+        part = transfer.next_part(link.values.pace.part_bytes(self._held.tuning.inline_bytes))
+        if part is None:
+            return False
+        offset, length = part
+        transfer.asked[offset] = length, link.number, now_ns
+        link.values.pace.asked(length, now_ns)
+        link.say(encode(Fetch(key, *transfer.version, offset, length)))
+        self._ready[link.number] = None
+        return True
+
+    def _is_wanted(self, key: Key, version: tuple[int, int]) -> bool:
+        """Whether the value is still missing."""
+        entry = self._held.table.entries.get(key)
+        return entry is not None and entry[:2] == version and entry[STATE] == GHOST
+
+    def _has_room(self, new: Transfer) -> bool:
+        """Whether a transfer may begin. All that have begun together are at most as large as the largest value.
+
+        So a member that announces values and never sends them takes no more memory than one value does.
+        """
+        needs = new.size or 0
+        free = self._held.large.largest - sum([each.size or 0 for each in self._begun.values()])
+        for key, each in list(self._begun.items()):
+            if needs > free and each.source is None:
+                self._restart(key, each)
+                free += each.size or 0
+        return needs <= free or not self._begun
+
+    def _restart(self, key: Key, transfer: Transfer) -> None:
+        """Drop all parts."""
+        transfer.restart()
+        self._begun.pop(key, None)
+
+    def part(self, link: Link, part: Part, reading: Reading) -> None:
+        """A part has come, or the answer that the value is not there."""
+        key, now_ns = part.key, reading.mono_ns
+        link.values.pace.owed -= 1
+        transfer = self._transfers.get(key)
+        if transfer is not None and link.number in transfer.polled and part[1:4] == (*transfer.version, 0):
+            if part.kind == ABSENT:
+                self._refused(key, transfer, link, now_ns)
+                return
+            # The first member that has the value is asked for the rest.
+            transfer.source, transfer.upto, transfer.polled = link.number, transfer.polled[link.number], {}
+            transfer.asked[0] = transfer.upto, link.number, transfer.heard_ns
+            link.values.pace.waiting += transfer.upto
+        asked = transfer.asked.get(part.offset) if transfer is not None else None
+        if transfer is None or asked is None or transfer.version != part[1:3]:
+            self._ask(link, now_ns)  # another member was quicker, or the value is not wanted any more
+            return
+        if asked[1] == link.number:
+            link.values.pace.answered(asked[0], asked[2], now_ns)
+        elif part.kind == ABSENT:
+            transfer.refused[link.number] = None
+            return
+        else:  # it was requested here first, and then from another member
+            link = self._links[asked[1]]  # which is asked for the rest
+            link.values.pace.waiting -= asked[0]
+        del transfer.asked[part.offset]
+        transfer.heard_ns = now_ns
+        length = len(part.data)
+        fits = transfer.size in (None, part.size) and part.offset + length <= part.size <= self._held.large.largest
+        if part.kind == ABSENT or not fits or length > asked[0] or (part.size and not length):
+            transfer.missing.append((part.offset, asked[0]))
+            self._refused(key, transfer, link, now_ns)
+        else:
+            transfer.size, transfer.kind = part.size, part.kind
+            transfer.add(part.offset, part.data)
+            if length < asked[0] and part.offset + length < part.size:
+                transfer.missing.append((part.offset + length, asked[0] - length))
+            self._follow(transfer)
+            if transfer.got == part.size:
+                self._finish(key, transfer, link, reading)
+            else:
+                link.values.fetches[key] = None
+        self._ask(link, now_ns)
+
+    def pushed(self, link: Link, part: Part, reading: Reading) -> bool:
+        """Take a part that the peer has sent unasked (X5). False if its value is not expected from there."""
+        key, transfer = part.key, self._transfers.get(part.key)
+        if transfer is None or (transfer.version, transfer.source, transfer.upto) != (
+            part[1:3],
+            link.number,
+            part.offset,
+        ):
+            return False
+        if not (self._is_wanted(key, transfer.version) and (key in self._begun or self._has_room(transfer))):
+            return False
+        self._begun[key] = transfer
+        transfer.upto += len(part.data)
+        transfer.asked[part.offset] = len(part.data), link.number, reading.mono_ns
+        link.values.pace.asked(len(part.data), reading.mono_ns)
+        self.part(link, part, reading)
+        return True
+
+    def resume(self, link: Link, key: Key, now_ns: int) -> None:
+        """A push has ended. Request what is still missing of the value."""
+        link.values.fetches[key] = None
+        self._ask(link, now_ns)
+
+    def _refused(self, key: Key, transfer: Transfer, link: Link, now_ns: int) -> None:
+        transfer.refused[link.number] = None
+        transfer.take_back(link)
+        if transfer.source == link.number:
+            self._choose(key, transfer, now_ns)
+
+    def _finish(self, key: Key, transfer: Transfer, link: Link, reading: Reading) -> None:
+        """All parts are here."""
+        try:
+            value = value_of(transfer.kind, transfer.content(), transfer.proof)
+        except ValueError:  # two processes have used one identity, or a member lies
+            self._restart(key, transfer)
+            self._refused(key, transfer, link, reading.mono_ns)
+            return
+        if self._is_wanted(key, transfer.version):
+            self._held.large.remember(self._held.table.entries[key])
+            self._held.fill(key, value, reading)
+            self._lost.pop(key, None)
+            self._absent.pop(key, None)
+            link.say(encode(Fetch(key, *transfer.version, 0, 0)))
+        self._end(key, reading.mono_ns)
+
+    def _end(self, key: Key, now_ns: int) -> None:
+        transfer = self._transfers.pop(key)
+        if not self._held.large.is_awaited(key):
+            self._held.large.settle(key)
+        for link in self._links.values():
+            transfer.take_back(link)
+            link.values.fetches.pop(key, None)
+        self._follow(transfer, ends=True)
+        if self._begun.pop(key, None) is not None:  # it has made room for others
+            for link in self._links.values():
+                self._ask(link, now_ns)
+
+    # ---- answering ------------------------------------------------------------------------------------------------
+
+    def request(self, link: Link, fetch: Fetch) -> None:
+        """A peer requests a part. Answer when the link has nothing else to send."""
+        link.values.note_request(fetch)
+        if not fetch.length:
+            if not fetch.offset:  # otherwise it declines a push
+                self._held.large.arrived(fetch.key, fetch[1:3])
+            return
+        link.values.requested += 1
+        if link.values.requested > _MOST_REQUESTS:
+            raise PeerFault(f"it waits for more than {_MOST_REQUESTS} parts of values")
+        transfer = self._transfers.get(fetch.key)
+        if (
+            transfer is not None
+            and transfer.version == fetch[1:3]
+            and not transfer.part(fetch.offset, 1)
+            # No circle of members waits for each other: each waits for the one that told it, or has a part already.
+            and transfer.source not in (None, link.number)
+            and (transfer.source == transfer.teller or transfer.got)
+        ):
+            transfer.followers.append((link.number, fetch))
+        else:
+            self._answer_soon(link, fetch)
+
+    def _answer_soon(self, link: Link, fetch: Fetch) -> None:
+        entry = self._held.table.entries.get(fetch.key)
+        here = entry is not None and entry[STATE] == LIVE
+        link.values.requests.append((fetch, entry if here else None))  # it may be evicted before the link is free
+        self._ready[link.number] = None
+
+    def _follow(self, transfer: Transfer, *, ends: bool = False) -> None:
+        """Answer the requests for parts that are here now, in their order; all of them if the transfer ends."""
+        while transfer.followers and (ends or transfer.part(transfer.followers[0][1].offset, 1)):
+            number, fetch = transfer.followers.popleft()
+            link = self._links.get(number)
+            if link is not None:
+                self._answer_soon(link, fetch)
+
+    def answer(self, link: Link) -> Part:
+        """The answer to the first request of a link. There must be one."""
+        link.values.requested -= 1
+        self.answers += 1
+        (key, stamp, origin, offset, length), entry = link.values.requests.popleft()
+        entry, transfer = entry or self._held.table.entries.get(key), self._transfers.get(key)
+        if entry is not None and entry[:2] == (stamp, origin) and entry[STATE] == LIVE:
+            length = min(length, self._held.tuning.inline_bytes)
+            kind, size, data = part_of(entry[VALUE], offset, length)
+            return Part(key, stamp, origin, offset, size, kind, data)
+        if transfer is not None and transfer.version == (stamp, origin) and (data := transfer.part(offset, length)):
+            return Part(key, stamp, origin, offset, transfer.size or 0, transfer.kind, data)
+        return Part(key, stamp, origin, offset, 0, ABSENT, b"")
+
+    # ---- links and time -------------------------------------------------------------------------------------------
+
+    def joined(self, link: Link, now_ns: int) -> None:
+        """A member is connected by `link`. Ask it for the values that no other one has."""
+        self._absent.clear()
+        for key, transfer in list(self._transfers.items()):
+            if transfer.source is None and key in self._transfers:
+                transfer.rounds = 0
+                self._choose(key, transfer, now_ns)
+        lost, self._lost = self._lost, {}
+        for key, version in lost.items():
+            if self._is_wanted(key, version) and key not in self._transfers:
+                self._begin(key, link.number, now_ns)
+
+    def dropped(self, link: Link, now_ns: int) -> None:
+        """A link is gone. Request its parts elsewhere."""
+        for key, transfer in list(self._transfers.items()):
+            transfer.take_back(link)
+            if transfer.source == link.number and key in self._transfers:
+                self._choose(key, transfer, now_ns)
+
+    def look(self, now_ns: int) -> None:
+        """Ask again for what no member had, and leave sources that do not answer."""
+        if now_ns < self.due_ns:
+            return
+        for key, transfer in list(self._transfers.items()):
+            if key not in self._transfers:
+                continue
+            due = self._next_ns(transfer) <= now_ns
+            if not self._is_wanted(key, transfer.version):
+                self._end(key, now_ns)
+            elif due and transfer.source is None:
+                self._choose(key, transfer, now_ns)
+            elif due and transfer.source is not None:
+                transfer.slow[transfer.source] = None
+                self._refused(key, transfer, self._links[transfer.source], now_ns)
+        for link in self._links.values():  # those that have ended may have made room
+            self._ask(link, now_ns)
+        self.due_ns = max(min(map(self._next_ns, self._transfers.values()), default=NEVER), now_ns + MS)

@@ -1,0 +1,135 @@
+"""X5: sends large values to another region behind their announcements, without waiting for a request.
+
+    sender -> receiver   PUSH(no data), SLICE    the promise, and the announcement. The receiver requests nothing.
+    sender -> receiver   PUSH PUSH PUSH          when no slice is to be sent
+    receiver -> sender   FETCH(length 0)         it has the value, or (offset 1) declines the rest
+
+If the sender withdraws its promise, the receiver declines, or the connection ends, `fetches` requests what is missing.
+
+Decision: a push that has begun is finished, even if the key is written again. The receiver shows it as the former value
+(L2), and the next push has the latest version. Refused: to start over with each write. A value that is rewritten faster
+than it crosses would never arrive.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.content import part_of, value_of
+from crdtcache.core.entry import LIVE, STATE, VALUE, Key
+from crdtcache.core.link_state import Link, Outgoing
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Fetch, Part, Push
+from crdtcache.core.wire.regional import ABSENT, is_foreign
+
+__all__ = ["Pushes"]
+
+_PROMISED = 254  # the kind of a push that promises a value; ABSENT withdraws the promise
+_DECLINED = 1  # the offset of a FETCH that ends a push
+_MOST_PROMISED = 512  # on one connection; further values are requested
+
+
+class Pushes:
+    """Both ends of the pushes of one replica. Their state is in `Link.values`."""
+
+    def __init__(self, state: ReplicaState) -> None:
+        self._state, self._held, self._fetches = state, state.map, state.fetches
+
+    # ---- the sender -----------------------------------------------------------------------------------------------
+
+    def promise(self, link: Link, announced: Iterable[tuple[Key, tuple[int, int]]]) -> list[bytes]:
+        """Queue the values that a slice announces. Returns the messages that go before that slice."""
+        values, promises = link.values, []
+        for key, version in announced:
+            entry = self._held.table.entries[key]
+            is_new = key not in values.takes or values.takes[key][0] != version
+            is_here = entry[STATE] == LIVE and not is_foreign(key, link.hello.home)
+            if is_new and is_here and (key in values.pushes or len(values.pushes) < _MOST_PROMISED):
+                values.pushes[key] = version
+                values.note_request(Fetch(key, *version, 0, 1))
+                promises.append(encode(Push(key, *version, 0, 0, _PROMISED, b"")))
+        return promises
+
+    def next_chunk(self, link: Link, length: int) -> Push:
+        """The next message of a connection that has something to push, with at most `length` bytes of a value."""
+        values, table = link.values, self._held.table
+        self._fetches.answers += 1
+        if values.outgoing is None:
+            key = next(iter(values.pushes))
+            version, entry = values.pushes.pop(key), table.former.get(key) or table.entries.get(key)
+            if entry is None or entry[:2] != version or entry[STATE] != LIVE:
+                return Push(key, *version, 0, 0, ABSENT, b"")
+            kind, _, content = part_of(entry[VALUE], 0, self._held.large.largest)
+            values.outgoing = Outgoing(key, version, kind, content)
+        out = values.outgoing
+        offset, out.offset = out.offset, out.offset + length
+        if out.offset >= len(out.content):
+            values.outgoing = None
+            if out.key not in values.pushes and out.key in values.takes:
+                values.note_request(Fetch(out.key, *values.takes[out.key][0], offset, 1))  # until the peer confirms it
+        return Push(out.key, *out.version, offset, len(out.content), out.kind, out.content[offset : out.offset])
+
+    def on_fetch(self, link: Link, fetch: Fetch) -> None:
+        """A peer needs no more of a push, or requests a value. Call this before the request is noted.
+
+        A member of this region that gives up one version for the next gets the former value. Its requests are always
+        for the latest version, which its gateway may never have.
+        """
+        values, key, version = link.values, fetch.key, fetch[1:3]
+        if not fetch.length:
+            if values.pushes.get(key) == version:
+                del values.pushes[key]
+            if values.outgoing is not None and (values.outgoing.key, values.outgoing.version) == (key, version):
+                values.outgoing = None
+            return
+        former, has_given_up = self._held.table.former.get(key), key in values.takes and values.takes[key][0] != version
+        is_near = link.hello.region == self._state.region
+        if former is not None and has_given_up and is_near and values.relayed.get(key) != former[:2]:
+            values.pushes[key] = values.relayed[key] = former[:2]
+            if len(values.relayed) > _MOST_PROMISED:
+                del values.relayed[next(iter(values.relayed))]
+
+    # ---- the receiver ---------------------------------------------------------------------------------------------
+
+    def take(self, link: Link, push: Push, reading: Reading) -> None:
+        """A promise has come, a chunk, or the withdrawal of a promise."""
+        values, key, version = link.values, push.key, push[1:3]
+        if push.kind == _PROMISED:
+            if key in values.promised or len(values.promised) < 2 * _MOST_PROMISED:
+                values.promised[key] = version
+            return
+        if not push.offset:
+            values.incoming, values.chunks, values.got = (key, version), [], 0
+        if push.kind == ABSENT:
+            self._end(link, key, version, reading)
+        elif values.incoming == (key, version):  # otherwise it was declined
+            self._take_chunk(link, push, reading)
+
+    def _take_chunk(self, link: Link, push: Push, reading: Reading) -> None:
+        values, held, key, version = link.values, self._held, push.key, push[1:3]
+        skipped = held.large.skipped(key, version, reading.mono_ns)
+        fits = push.offset == values.got < values.got + len(push.data) <= push.size <= held.large.largest
+        if not (fits and (skipped is not None or self._fetches.pushed(link, Part(*push), reading))):
+            self._state.say(link, Fetch(key, *version, _DECLINED, 0))
+            self._end(link, key, version, reading)
+            return
+        values.chunks.append(push.data)
+        values.got += len(push.data)
+        if values.got < push.size:
+            return
+        if skipped is not None:
+            try:
+                value = value_of(push.kind, b"".join(values.chunks), skipped[VALUE][1])  # type: ignore[index,arg-type]
+            except ValueError:  # two processes have used one identity, or a member lies
+                pass
+            else:
+                held.show_skipped(key, (*skipped[:STATE], LIVE, value), reading)
+        self._end(link, key, version, reading)
+
+    def _end(self, link: Link, key: Key, version: tuple[int, int], reading: Reading) -> None:
+        link.values.incoming, link.values.chunks = None, []
+        if link.values.promised.get(key) == version:
+            del link.values.promised[key]
+            self._fetches.resume(link, key, reading.mono_ns)

@@ -1,0 +1,80 @@
+"""Fetches values that are not here although there is room for them (E9).
+
+A write may arrive without its value. The member that passed it on had little memory, and has evicted it since. Or it
+comes from a disk, and the process before this one had less room. The own disk is asked first, then the members.
+
+Decision: in batches, latest writes first. If nothing of a whole batch is found, the rest is most likely gone, too. So
+the members are not asked for it before another one is connected. Refused: to ask for each evicted value that others may
+have. Then each node would bring back what it has just evicted.
+"""
+
+from __future__ import annotations
+
+from crdtcache.core.entry import GHOST, STATE, Key
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.values.disk_reads import Recalls
+from crdtcache.core.values.fetches import Fetches
+from crdtcache.core.wire.regional import is_foreign
+
+__all__ = ["Refill"]
+
+_BATCH = 256
+_PATIENCE_NS = 1_000_000_000  # for the answers to a batch
+
+
+class Refill:
+    """The values that one replica lacks. True if some of them can be fetched now."""
+
+    def __init__(self, held: LWWMap, fetches: Fetches, recalls: Recalls) -> None:
+        self._held = held
+        self._fetches = fetches
+        self._recalls = recalls
+        self._asked: list[Key] = []
+        self._unread: dict[Key, None] = {}  # those of them for which the disk has not answered
+        self._rests = False  # nothing of a whole batch was found
+        self._until_ns = 0
+
+    def __bool__(self) -> bool:
+        held = self._held
+        return bool(self._asked or (held.journal.lacking and not self._rests and held.table.budget.has_room(0)))
+
+    def joined(self) -> None:
+        """A member is connected. It may have what the others did not have."""
+        self._rests = False
+        self._held.journal.lacking.update(dict.fromkeys(self._held.journal.missed))
+        self._held.journal.missed.clear()
+
+    def inherit(self, keys: list[Key], link: int, now_ns: int) -> None:
+        """The peer on `link` has these values, and leaves. Ask it at once for those that are not here."""
+        for coming, key in enumerate(filter(self._is_evicted, keys)):
+            if self._held.table.budget.has_room(coming):
+                self._fetches.bring(key, now_ns, link)
+
+    def recalled(self, key: Key) -> None:
+        """The disk has answered. If it lacks the value, the members are being asked by now."""
+        self._unread.pop(key, None)
+
+    def look(self, now_ns: int) -> None:
+        """Ask for the next batch if the last one has come, or has had its time."""
+        lacking, table = self._held.journal.lacking, self._held.table
+        missed = [key for key in self._asked if self._is_evicted(key)]
+        coming = any(key in self._unread or self._fetches.asks(key, now_ns) for key in missed)
+        if missed and coming and now_ns < self._until_ns:
+            return
+        self._held.journal.missed += missed
+        self._rests = self._rests or len(missed) == _BATCH
+        self._asked, self._unread = [], {}
+        while lacking and not self._rests and len(self._asked) < _BATCH and table.budget.has_room(len(self._asked)):
+            key, _ = lacking.popitem()
+            if self._is_evicted(key):
+                self._asked.append(key)
+                if self._recalls.ask is None:
+                    self._fetches.bring(key, now_ns)
+                else:
+                    self._unread[key] = None
+                    self._recalls.ask(key, True)
+        self._until_ns = now_ns + _PATIENCE_NS
+
+    def _is_evicted(self, key: Key) -> bool:
+        entry = self._held.table.entries.get(key)
+        return entry is not None and entry[STATE] == GHOST and not is_foreign(key, self._fetches.region)

@@ -1,0 +1,1 @@
+"""Followers: near caches of one replica. `protocol` has their rules, and this folder their sockets and processes."""

@@ -1,0 +1,276 @@
+"""A follower's connection as the threads of its process use it: they send on it, and wait for answers themselves.
+
+A lookup waits for at most a second, and in an event loop for 20 ms. The stream is in order, so while one answer is
+overdue, no later lookup waits at all. An upstream that is stalled therefore delays one request, not each.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any, Final
+
+from crdtcache.core.entry import Entry, Key
+from crdtcache.followers import mirror
+from crdtcache.followers.protocol.attachment import Attachment
+from crdtcache.followers.protocol.calls import Call
+from crdtcache.followers.protocol.follower import Follower
+from crdtcache.followers.protocol.messages import Broken, Identity, is_visible
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.loops import event_loop
+
+if TYPE_CHECKING:
+    from crdtcache.followers.channel import Channel
+
+__all__ = ["Connection"]
+
+_THREAD_NS: Final = 1_000_000_000
+_LOOP_NS: Final = 20_000_000
+_LIST_NS: Final = 30_000_000_000  # a list of all keys takes the upstream long, and it says nothing meanwhile
+_POLL_S: Final = 0.005
+_FIRST_S: Final = 0.001  # a lookup that is alone waits so long before it takes turns with others
+_BURST_NS: Final = 1_000_000
+_YEAR_S: Final = 31e6
+
+
+class Connection:
+    """Joins `follower` to a `channel`, while there is one. `lock` is that of the node.
+
+    `arrived` is called without the lock when frames have come.
+    """
+
+    def __init__(
+        self,
+        follower: Follower,
+        identity: Identity,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        arrived: Callable[[], None],
+    ) -> None:
+        self.follower, self.lock, self.clock = follower, lock, clock
+        self.attachment = Attachment(follower, identity)
+        self.channel: Channel | None = None
+        #: Whether a driver keeps it connected.
+        self.running = False
+        #: Whether an upstream was lost, and the subscribers to events do not know of that gap yet.
+        self.missed = False
+        #: Why the last connection has ended.
+        self.reason = ""
+        #: The threads that wait for a reply. They read the socket, and no other thread does meanwhile.
+        self.readers: dict[int, None] = {}
+        #: The thread of the driver. It cannot wait for a connection, because it has to make it.
+        self.loop_thread = 0
+        self.asked = self.unanswered = 0
+        self._arrived = arrived
+        self._polling = threading.RLock()  # held by the one reader that sleeps on the socket
+        self._asked_ns = self._burst_ns = 0
+
+    # ---- for the driver -------------------------------------------------------------------------------------------
+
+    def open(self) -> None:
+        """A driver is about to connect. Lookups wait for that, as they do for an answer."""
+        with self.lock:
+            self.running, self.follower.calls.since_ns = True, self.clock.reading().mono_ns
+
+    def close(self) -> int:
+        """Say goodbye, and go on as a cache of this process. Returns how many writes the upstream has not confirmed."""
+        with self.lock:
+            self.attachment.leave()
+            self.flush()
+            waiting = self.follower.queue.waiting
+            self.detach("this node is closed", keeps=True)
+            self.running = False
+        return waiting
+
+    def attach(self, channel: Channel) -> None:
+        """Go on with a new connection."""
+        with self.lock:
+            self.detach("another replica is nearer")
+            mirror.expect(channel, self.follower)
+            self.channel = channel
+            self.attachment.connected(self.clock.reading())
+            self.flush()
+
+    def detach(self, reason: str, *, keeps: bool = False) -> None:
+        """End the connection, if there is one. `keeps`: as in `Attachment.lost`."""
+        with self.lock:
+            channel = self.channel
+            if channel is None:
+                return
+            self.reason = reason
+            self.missed = self.missed or (self.attachment.welcomed and not keeps)
+            try:
+                self.attachment.lost(self.clock.reading(), keeps=keeps)
+            finally:
+                channel.end()
+            self.channel = None  # last: if a signal handler has raised, the driver sees the end and repeats this
+
+    def flush(self) -> None:
+        """Send what the follower has to say."""
+        self.exchange(reads=False)
+
+    def exchange(self, *, reads: bool = True) -> None:
+        """Process the frames that have come, unless a waiting thread is about to. Then send what there is to send."""
+        with self.lock:
+            channel = self.channel
+            came = channel is not None and self._transfer(channel, reads=reads)
+        if came:
+            self._arrived()
+
+    def _transfer(self, channel: Channel, *, reads: bool, first: bytes = b"") -> bool:
+        """As `exchange`, under the lock. `first`: a frame to send. Returns whether frames have come."""
+        attachment, frames = self.attachment, None
+        try:
+            if first:
+                channel.send([first])
+                return False
+            if reads and (not self.readers or threading.get_ident() in self.readers):
+                frames = channel.receive()
+            reading = self.clock.reading()
+            for frame in frames or ():
+                attachment.receive(frame, reading)
+                reading = self.clock.reading() if len(frames or ()) > 1 else reading
+            if channel.unsent or not attachment.is_idle(reading):
+                while channel.flush() and (data := attachment.poll(self.clock.reading())) is not None:
+                    channel.send([data])
+            if attachment.dismissed and not channel.unsent:
+                self.detach("it has left")
+        except (OSError, Broken) as error:
+            self.detach(str(error))
+            if isinstance(error, TimeoutError) and error.errno is None:  # of a signal handler
+                raise
+        except BaseException:  # of a signal handler: a frame may be lost, or half sent
+            self.detach("interrupted")
+            raise
+        if self.follower.events:
+            self.follower.take_events()
+        return bool(frames)
+
+    def has_readers(self) -> bool:
+        """Whether lookups read the socket, or follow each other so closely that they read all frames in time."""
+        return bool(self.readers) or self.clock.reading().mono_ns - self._burst_ns < _BURST_NS
+
+    def keepalive_in(self) -> float:
+        """The seconds until `exchange` has a keepalive to send."""
+        return (self.attachment.deadline() - self.clock.reading().mono_ns) / 1e9
+
+    def is_current(self) -> bool:
+        """As `Attachment.is_current`."""
+        with self.lock:
+            return self.attachment.is_current(self.clock.reading())
+
+    def is_silent(self) -> bool:
+        """As `Attachment.is_silent`."""
+        return self.attachment.is_silent(self.clock.reading())
+
+    def call(self, name: str, arguments: Sequence[object], seconds: float, *, once: bool = False) -> Call:
+        """Begin a call that the upstream may take `seconds` for. The next `flush` sends it. `once`: as in `Call`."""
+        with self.lock:
+            until_ns = self.clock.reading().mono_ns + int(min(seconds, _YEAR_S) * 1e9)
+            return self.follower.call(name, arguments, until_ns, once=once)
+
+    # ---- waiting --------------------------------------------------------------------------------------------------
+
+    def ask(self, key: Key, *, patient: bool = False) -> Entry | None:
+        """The visible entry of a `key` that is not held, from the upstream. None if there is none, or no answer.
+
+        `patient`: wait as a thread does, also in an event loop.
+        """
+        reading, follower, thread = self.clock.reading(), self.follower, threading.get_ident()
+        try:
+            with self.lock:
+                if follower.holds(key, reading.wall_ms) or not self._is_worth_asking(reading.mono_ns):
+                    return follower.entry(key, reading)
+                channel, alone = self.channel, not self.readers
+                sent = self.attachment.ask_at_once(key, reading) if alone and channel is not None else None
+                self.readers[thread] = None
+                if sent is not None and channel is not None:
+                    self._transfer(channel, reads=False, first=sent[1])
+                    follower.spare()
+                call = sent[0] if sent is not None else follower.ask(key, reading)
+            self.asked += 1
+            if reading.mono_ns - self._asked_ns < _BURST_NS:
+                self._burst_ns = reading.mono_ns
+            self._asked_ns = reading.mono_ns
+            if sent is not None and channel is not None:
+                channel.wait(_FIRST_S)
+                self.exchange()
+            if not call.done:
+                self.unanswered += not self.wait(call, patient=patient)
+        finally:
+            self.readers.pop(thread, None)
+        entry: Entry | None = call.result
+        return entry if is_visible(entry, reading.wall_ms) else None
+
+    def ask_all(self, keys: Iterable[Key], *, patient: bool = False) -> None:
+        """Bring the entries of many keys, in one round trip. `patient`: as in `ask`."""
+        reading = self.clock.reading()
+        with self.lock:
+            wanted = keys if self._is_worth_asking(reading.mono_ns) else ()
+            calls = [self.follower.ask(key, reading) for key in wanted if not self.follower.holds(key, reading.wall_ms)]
+        self.asked += len(calls)
+        if calls:
+            self.wait(calls[-1], patient=patient)
+
+    def inquire(self, name: str, *arguments: object, lists: bool = False) -> Any:
+        """The result of a call that the upstream answers at once; None without an answer.
+
+        `lists`: it looks at all keys, so even an event loop waits for as long as that takes.
+        """
+        reading = self.clock.reading()
+        with self.lock:
+            if not self._is_worth_asking(reading.mono_ns):
+                return None
+            call = self.follower.call(name, arguments, reading.mono_ns + _LIST_NS)
+            self.follower.calls.expect(reading)
+        if not self.wait(call, patient=lists) and lists and self.attachment.welcomed:
+            self.wait(call, _LIST_NS / 1e9 if self.attachment.is_current(reading) else 0)
+        return call.result
+
+    def await_last(self, call: Call) -> None:
+        """The time of a call is over, also at the upstream: wait for its last word. Without one, it is stalled."""
+        if not self.is_stalled() and not self.wait(call, _LOOP_NS / 1e9 * (1 if event_loop() else 5)):
+            with self.lock:
+                self.follower.calls.since_ns = min(self.follower.calls.since_ns, call.until_ns - _THREAD_NS // 2)
+
+    def is_stalled(self) -> bool:
+        """Whether an answer is overdue, so that no caller should wait for another one."""
+        return not self._is_worth_asking(self.clock.reading().mono_ns)
+
+    def _is_worth_asking(self, now_ns: int) -> bool:
+        return self.running and now_ns - self.follower.calls.since_ns < _THREAD_NS
+
+    def wait(self, call: Call, seconds: float | None = None, *, patient: bool = False) -> bool:
+        """Wait for a reply for `seconds`; by default until it is overdue. Returns whether it has come."""
+        thread, overdue = threading.get_ident(), seconds is None
+        if seconds is None:
+            seconds = (_LIST_NS if patient or event_loop() is None else _LOOP_NS) / 1e9
+        end_s = time.perf_counter() + seconds  # a test's clock may stand still
+        self.readers[thread] = None
+        try:
+            self.flush()
+            while not call.done and self.running and (left_s := end_s - time.perf_counter()) > 0:
+                if self.channel is None and thread == self.loop_thread:
+                    break
+                self._read(call, min(left_s, _POLL_S))
+                if overdue and self.is_stalled():
+                    break
+        finally:
+            self.readers.pop(thread, None)
+        return call.done
+
+    def _read(self, call: Call, seconds: float) -> None:
+        """Wait for frames, one thread at a time. A thread with the lock of the node cannot wait for its turn."""
+        alone = self._polling.acquire(timeout=0 if self.lock._is_owned() else seconds)  # type: ignore[attr-defined]  # noqa: SLF001
+        try:
+            channel = self.channel
+            if channel is None:
+                time.sleep(seconds / 5)
+            elif not call.done:
+                channel.wait(seconds if alone else seconds / 50)
+                self.exchange()
+        finally:
+            if alone:
+                self._polling.release()

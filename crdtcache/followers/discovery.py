@@ -1,0 +1,344 @@
+"""Finds the nearest replica that answers, for `follow=True` and for a node that has outgrown its memory.
+
+Decision: blocking sockets in short-lived threads, so that it needs no trio. The handshake is that of the members. Its
+coroutines never suspend on a blocking stream, so one `send(None)` runs them to their end.
+"""
+
+from __future__ import annotations
+
+import encodings.idna  # noqa: F401 - `getaddrinfo` asks for it; a fork in the middle of its import would never have it
+import socket
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Any, Final, TypeVar
+
+from crdtcache.config.addresses import Address, parse, parse_peers
+from crdtcache.config.settings import Settings
+from crdtcache.core.links import WIRE_MAX, WIRE_MIN
+from crdtcache.core.members.redial import PATIENT
+from crdtcache.core.wire.messages import Hello
+from crdtcache.errors import ConfigError
+from crdtcache.followers.channel import ANY_LENGTH, Channel
+from crdtcache.followers.connection import Connection
+from crdtcache.followers.sources import FIRST_PAUSE_S, Source
+from crdtcache.network.framing import LinkLost
+from crdtcache.network.handshake import WRONG_SECRET, NotAPeer, Refused, check_hello, greet
+from crdtcache.network.tls import NONE, Credentials, CredentialSource, TlsStream
+from crdtcache.process.forks import close_in_children, rng
+from crdtcache.process.system import now
+
+__all__ = ["PeerSource"]
+
+T = TypeVar("T")
+
+_AT_ONCE: Final = 4  # replicas that are dialled together; the one that answers first has the shortest round trip
+_HEAD_START_S: Final = 0.25  # for the handshake with that one, before the others begin theirs
+_RESOLVE_S: Final = 5.0  # for all name lookups of one search
+_IMPROVE_S: Final = (1.0, 60.0)  # the first and the longest time between two searches for a nearer replica
+_RETIRING_S: Final = 0.25  # between two searches while the upstream is about to leave
+_NOT_READY: Final = "is not ready"
+
+
+class PeerSource(Source):
+    """The replicas at `settings.peers`, and the members that they name. Raises `ConfigError`.
+
+    The nearest one is in the same zone, else in the same region. Among equals the round trip decides. `larger`: F9,
+    the address to try first. The node then follows only a replica with more than twice its memory.
+    """
+
+    def __init__(
+        self, connection: Connection, settings: Settings, credentials: CredentialSource | None, larger: str | None
+    ) -> None:
+        super().__init__(connection)
+        self._settings, self._credentials, self._larger = settings, credentials or (lambda: NONE), larger
+        self._seeds = [] if callable(settings.peers) or not settings.peers else parse_peers(settings.peers)
+        check_hello(self._hello())
+        if credentials is not None:
+            if settings.exposed and not all(seed.loopback for seed in self._seeds):
+                raise ConfigError(f"peers= are on other machines, and {settings.exposed}")
+            credentials()  # it takes 0.1 s once, and raises for files that cannot be read
+        connection.attachment.may_succeed = larger is not None
+        self._resolved: dict[Address, list[str]] = {}
+        self._search: _Search | None = None
+        self._address = ""  # of the last upstream
+        self._pause_s, self._improve_s = FIRST_PAUSE_S, _IMPROVE_S[0]
+        self._next_s = self._searched_s = 0.0  # when it may dial again without an upstream; when the last search ended
+        self._patience = 1  # the factor of the timeouts; it grows while no replica answers
+
+    def _hello(self) -> Hello:
+        who, wall_ms = self._connection.attachment.identity, self._connection.clock.reading().wall_ms
+        fields = (self._settings.cluster, 0, who.name, who.region, who.zone, 0, who.generation, "", wall_ms, False)
+        return Hello(WIRE_MIN, WIRE_MAX, *fields, follows=True)
+
+    # ---- in the thread of the loop --------------------------------------------------------------------------------
+
+    def poll(self) -> Channel | None:
+        """Search while there is no upstream, or a better one may exist. A silent upstream is left."""
+        connection, attachment, search = self._connection, self._connection.attachment, self._search
+        if connection.channel is not None and connection.is_silent():
+            connection.detach("it is silent")
+        connected = connection.channel is not None
+        if search is not None and search.ended:
+            return self._finish(search)
+        if search is not None and (connected or not search.improves):
+            return None
+        self.close()
+        if not connected:
+            self.due_s = self._next_s
+        elif attachment.welcomed:
+            self._pause_s = FIRST_PAUSE_S
+            pause_s = _RETIRING_S if attachment.retiring else self._improve_s if attachment.ready else _IMPROVE_S[0]
+            self.due_s = self._searched_s + pause_s
+        else:
+            self.due_s = inf
+        if now() >= self.due_s:
+            search = _Search(improves=connected)
+            threading.Thread(target=self._run, args=(search,), name="crdtcache search", daemon=True).start()
+            self._search, self.due_s = search, inf
+        return None
+
+    def _finish(self, search: _Search) -> Channel | None:
+        self._search, self._searched_s, self.due_s = None, now(), 0.0
+        self.orphaned = search.found is None and self._connection.attachment.retiring
+        self._improve_s = min(2 * self._improve_s, _IMPROVE_S[1])
+        if not search.improves:
+            longest_s = self._settings.tuning.redial_ms / 1_000
+            self._pause_s = min(2 * self._pause_s, longest_s) * rng.uniform(0.8, 1.2)
+            self._next_s = now() + self._pause_s
+            self._patience = min(2 * self._patience, PATIENT) if search.found is None else 1
+            refused = search.refusals.keys() >= search.seeds > set()
+            self.refusal = next(iter(search.refusals.values())) if refused else ""
+        if search.found is not None:
+            self.failure, self._address, self._improve_s = "", search.address, _IMPROVE_S[0]
+        elif not search.improves:
+            failures = [f"{address}: {why}" for address, why in list(search.failures.items())[:3]]
+            self.failure = "; ".join(failures) or "no address"
+        return search.found
+
+    def close(self) -> None:
+        """End the search that is under way."""
+        search, self._search = self._search, None
+        if search is not None:
+            search.cancel()
+
+    # ---- in the threads of a search -------------------------------------------------------------------------------
+
+    def _run(self, search: _Search) -> None:
+        attachment = self._connection.attachment
+        try:
+            if search.improves:
+                self._try(search, self._members(nearer=attachment.ready and not attachment.retiring), ready=True)
+            else:
+                self._try(search, self._candidates(search), ready=True)
+                unready = [address for address, why in search.failures.items() if why == _NOT_READY]
+                self._try(search, [unready], ready=False)
+        finally:
+            search.ended = True
+            self.wake()
+
+    def _candidates(self, search: _Search) -> Iterator[list[str]]:
+        """Groups of addresses, the best first. The last upstream has just failed, so it comes last."""
+        for group in [[self._larger] if self._larger else [], *self._members()]:
+            yield [address for address in group if address != self._address]
+        search.seeds = self._resolve(search.failures)
+        yield rng.sample([*search.seeds - {self._address}], len(search.seeds - {self._address}))
+        yield [self._address] if self._address else []
+
+    def _members(self, *, nearer: bool = False) -> list[list[str]]:
+        """The addresses of the members that the upstream has named, the nearest first. `nearer`: than that one."""
+        attachment = self._connection.attachment
+        peers, own = attachment.peers, attachment.identity
+        groups: list[list[str]] = [[], [], []]
+        distances = [2 if peer.region != own.region else int(peer.zone != own.zone) for peer in peers]
+        for peer, distance in zip(peers[1:], distances[1:], strict=True):
+            if peer.address and not peer.indirect and peer.standing == "alive":
+                groups[distance] += [peer.address] if peer.origin not in attachment.retired else []
+        return [rng.sample(group, len(group)) for group in groups[: distances[0] if nearer and peers else None]]
+
+    def _resolve(self, failures: dict[str, str]) -> set[str]:
+        """The "ip:port" of all seeds. A seed without an answer this time keeps its last one."""
+        ask = self._settings.peers
+        if callable(ask):
+            self._seeds = _answers({"peers()": lambda: parse_peers(ask())}, failures).get("peers()", self._seeds)
+        found = _answers({str(seed): partial(_look_up, seed) for seed in self._seeds if seed.ip is None}, failures)
+        self._resolved = {
+            seed: [str(seed)] if seed.ip is not None else found.get(str(seed), self._resolved.get(seed, []))
+            for seed in self._seeds
+        }
+        return {address for addresses in self._resolved.values() for address in addresses}
+
+    def _try(self, search: _Search, groups: Iterable[Sequence[str]], *, ready: bool) -> None:
+        """Dial group after group, until a replica fits. `ready`: only one that has all entries does."""
+        tried: set[str] = set()
+        for group in groups if not search.is_over else ():
+            fresh = [address for address in dict.fromkeys(group) if address not in tried]
+            tried.update(fresh)
+            for start in range(0, len(fresh), _AT_ONCE):
+                search.race([partial(self._attempt, search, each, ready) for each in fresh[start : start + _AT_ONCE]])
+                if search.is_over:
+                    return
+
+    def _attempt(self, search: _Search, address: str, ready: bool) -> None:
+        try:
+            credentials = self._credentials()
+            *others, last = credentials.choices or (credentials,)
+            for choice in others:  # one secret after the other
+                try:
+                    return self._call(search, address, choice, ready, [WRONG_SECRET])
+                except Refused as refused:
+                    if refused.code != WRONG_SECRET:
+                        raise
+            self._call(search, address, last, ready, [])
+        except Refused as refused:
+            who = "this node refused" if refused.here else "this node was refused by"
+            search.refusals[address], search.failures[address] = f"{who} {address}: {refused.reason}", refused.reason
+        except (NotAPeer, LinkLost, OSError, ValueError) as error:
+            search.failures[address] = getattr(error, "strerror", None) or str(error)
+        return None
+
+    def _call(self, search: _Search, address: str, credentials: Credentials, ready: bool, excuses: list[bytes]) -> None:
+        tuning, to = self._settings.tuning, parse(address, "address")
+        family, *_, target = socket.getaddrinfo(to.host, to.port, type=socket.SOCK_STREAM)[0]
+        with search.new_socket(family) as connection:
+            connection.settimeout(self._patience * tuning.dial_timeout_ms / 1_000)
+            connection.connect(target)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            # The kernel answers for a stalled process. So the others wait only briefly for the first one.
+            first = search.handshaking.acquire(timeout=_HEAD_START_S)
+            try:
+                stream: Any = _BlockingStream(connection, self._patience * tuning.silent_ms / 1_000)
+                try:
+                    greet(stream, self._hello, credentials, caller=True, excuses=excuses).send(None)
+                    raise AssertionError("the handshake has suspended")
+                except StopIteration as done:
+                    link, _, hello = done.value
+                if why := self._objection(hello) or (_NOT_READY if ready and hello.joining else ""):
+                    raise LinkLost(why)
+                search.win(address, connection, link.stream if isinstance(link.stream, TlsStream) else None)
+            finally:
+                if first:
+                    search.handshaking.release()
+
+    def _objection(self, hello: Hello) -> str:
+        if not hello.leads:
+            return "it runs release 0.2.0, which serves no followers"
+        if self._larger is not None and hello.max_bytes <= 2 * (self._settings.max_bytes or 0):
+            return "it has too little memory"
+        return ""
+
+
+class _Search:
+    """One search for an upstream. `improves`: the node has one, and looks for a better one."""
+
+    def __init__(self, *, improves: bool) -> None:
+        self.improves = improves
+        #: Whether a replica was found or the search was cancelled; and whether its thread has ended.
+        self.is_over = self.ended = False
+        self.found: Channel | None = None
+        self.address = ""
+        self.seeds: set[str] = set()
+        self.failures: dict[str, str] = {}
+        self.refusals: dict[str, str] = {}
+        self.handshaking = threading.Lock()
+        self._changed = threading.Condition()
+        self._sockets: list[socket.socket] = []
+
+    def race(self, attempts: list[Callable[[], None]]) -> None:
+        """Make all attempts at once. Returns when one has won, or all have failed."""
+        running = {*attempts}
+
+        def run(attempt: Callable[[], None]) -> None:
+            try:
+                attempt()
+            finally:
+                with self._changed:
+                    running.discard(attempt)
+                    self._changed.notify()
+
+        for attempt in attempts:
+            _in_thread(partial(run, attempt))
+        with self._changed:
+            self._changed.wait_for(lambda: self.is_over or not running)
+
+    def new_socket(self, family: int) -> socket.socket:
+        """A socket whose calls fail as soon as the search is over."""
+        with self._changed:
+            if self.is_over:
+                raise LinkLost("another replica was faster")
+            self._sockets.append(made := socket.socket(family, socket.SOCK_STREAM))
+            close_in_children(made)
+        return made
+
+    def win(self, address: str, connection: socket.socket, tls: TlsStream | None) -> None:
+        """Take over `connection`, unless the search is over."""
+        with self._changed:
+            if not self.is_over:
+                self.found, self.address = Channel(socket.socket(fileno=connection.detach()), ANY_LENGTH, tls), address
+                self._end_others()
+
+    def cancel(self) -> None:
+        """Close everything."""
+        with self._changed:
+            self._end_others()
+            if self.found is not None:
+                self.found.socket.close()
+
+    def _end_others(self) -> None:
+        self.is_over = True
+        for each in self._sockets:
+            with suppress(OSError):
+                each.shutdown(socket.SHUT_RDWR)
+        self._changed.notify()
+
+
+class _BlockingStream:
+    """As much of a trio stream as the caller's handshake uses. All its calls together may take `seconds`."""
+
+    def __init__(self, connection: socket.socket, seconds: float) -> None:
+        self._connection, self._end_s = connection, now() + seconds
+
+    async def send_all(self, data: bytes) -> None:
+        self._connection.settimeout(max(0.001, self._end_s - now()))
+        self._connection.sendall(data)
+
+    async def receive_some(self, most: int) -> bytes:
+        self._connection.settimeout(max(0.001, self._end_s - now()))
+        return self._connection.recv(most)
+
+
+def _look_up(seed: Address) -> list[str]:
+    answers = socket.getaddrinfo(seed.host, None, type=socket.SOCK_STREAM)
+    return [str(Address(str(answer[4][0]), seed.port)) for answer in answers]
+
+
+def _answers(questions: dict[str, Callable[[], T]], failures: dict[str, str]) -> dict[str, T]:
+    """The results of calls that may hang, by name. A call that fails or is late gets an entry in `failures`."""
+    results: dict[str, T] = {}
+    errors: dict[str, str] = {}
+
+    def ask(name: str) -> None:
+        try:
+            results[name] = questions[name]()
+        except Exception as error:  # noqa: BLE001 - the user's function may raise anything
+            errors[name] = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}"
+
+    end_s = now() + _RESOLVE_S
+    for thread in filter(None, [_in_thread(partial(ask, name)) for name in questions]):
+        thread.join(max(0.0, end_s - now()))
+    found = dict(results)
+    failures |= {name: errors.get(name, f"no answer within {_RESOLVE_S:g} s") for name in questions.keys() - found}
+    return found
+
+
+def _in_thread(work: Callable[[], None]) -> threading.Thread | None:
+    """Begin `work` in a new thread. If the system gives none, do it here."""
+    thread = threading.Thread(target=work, name="crdtcache search", daemon=True)
+    try:
+        thread.start()
+    except RuntimeError:
+        work()
+        return None
+    return thread

@@ -1,0 +1,352 @@
+"""The connection loop of every follower. It connects, reads while no lookup does, and sends keepalives.
+
+Decision: one plain thread and no trio. Under gevent the thread is a greenlet and works the same, and a worker of a
+prefork server saves the import. A node that also needs trio, for its ports or to become a replica, runs it beside this.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from crdtcache.errors import ConfigError
+from crdtcache.followers.channel import Channel, await_readable
+from crdtcache.followers.connection import Connection
+from crdtcache.followers.protocol.role import RoleMachine
+from crdtcache.followers.sources import Source
+from crdtcache.network.conditions import PASSING_S, Conditions
+from crdtcache.network.control import Control
+from crdtcache.process.exits import at_exit, despite_signals, not_at_exit
+from crdtcache.process.forks import close_in_children
+from crdtcache.process.loops import sleeper
+from crdtcache.process.system import close_here, now
+from crdtcache.process.wait import Waiters, await_until
+
+if TYPE_CHECKING:  # these import trio
+    import trio
+
+    from crdtcache.network.client_port import ClientPorts
+    from crdtcache.network.link import Traffic
+
+__all__ = ["FollowerDriver"]
+
+_BATCH_NS: Final = 1_000_000  # a write is sent by its own thread if the last one is so long ago; else by the loop
+_BURST_S: Final = 0.005  # between two reads of the loop while lookups read the socket
+_REVIEW_S: Final = 0.1  # between two reviews of the conditions
+_LONGEST_SLEEP_S: Final = 0.25  # a lookup may have read a frame that concerns the loop
+_PATIENCE_S: Final = 0.8  # `close` waits so long for an upstream that says nothing
+
+_log = logging.getLogger("crdtcache")
+
+
+class FollowerDriver:
+    """Runs one follower from `start` until `close`, or until `role` decides that the node becomes a replica.
+
+    `tick` is called often in the thread of the loop. The other members are those of `network.driver.Driver`.
+    """
+
+    names_only_itself = False
+
+    def __init__(
+        self,
+        connection: Connection,
+        source: Source,
+        role: RoleMachine,
+        waiters: Waiters,
+        control: Control | None,
+        tick: Callable[[], object],
+    ) -> None:
+        self.conditions = Conditions()
+        self.traffic: dict[str, Traffic] = {}
+        self.asleep = False
+        #: The ports of `resp=` and `http=`. None unless trio runs beside the loop.
+        self.clients: ClientPorts | None = None
+        #: Whether the first attempt to find an upstream has ended.
+        self.has_started = False
+        self._on_end: Callable[[], object] = lambda: None
+        self._connection, self._source, self._role, self._waiters = connection, source, role, waiters
+        self._control, self._tick = control, tick
+        self._channel: Channel | None = None  # the loop closes it when the connection has let go of it
+        self._calls: deque[Callable[[], object]] = deque()
+        self._wakeup: tuple[socket.socket, socket.socket] | None = None
+        self._started, self._ended = threading.Event(), threading.Event()
+        self._active = self._stopping = self._forked = False
+        self._sent_ns = self._lost_writes = 0
+        self._pid = os.getpid()
+        self._review_s = self._connected_s = now()
+        connection.open()
+        source.wake = self._wake_loop
+
+    @property
+    def address(self) -> str:
+        """Where its upstream listens. A follower has no port, and this is how another node reaches its entries."""
+        peers = self._connection.attachment.peers
+        return peers[0].address if peers else ""
+
+    @property
+    def running(self) -> bool:
+        """Whether the loop runs."""
+        return self._active
+
+    @property
+    def inside(self) -> bool:
+        """Whether the caller runs in the thread of the loop."""
+        return self._connection.loop_thread == threading.get_ident()
+
+    @property
+    def refusal(self) -> str:
+        """The reason why the replicas refuse this node; "" if they do not."""
+        return self._source.refusal
+
+    # ---- for the threads of the application -----------------------------------------------------------------------
+
+    def wake(self) -> None:
+        """Send a write. Any thread may call it. Call it if `asleep`."""
+        if threading.get_ident() in self._waiters.holding:
+            return
+        now_ns = time.monotonic_ns()
+        if now_ns - self._sent_ns > _BATCH_NS:
+            self._sent_ns = now_ns
+            self.flush()
+        elif self.asleep:
+            self.asleep = False
+            self._wake_loop()
+
+    def flush(self) -> None:
+        """As `wake`, for a caller that is about to wait for the answer."""
+        self._connection.flush()
+        channel = self._connection.channel
+        if channel is not None and channel.unsent:
+            self._wake_loop()
+
+    def soon(self, call: Callable[[], object]) -> None:
+        """Call this function soon in the thread of the loop. Any thread may do so, even in a finalizer."""
+        self._calls.append(call)
+        self._wake_loop()
+
+    def _wake_loop(self) -> None:
+        try:
+            if self._wakeup is not None:
+                self._wakeup[1].send(b"!")
+        except OSError as error:  # it is full, so the loop wakes anyway; or the loop has ended
+            if error.errno is None:  # a signal handler has raised it
+                raise
+
+    # ---- start and end --------------------------------------------------------------------------------------------
+
+    def start(self, timeout: float | None) -> None:
+        """Start the loop, and wait briefly for the first upstream; with None, not at all.
+
+        Raises `ConfigError` if the replica of this host cannot be started, and RuntimeError if the system gives no
+        thread or no socket. Nothing runs after an exception.
+        """
+        self._stopping = False
+        self._ended.clear()
+        self._connection.open()
+        try:
+            self._wakeup = socket.socketpair()
+            for end in self._wakeup:
+                end.setblocking(False)
+                close_in_children(end)
+            if self._control is not None:
+                self._control.open(self.conditions)
+            self._active = True
+            name = f"crdtcache {self._connection.attachment.identity.name} follower"
+            threading.Thread(target=self._run, name=name, daemon=True).start()
+        except (RuntimeError, MemoryError, OSError) as error:
+            self._release()
+            raise RuntimeError(str(error)) from error
+        try:
+            if self.clients is None:  # otherwise trio closes it, after the ports
+                at_exit(self._at_exit)
+            if timeout is not None:
+                self._started.wait(min(timeout, self._source.start_s))
+                if self._source.error:
+                    raise ConfigError(self._source.error)  # noqa: TRY301
+        except BaseException:
+            self.stop()
+            raise
+
+    async def run_in_trio(self, *, task_status: trio.TaskStatus[None]) -> None:
+        """Run the loop, and serve `clients` until it has ended. Raises `ConfigError` if a port cannot be opened."""
+        import trio
+
+        assert self.clients is not None
+        self.clients.open(shared=True)
+        self._on_end, ended = sleeper()
+        async with trio.open_nursery() as nursery:
+            self.clients.start(nursery, self.conditions)
+            self.start(None)
+            try:
+                with trio.CancelScope(shield=True):
+                    await await_until(self._started.is_set, self._source.start_s)
+                task_status.started()
+                await ended()
+            except BaseException:
+                self.stop()
+                raise
+            nursery.cancel_scope.cancel()
+
+    def close(self, timeout: float = 10.0) -> None:
+        """Deliver the writes, and end the loop. Returns after at most `timeout` seconds."""
+        end_s = now() + timeout
+        replica_leaves = self.deliver(timeout)
+        self.stop()
+        if replica_leaves:
+            self._source.await_departure(end_s - now())
+
+    def deliver(self, seconds: float) -> bool:
+        """Wait until the upstream has applied all writes, or this node takes over. Without an upstream it waits less.
+
+        Returns whether the upstream leaves the cluster because this was its last follower.
+        """
+        connection, end_s = self._connection, now() + seconds
+        call = self._source.farewell(seconds) if self._active else None
+        heard_s = now()
+        while call is not None and not call.done and self._active and now() < min(end_s, heard_s + _PATIENCE_S):
+            connection.wait(call, _BURST_S)
+            if connection.attachment.welcomed or self._source.is_starting:
+                heard_s = now()
+        return call is not None and call.result == "leaving"
+
+    def stop(self) -> None:
+        """End the loop. The cached entries stay."""
+        self._stopping = True
+        if self._active and (unsent := self._connection.close()):
+            _log.warning("closing with %d unsent writes: peers may lack the latest changes", unsent)
+        self._wake_loop()
+        if self._active and not self.inside:
+            self._ended.wait(1.0)
+        not_at_exit(self._at_exit)
+
+    def _at_exit(self) -> None:
+        if not self._forked:
+            despite_signals(self.close, self._ended, _PATIENCE_S)
+
+    def abandon(self) -> None:
+        """Close the sockets of a run that continues in the parent of a fork, or that trio has given up."""
+        if self._pid != os.getpid():
+            self._forked, self._active = True, False
+        self.stop()
+        if self.clients is not None:
+            self.clients.abandon()
+        if self._control is not None:
+            self._control.abandon()
+
+    # ---- the loop -------------------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        self._connection.loop_thread = threading.get_ident()
+        while not (self._stopping or self._role.is_changing):
+            try:
+                self._step()
+            except Exception as error:  # noqa: BLE001 - a bug, or no memory or file descriptor for a moment
+                if not self._forked:
+                    time.sleep(self.failed(error))
+        if self._forked:  # only a greenlet survives a fork, and `threading` fails when it ends in the child
+            threading.Event().wait()
+        try:
+            self._connection.flush()
+            self._connection.detach("this node takes over")
+        finally:
+            self._release()
+            self._on_end()
+
+    def failed(self, error: Exception) -> float:
+        """As `Supervisor.failed`. The connection may be in any state, so it ends."""
+        with suppress(Exception):  # there may be no memory left to say it
+            text = "the network of this node failed and is started again"
+            self.conditions.begin("network", text, lasts_s=PASSING_S, error=error)
+            self._connection.detach("the follower has failed")
+        return _LONGEST_SLEEP_S
+
+    def _release(self) -> None:
+        self._source.close()
+        self._close_channel()
+        if self._control is not None:
+            self._control.close()
+        wakeup, self._wakeup = self._wakeup, None
+        for end in wakeup or ():
+            end.close()
+        self._connection.loop_thread, self._active = 0, False
+        self._started.set()
+        self._ended.set()
+
+    def _step(self) -> None:
+        connection, source = self._connection, self._source
+        self.asleep = True
+        connection.exchange()
+        if (found := source.poll()) is not None:
+            connection.attach(found)
+        if self._channel is not connection.channel or found is not None:
+            self._close_channel()
+            self._channel, self._review_s = found, 0.0
+        at_s, channel = now(), self._channel
+        if at_s >= self._review_s or not self.has_started:
+            self._review(at_s)
+        facts = {"connected": channel is not None, "has_host_lock": source.has_host_lock, "orphaned": source.orphaned}
+        if self._stopping or self._role.review_follower(int(at_s * 1e9), **facts):
+            return
+        seconds = min(_LONGEST_SLEEP_S, source.due_s - at_s)
+        if channel is not None:
+            seconds = min(seconds, connection.keepalive_in())
+            if channel.unsent or connection.has_readers():
+                seconds, channel = min(seconds, _BURST_S / 5 if channel.unsent else _BURST_S), None
+        self._sleep(channel, max(0.0, seconds))
+
+    def _sleep(self, channel: Channel | None, seconds: float) -> None:
+        assert self._wakeup is not None
+        wakeup, control = self._wakeup[0], self._control
+        listener = control.listener if control is not None else None
+        ready = await_readable([wakeup, listener, channel.socket if channel is not None else None], seconds)
+        if self._forked:
+            return
+        if wakeup in ready:
+            wakeup.recv(4_096)
+        if control is not None and listener in ready:
+            control.accept(listener)
+        while self._calls:
+            self._calls.popleft()()
+
+    def _close_channel(self) -> None:
+        channel, self._channel = self._channel, None
+        if channel is not None:
+            for _ in range(20):  # gevent must not find a closed descriptor among those that it waits for
+                if not self._connection.readers:
+                    break
+                time.sleep(0.001)
+            with self._connection.lock:
+                close_here(channel.socket)
+
+    def _review(self, at_s: float) -> None:
+        """Bring the conditions up to date."""
+        connection, conditions, source = self._connection, self.conditions, self._source
+        self._review_s = at_s + _REVIEW_S
+        if connection.channel is not None:
+            self._connected_s = at_s
+        if connection.is_current():
+            conditions.end("host", "this node follows a replica again")
+        elif connection.channel is not None and connection.is_silent():
+            name = connection.attachment.upstream_name or "the replica"
+            conditions.begin("host", f"{name}, which this node follows, does not answer: keys are missing here")
+        elif at_s - self._connected_s > source.takeover_s:
+            why = source.failure or connection.reason or "none has answered yet"
+            conditions.begin("host", f"this node has no replica to follow ({why}), so it sees only its own writes")
+        if not self.has_started and source.has_tried():
+            self.has_started = True
+            self._started.set()
+        conditions.note_clock(connection.follower.correction.reason)
+        if (lost := connection.follower.queue.lost) != self._lost_writes:
+            self._lost_writes = lost
+            text = f"the replica that this node follows could not take {lost} of its writes, which are lost"
+            conditions.begin("queue", text, lasts_s=PASSING_S)
+        if self._control is not None:
+            self._control.maintain(conditions)
+        self._tick()

@@ -1,0 +1,79 @@
+"""The mirror: shared memory from which the followers of a host read the values of its replica.
+
+When a follower asks for a value, the replica also copies it to the mirror. Every follower then reads it there without a
+round trip, until the replica's table changes or hides that entry, which drops the copy in the same step. So the mirror
+never shows what the replica does not, and a wait for followers (N7) need not ask them about it.
+
+The mirror is a memfd, so the size of /dev/shm sets no limit, and it ends with the last process that maps it. The
+replica passes it over the socket of the host. A successor makes a new one. Without Linux or the extension, or if the
+system refuses, there is none, and followers ask for each value that they do not keep.
+
+Decision: one writer and no lock (`crdtcache/native/mirror.c`), so a killed process holds nothing. Refused: one table
+that all workers write. It needs robust locks, and a repair after each kill.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from functools import partial
+from typing import Final
+
+from crdtcache.core.entry import Packed
+from crdtcache.core.table.table import Table
+from crdtcache.followers.channel import Channel
+from crdtcache.followers.protocol.follower import Follower
+from crdtcache.native import compiled, extension
+
+__all__ = ["expect", "offer"]
+
+_BYTES_OF_A_VALUE: Final = 500  # a guess, for the size of the index if only `max_bytes` limits the values
+_UNLIMITED_BYTES: Final = 1 << 32
+
+_log = logging.getLogger("crdtcache")
+
+
+def offer(table: Table) -> int | None:
+    """The descriptor of the mirror of a replica's `table`, which is made at the first call. None if there is none."""
+    if not _is_possible(table):
+        return None
+    if not isinstance(table.mirror, compiled.MirrorWriter):
+        try:
+            table.mirror = _new_writer(table.budget.maxsize, table.budget.max_bytes or _UNLIMITED_BYTES)
+        except OSError as error:
+            _log.info("followers ask for values, because there is no shared memory: %s", error)
+            return None
+    return table.mirror.descriptor
+
+
+def _new_writer(maxsize: int | None, max_bytes: int) -> compiled.MirrorWriter:
+    import fcntl
+
+    values = min(maxsize, max_bytes // 100) if maxsize else max_bytes // _BYTES_OF_A_VALUE
+    descriptor = os.memfd_create("crdtcache", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    try:
+        writer = compiled.MirrorWriter(descriptor, values, max_bytes, int.from_bytes(os.urandom(8)))
+        fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)  # or readers get SIGBUS
+    finally:
+        os.close(descriptor)
+    return writer
+
+
+def expect(channel: Channel, follower: Follower) -> None:
+    """Let `follower` read the mirror, if its upstream passes one over this new `channel`."""
+    if _is_possible(follower.table) and channel.socket.family == socket.AF_UNIX:
+        channel.on_descriptor = partial(_open, follower)
+
+
+def _is_possible(table: Table) -> bool:
+    return hasattr(extension, "MirrorWriter") and hasattr(os, "memfd_create") and isinstance(table, compiled.Table)
+
+
+def _open(follower: Follower, descriptor: int) -> None:
+    try:
+        follower.use_mirror(compiled.MirrorReader(descriptor, Packed, follower.queue, follower.calls))
+    except (OSError, ValueError) as error:
+        _log.info("this follower asks for values, because it cannot map the shared memory: %s", error)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,337 @@
+"""A follower's side of the stream. A driver passes frames and clock readings to it, and takes frames from it."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from itertools import islice, takewhile
+from typing import Any, Final
+
+from crdtcache.core.clock import NEVER, PIN, STEP, Reading, stamp_ms
+from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, LIVE, ORIGIN, STATE, VALUE, Entry, Key, Version
+from crdtcache.core.follower_relay import ceiling
+from crdtcache.core.members.correction import ClockLine, line_of
+from crdtcache.core.outcome import Change, PeerDown, PeerGone, PeerUp
+from crdtcache.core.report import Peer
+from crdtcache.core.wire.messages import MemberRow
+from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.calls import Call
+from crdtcache.followers.protocol.follower import Follower
+from crdtcache.followers.protocol.messages import Broken, Identity, pack, unpack
+
+__all__ = ["Attachment"]
+
+_MS: Final = 1_000_000
+_MOST_KEYS: Final = 2_048  # in one request
+_DROPS: Final = 256  # forgotten keys of which the upstream is told before the next keepalive
+_LATE_NS: Final = 5_000 * _MS  # a call is given up so long after its caller has
+
+
+class Attachment:
+    """Connects `follower` to one upstream after the other: `connected`, then `poll` and `receive`, then `lost`.
+
+    `peers`: as the last upstream has told them, with itself first. `ready`: that upstream has all entries of the
+    cluster. `retiring`: it is about to leave. `dismissed`: it waits for the end of the stream.
+    """
+
+    def __init__(self, follower: Follower, identity: Identity) -> None:
+        self.follower = follower
+        self.identity = identity
+        self.peers: list[Peer] = []
+        self.host: dict[str, Any] = {}  # of the last HOST notice on this connection
+        self.log_records: deque[tuple[int, str]] = deque(maxlen=1_000)  # of the upstream, to be logged here
+        self.may_succeed = False  # F10: this process becomes a replica when its last upstream leaves
+        self.retired: set[int] = set()  # the origins of upstreams that were about to leave
+        self.welcomed = self.ready = self.was_ready = self.retiring = self.dismissed = False
+        self._requests: list[Sequence[object]] | None = None  # None: there is no connection
+        self._largest = self._number = 0
+        self._answers = self._listens = self._leaves = False
+        self._ping_ns = self._heard_ns = 0
+        self._last_held: tuple[int, list[tuple[Key, Entry]]] = (0, [])  # when the connection ended, with the lease
+
+    def connected(self, reading: Reading) -> None:
+        """There is a new connection."""
+        self._requests = [(messages.ATTACH, *self.identity, self.identity.region)]
+        self._number, self._ping_ns, self._heard_ns = 0, 0, reading.mono_ns
+        self._answers = self._listens = self._leaves = self.retiring = self.dismissed = False
+
+    def lost(self, reading: Reading, *, keeps: bool = False) -> None:
+        """The connection has ended. `keeps`: the node is closed, and goes on as a cache of its own process."""
+        follower = self.follower
+        if self.welcomed:
+            if not keeps:
+                if self.is_current(reading):
+                    held = follower.table.entries.items()
+                    values = [each for each in held if each[1][STATE] == LIVE and each[0] not in follower.near.sums]
+                    self._last_held = follower.lease_ms, values
+                follower.forget()
+            follower.queue.rewind()
+            follower.calls.rewind(len(follower.queue))
+            follower.calls.expect(reading)
+            follower.renew()
+        follower.use_mirror(None)
+        follower.lease_ms, follower.attached = NEVER, False
+        self._requests, self.welcomed, self.ready, self.host = None, False, False, {}
+
+    @property
+    def upstream_name(self) -> str:
+        """The name of the upstream; "" without one. It needs no lock: the peers are told after the WELCOME."""
+        peers = self.peers
+        return peers[0].name if self.welcomed and peers else ""
+
+    def siblings(self) -> list[Identity]:
+        """The other followers of the host, as the last upstream has told them."""
+        others = [peer for peer in self.peers if peer.indirect and not peer.address]
+        found = [Identity(peer.origin, peer.name, peer.region, peer.zone, peer.generation) for peer in others]
+        return [each for each in found if each.number != self.identity.number]
+
+    def bequest(self, reading: Reading) -> list[tuple[Key, Entry]]:
+        """The values that were held when the connection ended, for a replica that this process builds at once."""
+        lease_ms, values = self._last_held
+        return values if reading.wall_ms < lease_ms else []
+
+    def is_current(self, reading: Reading) -> bool:
+        """Whether the upstream has answered lately, so that the held entries are kept up to date."""
+        self.follower.check_lease(reading.wall_ms)
+        return self.follower.lease_ms != NEVER
+
+    def is_silent(self, reading: Reading) -> bool:
+        """Whether the upstream has said nothing for `silent_ms`."""
+        return reading.mono_ns - self._heard_ns > self.follower.tuning.silent_ms * _MS
+
+    def leave(self) -> None:
+        """N8: return the origin with the next frame, if every write is sent by then. Call `lost` after that."""
+        self._leaves = True
+
+    def deadline(self) -> int:
+        """The monotonic time in ns at which `poll` has a keepalive to send."""
+        return self._ping_ns
+
+    # ---- sending --------------------------------------------------------------------------------------------------
+
+    def is_idle(self, reading: Reading) -> bool:
+        """Whether `poll` has surely nothing to send. It is much cheaper to ask."""
+        follower = self.follower
+        return not (
+            self._requests
+            or self._answers
+            or self._leaves
+            or follower.queue.unsent
+            or follower.calls.unsent
+            or reading.mono_ns >= self._ping_ns
+            or follower.listening is not self._listens
+            or len(follower.near.dropped) >= _DROPS
+        )
+
+    def ask_at_once(self, key: Key, reading: Reading) -> tuple[Call, bytes] | None:
+        """`Follower.ask` and `poll` in one short step, for the usual lookup. None if anything else is to be sent."""
+        follower, calls = self.follower, self.follower.calls
+        current = reading.wall_ms < follower.lease_ms < NEVER and not self.dismissed
+        if not current or key in calls.asked or not self.is_idle(reading):
+            return None
+        call = calls.get_sent(key, reading.mono_ns)
+        return call, pack((reading.mono_ns // _MS, self._number, False, ((messages.GET, call.number, key),)))
+
+    def poll(self, reading: Reading) -> bytes | None:
+        """The next frame; None if there is nothing to send now."""
+        if self._requests is None or self.dismissed:
+            return None
+        requests, self._requests = self._requests, []
+        follower, ping = self.follower, reading.mono_ns >= self._ping_ns
+        if ping:
+            self._ping_ns = reading.mono_ns + follower.tuning.keepalive_ms * _MS
+            follower.calls.expire(reading.mono_ns - _LATE_NS)
+        # After the lease, the upstream may have closed the stream. An increment that is sent into it would be lost.
+        if self.is_current(reading):
+            self._add_requests(requests, reading, ping=ping)
+        if not (requests or ping or self._answers):
+            return None
+        self._answers = False
+        return pack((reading.mono_ns // _MS, self._number, ping, requests))
+
+    def _add_requests(self, requests: list[Sequence[object]], reading: Reading, *, ping: bool) -> None:
+        follower = self.follower
+        queue, near = follower.queue, follower.near
+        if follower.listening is not self._listens:
+            self._listens = follower.listening
+            requests.append((messages.LISTEN, self._listens))
+        if queue.unsent:
+            requests += queue.take(self._largest, follower.home)
+            follower.forget_spoiled()
+        if follower.calls.unsent:
+            requests += follower.calls.take(queue.sent, reading.mono_ns)
+        if queue.unsent:
+            return  # a write or a GET makes the upstream note its key, so a DROP follows them
+        if near.dropped and (ping or len(near.dropped) >= _DROPS):
+            keys = list(islice(near.dropped, _MOST_KEYS))
+            for key in keys:
+                del near.dropped[key]
+            requests.append((messages.DROP, [key for key in keys if key not in follower.calls.asked]))
+        if ping and (used := follower.take_used()):  # or the upstream would evict what is read most, as it sees no hit
+            requests.append((messages.USED, used[-8 * _MOST_KEYS :]))
+        if self._leaves:
+            self._leaves = False
+            requests.append((messages.LEAVE,))
+            follower.renew()
+
+    # ---- receiving ------------------------------------------------------------------------------------------------
+
+    def receive(self, frame: bytes, reading: Reading) -> None:
+        """Process one frame. Raises `Broken`."""
+        try:
+            self._receive(unpack(frame), reading)
+        except (ValueError, TypeError, LookupError) as error:
+            raise Broken(f"a malformed frame: {error}") from None
+
+    def _receive(self, fields: Any, reading: Reading) -> None:
+        number, echo_ms, wall_ms, clock, applied, safe, ready, answers, notices = fields[:9]
+        follower, first = self.follower, not self.welcomed
+        follower.check_lease(reading.wall_ms)  # first: frames that have waited for a frozen process renew nothing
+        age_ms, tuning = reading.mono_ns // _MS - echo_ms, follower.tuning
+        if first or abs(wall_ms - reading.wall_ms) > tuning.max_drift_ms // 2:
+            reading = self._follow_clock(wall_ms, clock, age_ms, reading)
+        if clock > follower.clock.last:
+            follower.clock.accept(clock)
+        if age_ms < tuning.silent_ms:
+            follower.lease_ms = reading.wall_ms - age_ms + tuning.silent_ms
+        if follower.queue.bytes:
+            follower.queue.confirm(applied, safe)
+        self._number, self._heard_ns, self.ready = number, reading.mono_ns, ready
+        self._answers, self.was_ready = self._answers or answers, self.was_ready or ready
+        for notice in notices:
+            self._take(notice, reading)
+        follower.calls.since_ns = reading.mono_ns if follower.calls.asked else NEVER
+        follower.review_mirror()
+
+    def _take(self, notice: Any, reading: Reading) -> None:
+        follower = self.follower
+        match notice[0]:
+            case messages.FOUND:
+                self._found(notice[1], notice[2], reading)
+            case messages.ENTRY if notice[1] in follower.table.entries and follower.lease_ms != NEVER:
+                self._hold(notice[1], notice[2], reading, used=False)
+            case messages.ENTRY:
+                follower.near.forget([notice[1]])
+                follower.near.dropped[notice[1]] = None
+            case messages.REPLY:
+                follower.calls.end(*notice[1:4])
+            case messages.FLUSH:
+                follower.forget(notice[1])
+            case messages.CHANGE:
+                follower.events.append(Change(*notice[1:6]))
+            case messages.WELCOME:
+                self._welcome(*notice[1:5])
+            case messages.PEERS:
+                self.peers = [Peer(*fields[: len(Peer._fields)]) for fields in notice[1]]
+                follower.far = {peer.origin for peer in self.peers if peer.region != self.identity.region}
+            case messages.MEMBER:
+                follower.events.append(_member_event(*notice[1:6]))
+            case messages.HOST:
+                self.host = dict(notice[1])
+                self.log_records += notice[2]
+            case messages.RETIRE:
+                self._retire()
+            case messages.DISMISS:
+                self.retiring = self.dismissed = True
+
+    def _retire(self) -> None:
+        self.retiring = True
+        self.retired = {*self.retired, self.peers[0].origin} & {peer.origin for peer in self.peers}
+        if self.may_succeed and self._requests is not None:
+            self._requests.append((messages.SUCCEED,))
+
+    def _welcome(self, origin: int, last: int, largest: int, home: str = "") -> None:
+        follower = self.follower
+        follower.home = home
+        asked = dict(follower.calls.asked)  # none of them was sent, so their answers are good
+        follower.forget()
+        follower.calls.asked.update(asked)
+        follower.near.dropped = {write.key: None for write in follower.queue if write.key is not None}
+        follower.calls.rewind(len(follower.queue))
+        follower.renew(origin, last)
+        follower.attached = True
+        self.welcomed, self._largest, self._last_held = True, largest, (0, [])
+
+    def _found(self, number: int, told: Entry, reading: Reading) -> None:
+        follower = self.follower
+        call = follower.calls.open.get(number)
+        if call is None:
+            return
+        key = call.arguments[0]
+        keeps = follower.calls.asked.get(key) is call
+        if keeps:
+            del follower.calls.asked[key]
+        if keeps and follower.lease_ms != NEVER:
+            call.result = self._hold(key, told, reading, used=True)
+        elif key not in follower.table.entries:
+            follower.near.dropped[key] = None
+            if follower.lease_ms != NEVER:  # it was true at some moment of the call
+                call.result = self._shown(key, told, reading)
+        follower.calls.end(number, call.result)  # last: the thread that waits for it looks without the lock
+
+    def _hold(self, key: Key, told: Entry, reading: Reading, *, used: bool) -> Entry:
+        follower = self.follower
+        if sum(told[:-1]).__class__ is not int or len(told) != VALUE + 1:
+            raise Broken("an entry is malformed")
+        if told[STATE] == LIVE and not follower.queue.bytes:  # nearly always: there is nothing to merge
+            follower.hold(key, told, used=used)
+            return told
+        entry = self._shown(key, told, reading)
+        follower.hold(key, entry, used=used, is_sum=told[STATE] == COUNT or follower.queue.counts(key))
+        return entry
+
+    def _shown(self, key: Key, told: Entry, reading: Reading) -> Entry:
+        """N1. The upstream may have evicted a value, or collected a tombstone, that is still held here."""
+        held = self.follower.table.entries.get(key)
+        if told[STATE] == COUNT:
+            told = (*told[:STATE], LIVE, told[-1])
+        elif held is not None and told[STATE] == GHOST and held[:2] == told[:2]:
+            told = (*told[:STATE], *held[STATE:])
+        elif held is not None and held[STATE] == DEAD and not told[ORIGIN] and held[AS_OF] > told[AS_OF]:
+            told = held
+        return self.follower.queue.over(key, told, reading.wall_ms)
+
+    def _follow_clock(self, wall_ms: int, clock: int, age_ms: int, reading: Reading) -> Reading:
+        """N1: take over the time of the upstream if the own one differs. Returns the reading in that time."""
+        follower, half = self.follower, (age_ms + 1) // 2
+        line = line_of(wall_ms + half, reading.mono_ns)
+        follower.correction.holds = True
+        moved = follower.correction.judge([(True, ClockLine(line, line, half + 1, reading.mono_ns))], reading.mono_ns)
+        reading = Reading(reading.wall_ms + moved, reading.mono_ns)
+        far = abs(moved) > follower.tuning.max_drift_ms // 2
+        limit = ceiling(follower.clock.limit(reading.wall_ms), clock)
+        if far or follower.clock.last > limit:
+            # If it is the upstream's time that has moved, the writes stay above what they have seen there.
+            self._stamp_again(moved, clock if self.welcomed else 0, limit, reading)
+            if self.welcomed:
+                raise Broken(f"the clock of this process is corrected by {moved} ms")
+        return reading
+
+    def _stamp_again(self, moved_ms: int, floor: int, limit: int, reading: Reading) -> None:
+        """Queue the writes once more, under a new origin and at their true time, but above `floor`.
+
+        A write that was sent keeps its version, unless that is above `limit`. Others may have it, and have deleted
+        it since. With a later stamp it would return.
+        """
+        follower, clock = self.follower, self.follower.clock
+        follower.queue.rewind()
+        writes = list(follower.queue)
+        kept = list(takewhile(lambda write: write.sent and write.stamp <= limit, writes))
+        follower.queue.replace(kept)
+        clock.last = follower.near.forgotten = max([floor, *(write.stamp for write in kept)])
+        follower.renew()
+        versions: dict[tuple[int, int], Version] = {}
+        for write in writes[len(kept) :]:
+            above = write.removed if write.removed <= limit else 0
+            stamp = clock.issue(min(stamp_ms(write.stamp) + moved_ms, reading.wall_ms), above)
+            stamp = clock.pin() if write.stamp % STEP == PIN else stamp
+            entry = write.moved(follower.origin, stamp, moved_ms)
+            if entry is not None and write.code == messages.TOUCH:
+                entry = (*versions.get(entry[:2], entry[:2]), *entry[2:])
+            follower.enqueue(write.code, stamp, write.key, entry)
+            versions[write.stamp, write.origin] = follower.written
+
+
+def _member_event(kind: str, origin: int, name: str, region: str, reason: str) -> PeerUp | PeerDown | PeerGone:
+    row = MemberRow(origin, 0, name, region, "", "", 0)
+    return PeerUp(0, row) if kind == "up" else PeerDown(row, reason) if kind == "down" else PeerGone(row, reason)

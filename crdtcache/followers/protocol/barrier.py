@@ -1,0 +1,112 @@
+"""N7: whether the followers of a replica show its entries as they were at some moment.
+
+Only a follower with news that it has not acknowledged is asked. So a write of a key that none holds wakes none.
+
+A follower's next write must also be newer than the write that was waited for, and it may not have heard of that stamp.
+So the wait lasts until the wall clock has passed the stamp, or, if that is further ahead, tells it to all followers.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, NamedTuple
+
+from crdtcache.core.clock import Reading, stamp_ms
+from crdtcache.core.replica import Replica
+from crdtcache.core.spread.acks import Owed
+from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.messages import Identity
+
+__all__ = ["Barrier", "Showing"]
+
+_MS: Final = 1_000_000
+
+
+class Barrier(NamedTuple):
+    """Passed when each follower has acknowledged its report, and the wall clock is beyond `wall_ms` or at `at_ns`."""
+
+    reports: dict[Served, int]
+    wall_ms: int
+    at_ns: int
+
+
+class Showing:
+    """The barriers of one upstream. `make_due`: a follower is to get a report."""
+
+    def __init__(self, replica: Replica, served: Mapping[int, Served], make_due: Callable[[Served], None]) -> None:
+        self._replica = replica
+        self._served = served
+        self._make_due = make_due
+        self._expected: dict[int, Identity] = {}  # the followers of the former replica of this host
+        self._expected_ns = 0
+        self._confirming: deque[tuple[Barrier, list[Owed]]] = deque()
+
+    def expect(self, followers: Iterable[Identity], reading: Reading) -> None:
+        """The former replica of this host had these followers. Each may show its entries until its lease is over."""
+        self._expected = {follower.number: follower for follower in followers}
+        self._expected_ns = reading.mono_ns + self._replica.tuning.silent_ms * _MS
+        self.changed()
+
+    def arrived(self, follower: int) -> None:
+        """A follower has attached, so it has forgotten what it held."""
+        self._expected.pop(follower, None)
+
+    def changed(self) -> None:
+        """Followers have come or gone. Members wait for the confirmations of this replica only while it has any."""
+        self._replica.receipts.set_followed(followed=bool(self._served or self._expected))
+
+    def is_ahead(self, reading: Reading) -> bool:
+        """Whether the replica has accepted a stamp that a follower's wall clock does not reach within a millisecond."""
+        return stamp_ms(self._replica.map.clock.last) > reading.wall_ms
+
+    def begin(self, reading: Reading, but: Served | None = None) -> Barrier:
+        """A barrier for the entries as they are now. `but`: a follower that gets its news before the reply."""
+        clock, ahead = self._replica.map.clock.last, self.is_ahead(reading)
+        others = [served for served in self._served.values() if served is not but and served.identity is not None]
+        reports = {}
+        for served in others:
+            report = served.number + 1 if ahead and served.told[0] < clock else served.owes()
+            if report:
+                reports[served], served.syncs = report, True
+                self._make_due(served)
+        return Barrier(reports, stamp_ms(clock) if others and not ahead else 0, reading.mono_ns + _MS)
+
+    def has_aged(self, barrier: Barrier, reading: Reading) -> bool:
+        """Whether each stamp that a follower makes from now on is beyond `barrier`."""
+        return reading.wall_ms > barrier.wall_ms or reading.mono_ns >= barrier.at_ns
+
+    def lagging(self, barrier: Barrier, reading: Reading) -> list[Identity]:
+        """The followers that may still show something older than `barrier`."""
+        behind = [served for served, report in barrier.reports.items() if served.acknowledged < report]
+        return self._with_expected([served for served in behind if served.link in self._served], reading)
+
+    def silent(self, reading: Reading) -> list[Identity]:
+        """The followers that have not acknowledged the last report that asked for it."""
+        return self._with_expected([each for each in self._served.values() if each.acknowledged < each.asked], reading)
+
+    def _with_expected(self, served: list[Served], reading: Reading) -> list[Identity]:
+        expected = self._expected.values() if reading.mono_ns < self._expected_ns else ()
+        return [*expected, *(each.identity for each in served if each.identity is not None)]
+
+    def is_busy(self) -> bool:
+        """Whether a member waits for a confirmation."""
+        return bool(self._confirming or self._replica.receipts.owed)
+
+    def advance(self, reading: Reading) -> None:
+        """Confirm the members that wait, once the followers show their writes."""
+        receipts = self._replica.receipts
+        if self._expected and reading.mono_ns >= self._expected_ns:
+            self._expected.clear()
+            self.changed()
+        # A large value may still be on its way here.
+        if owed := [each for each in receipts.owed.values() if self._replica.report.has_seen((each.upto, each.origin))]:
+            for each in owed:
+                del receipts.owed[each.origin]
+            self._confirming.append((self.begin(reading), owed))
+        while self._confirming:
+            barrier = self._confirming[0][0]
+            if self.lagging(barrier, reading) or not self.has_aged(barrier, reading):
+                break
+            for each in self._confirming.popleft()[1]:
+                receipts.confirm(each)

@@ -1,0 +1,119 @@
+"""The questions of a follower that wait for a reply of its upstream."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.entry import Key
+from crdtcache.followers.protocol.messages import CALL, GET
+
+__all__ = ["ASK_NS", "Call", "Calls"]
+
+_MS: Final = 1_000_000
+ASK_NS: Final = 30_000 * _MS
+"""No caller waits longer for an entry or a value."""
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """A question for the upstream. Once it is `done`, it has a `result` or an `error`; neither if there was no reply.
+
+    `name`: "" for the entry of the key in `arguments`. `once`: it changes something, so it is never sent twice.
+    """
+
+    number: int
+    name: str
+    arguments: Sequence[Any]
+    until_ns: int = NEVER
+    once: bool = False
+    after: int = 0  # it is sent when so many writes are, so the upstream has applied them when it answers
+    sent: bool = False
+    done: bool = False
+    result: Any = None
+    error: str = ""
+    undo: Callable[[], object] | None = None  # its caller has given up; called if the result is True after all
+
+    def request(self, now_ns: int) -> Sequence[object]:
+        """As it is sent."""
+        if not self.name:
+            return GET, self.number, self.arguments[0]
+        return CALL, self.number, self.name, max(0, self.until_ns - now_ns) // _MS, self.arguments
+
+
+class Calls:
+    """The calls of one follower that have no reply yet. They are repeated to the next upstream.
+
+    `asked`: the GET of each key whose answer is to be held. A key that is written or forgotten meanwhile leaves it.
+    `since_ns`: from when on a frame is overdue; NEVER if none is expected.
+    """
+
+    __slots__ = ("_count", "asked", "open", "since_ns", "unsent")
+
+    def __init__(self) -> None:
+        self.open: dict[int, Call] = {}
+        self.asked: dict[Key, Call] = {}
+        self.since_ns = NEVER
+        self.unsent: deque[Call] = deque()
+        self._count = 0
+
+    def begin(self, name: str, arguments: Sequence[Any], after: int, until_ns: int, *, once: bool = False) -> Call:
+        """A new call, to be sent `after` so many writes."""
+        self._count += 1
+        call = self.open[self._count] = Call(self._count, name, arguments, until_ns, once, after)
+        self.unsent.append(call)
+        return call
+
+    def get_sent(self, key: Key, now_ns: int) -> Call:
+        """A new GET, which the caller sends itself."""
+        self._count = number = self._count + 1
+        call = self.open[number] = self.asked[key] = Call(number, "", (key,), now_ns + ASK_NS, False, 0, True)
+        if now_ns < self.since_ns:
+            self.since_ns = now_ns
+        return call
+
+    def expect(self, reading: Reading) -> None:
+        """A request is on its way that the upstream answers at once."""
+        self.since_ns = min(self.since_ns, reading.mono_ns)
+
+    def take(self, sent: int, now_ns: int) -> list[Sequence[object]]:
+        """The requests that may follow, now that so many writes are `sent`."""
+        requests = []
+        while self.unsent and self.unsent[0].after <= sent:
+            call = self.unsent.popleft()
+            if not call.done:
+                call.sent = True
+                requests.append(call.request(now_ns))
+        return requests
+
+    def end(self, number: int, result: object = None, error: str = "") -> Call | None:
+        """Give a call its reply. Returns it, unless it has ended before."""
+        call = self.open.pop(number, None)
+        if call is not None:
+            call.result, call.error, call.done = result, error, True
+            if call.undo is not None and result is True:
+                call.undo()
+        return call
+
+    def limit(self, most: int) -> None:
+        """Writes were dropped: only `most` of them can be sent before a call."""
+        for call in self.unsent:
+            call.after = min(call.after, most)
+
+    def rewind(self, after: int) -> None:
+        """The connection has ended. On the next one, `after` writes come first."""
+        for call in list(self.open.values()):
+            if call.once and call.sent:
+                self.end(call.number)
+            call.after = after
+        self.unsent = deque(self.open.values())
+
+    def expire(self, before_ns: int) -> None:
+        """End the calls whose callers have stopped waiting by that time."""
+        for call in [call for call in self.open.values() if call.until_ns < before_ns]:
+            self.end(call.number)
+        self.asked = {key: call for key, call in self.asked.items() if not call.done}
+        self.unsent = deque(call for call in self.unsent if not call.done)

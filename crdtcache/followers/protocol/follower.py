@@ -1,0 +1,415 @@
+"""The operations of a follower: `Node` calls them for reads and writes, as it does on a replica.
+
+Each one acts on the held entries at once, and queues a write. None asks the upstream. An operation that depends on the
+entry of a key is right only if the key is held, so its caller first lets `ask` bring it.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Any, Final, Protocol
+
+from crdtcache.core.clock import NEVER, STEP, Clock, Reading
+from crdtcache.core.entry import (
+    AS_OF,
+    DEAD,
+    EXPIRES,
+    LIVE,
+    LOADING,
+    STAMP,
+    STATE,
+    TOUCH,
+    VALUE,
+    Entry,
+    Key,
+    Value,
+    Version,
+    dead_entry,
+    key_bytes,
+    live_entry,
+)
+from crdtcache.core.map import loads
+from crdtcache.core.map.counter_value import fits, number_of
+from crdtcache.core.map.keys import register_key, space_key, space_of, text_of
+from crdtcache.core.members.correction import Correction
+from crdtcache.core.outcome import Change, Event
+from crdtcache.core.table.table import Table
+from crdtcache.errors import CounterError
+from crdtcache.followers.protocol.calls import ASK_NS, Call, Calls
+from crdtcache.followers.protocol.messages import ADD, WRITE, is_visible
+from crdtcache.followers.protocol.messages import TOUCH as RENEW
+from crdtcache.followers.protocol.near_cache import Near
+from crdtcache.followers.protocol.queue import Queue, QueuedWrite
+from crdtcache.tuning import Tuning
+
+__all__ = ["Follower", "Mirror"]
+
+_MS: Final = 1_000_000
+_NOTHING: Final = dead_entry(0, 0)
+
+
+class Mirror(Protocol):
+    """A reader of the values that the upstream has copied to shared memory (`followers.mirror`)."""
+
+    #: Keys that were read there. The upstream sees no such read, and would evict them.
+    used: set[Key]
+
+
+class Follower:
+    """One follower. Not thread-safe: callers hold one lock around every call. `Attachment` is its side of the stream.
+
+    `store` sets the limits of the held entries, `queue_bytes` that of the writes. `seed`: as in `Replica`.
+    """
+
+    def __init__(
+        self,
+        table: Table,
+        queue_bytes: int | None,
+        correction: Correction,
+        rng: random.Random,
+        tuning: Tuning,
+        seed: int = 0,
+    ) -> None:
+        self.table, self.tuning, self.correction, self.seed = table, tuning, correction, seed
+        self.near, self.queue, self.calls = Near(table), Queue(queue_bytes), Calls()
+        self.clock = Clock(tuning.max_drift_ms, tuning.reject_ms)
+        self.listening = self.attached = False
+        self.tell: Callable[[list[Event]], None] | None = None
+        self.events: list[Event] = []
+        self.lease_ms = NEVER  # N6, in wall time; NEVER while nothing that an upstream has told is held
+        self.home = ""  # the region whose regional values the upstream may get; none if it runs an earlier release
+        self.far: set[int] = set()  # the origins of the members in other regions
+        self.mirror: Mirror | None = None  # that of the upstream; lookups read it only after `review_mirror`
+        self.limits = (table.budget.max_bytes,) * 2  # of the held entries: without a mirror, and with one
+        self.announcing: dict[Key, Call] = {}
+        self.written = Version(0, 0)  # the last write; for an increment or a touch, a version that no entry has
+        self.logged = Version(0, 0)  # the last write with a version
+        self._fetching: dict[tuple[Key, int], Call] = {}
+        self._rng = rng
+        self.origin = self._last = 0
+        self.renew()
+
+    def renew(self, origin: int = 0, last: int = 0) -> None:
+        """Stamp further writes as `origin`, whose last stamp is `last`; by default as a new one."""
+        self.origin, self._last = origin or self._rng.getrandbits(64) or 1, last
+        self.clock.accept(last)
+
+    # ---- reading --------------------------------------------------------------------------------------------------
+
+    def check_lease(self, wall_ms: int) -> None:
+        """N6: forget everything if the lease is over. Call it before each look at the store."""
+        if wall_ms >= self.lease_ms:
+            self.forget()
+            self.lease_ms = NEVER
+
+    def forget(self, name: str | None = None) -> None:
+        """Forget the keys of a namespace, or all keys. Answers that are on their way may be older than the reason."""
+        self.table.mirror = None
+        if name is None:
+            self.near.forget_all()
+        else:
+            self.near.forget(self.keys_below(f"{name}:"))
+        self.near.forgotten = self.clock.last
+        self.near.dropped.update((key, None) for key in self.calls.asked if key not in self.table.entries)
+        self.calls.asked.clear()
+
+    def use_mirror(self, mirror: Mirror | None) -> None:
+        """The upstream has passed this mirror. None: the connection has ended."""
+        self.mirror, self.table.mirror = mirror, None
+        self.table.budget.max_bytes = self.limits[mirror is not None]
+
+    def review_mirror(self) -> None:
+        """N9: let lookups read the mirror within the lease, unless the upstream has yet to apply an own clear."""
+        if self.mirror is not None and self.table.mirror is None and self.attached and self.lease_ms != NEVER:
+            clears = any(key is None or space_of(key) is not None for key in self.queue.of_key)
+            self.table.mirror = None if clears else self.mirror
+
+    def take_used(self) -> list[Key]:
+        """The keys that were read since the last call, here or in the mirror."""
+        used = [*self.table.young]
+        if used:
+            self.table.rest()
+        while self.mirror is not None and self.mirror.used:  # lookups add to it without the lock
+            used.append(self.mirror.used.pop())
+        return used
+
+    def shared(self, key: Key, wall_ms: int, *, with_value: bool = True) -> Entry | None:
+        """The visible entry of a key that is not held here, if the mirror has it."""
+        return None if self.holds(key, wall_ms) else self.table.shared(key, wall_ms, with_value)
+
+    def holds(self, key: Key, wall_ms: int) -> bool:
+        """Whether the entry of `key` is known here, or that it has none."""
+        self.check_lease(wall_ms)
+        return key in self.table.entries
+
+    def ask(self, key: Key, reading: Reading) -> Call:
+        """Ask for the entry of `key`. It is the result of the call, and is held from then on."""
+        call = self.calls.asked.get(key)
+        if call is None:
+            call = self.calls.asked[key] = self.call("", (key,), reading.mono_ns + ASK_NS)
+            self.calls.expect(reading)
+        return call
+
+    def call(self, name: str, arguments: Sequence[Any], until_ns: int, *, once: bool = False) -> Call:
+        """Ask the upstream to do `name`, after all writes until now."""
+        return self.calls.begin(name, arguments, self.queue.sent + len(self.queue.unsent), until_ns, once=once)
+
+    def entry(self, key: Key, reading: Reading) -> Entry | None:
+        """The visible entry of `key` (live or ghost), if it is held."""
+        self.check_lease(reading.wall_ms)
+        entry = self.table.entries.get(key)
+        return entry if is_visible(entry, reading.wall_ms) else None
+
+    def keys_below(self, begin: str) -> list[Key]:
+        """The held keys that begin with `begin`, as in `Operations.keys_below`."""
+        return [key for key in self.table.entries if text_of(key).startswith(begin)]
+
+    def index_step(self, begin: str = "") -> bool:  # noqa: ARG002 - the interface is that of a replica
+        """False: the few keys here need no index."""
+        return False
+
+    # ---- writing --------------------------------------------------------------------------------------------------
+
+    def write(self, key: Key, value: Value, expires_at: int, wall_ms: int) -> int:
+        """Write `value`, and return its stamp. `expires_at` is in Unix ms, 0 for never."""
+        stamp = self.clock.issue(wall_ms)
+        self._write(WRITE, stamp, key, live_entry(stamp, self.origin, expires_at, value), wall_ms)
+        return stamp
+
+    def put(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
+        """As `write`. Returns the version."""
+        return Version(self.write(key, value, expires_at, reading.wall_ms), self.origin)
+
+    def put_pinned(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
+        """As `put`, with a pin."""
+        self.clock.issue(reading.wall_ms)
+        stamp = self.clock.pin()
+        self._write(WRITE, stamp, key, live_entry(stamp, self.origin, expires_at, value), reading.wall_ms)
+        return self.written
+
+    def admits_pin(self, key: Key, size: int, reading: Reading) -> bool:  # noqa: ARG002 - as in a replica
+        """True: only the upstream knows. Callers ask it first, by the call of this name."""
+        return True
+
+    def delete(self, key: Key, reading: Reading) -> tuple[Version, bool]:
+        """Delete a key on all nodes. Returns the version, and whether a value was visible here."""
+        old = self.entry(key, reading)
+        removed = old[:2] if old is not None and key not in self.near.sums else None
+        stamp = self.clock.issue(reading.wall_ms)
+        self._write(WRITE, stamp, key, dead_entry(stamp, self.origin, removed), reading.wall_ms)
+        return self.written, old is not None
+
+    def touch(self, key: Key, expires_at: int, reading: Reading) -> bool:
+        """Give a visible entry a new expiry. False if there is none."""
+        old = self.entry(key, reading)
+        if old is not None:
+            stamp = self.clock.issue(reading.wall_ms)
+            renewed = (*old[:TOUCH], stamp, self.origin, expires_at, old[AS_OF], LIVE, None)
+            self._write(RENEW, stamp, key, renewed, reading.wall_ms)
+        return old is not None
+
+    def add(self, key: Key, delta: int, expires_at: int, reading: Reading) -> int:
+        """Add `delta` to a counter, and return the sum that is known here. Raises `CounterError`, as a replica does."""
+        old = self.entry(key, reading)
+        number = 0 if old is None else old[VALUE] if type(old[VALUE]) is int else number_of(old[VALUE])
+        if not isinstance(number, int):
+            raise CounterError(f"{key!r} holds no whole number of 64 bits, so nothing can be added to it")
+        if not (fits(number + delta) and fits(delta)):
+            raise CounterError(f"{key!r} would be {number + delta}: a counter has 64 bits")
+        key_bytes(register_key(key, 1))  # raises for a key that is nested too deeply
+        stamp = self.clock.issue(reading.wall_ms)
+        self._write(ADD, stamp, key, live_entry(stamp, self.origin, expires_at, delta), reading.wall_ms)
+        return number + delta
+
+    def clear(self, reading: Reading) -> Version:
+        """Clear all entries of the whole cluster that were written before this instant."""
+        self.enqueue(WRITE, self.clock.issue(reading.wall_ms), None, None)
+        self.forget()
+        return self.written
+
+    def clear_space(self, name: str, reading: Reading) -> Version:
+        """Clear all entries of one namespace that were written before this instant, on all nodes."""
+        stamp = self.clock.issue(reading.wall_ms)
+        self.enqueue(WRITE, stamp, space_key(name), dead_entry(stamp, self.origin))
+        self.forget(name)
+        self.near.dropped[space_key(name)] = None
+        return self.written
+
+    def enqueue(self, code: int, stamp: int, key: Key | None, entry: Entry | None) -> QueuedWrite:
+        """Queue a write of this origin."""
+        write = QueuedWrite(code, self.origin, self._last, stamp, key, entry)
+        self.queue.put(write)
+        self.written = Version(stamp, self.origin)
+        if code == WRITE:
+            self._last, self.logged = stamp, self.written
+        if self.queue.is_full():
+            self._last = self.queue.shrink(self.table.entries.__contains__).get(self.origin, self._last)
+            self.calls.limit(self.queue.sent + len(self.queue.unsent))
+        return write
+
+    def _write(self, code: int, stamp: int, key: Key, entry: Entry, wall_ms: int) -> None:
+        self.check_lease(wall_ms)
+        old = self.table.entries.get(key, _NOTHING)
+        new = QueuedWrite(code, 0, 0, stamp, key, entry).over(old, wall_ms) if code != WRITE else entry
+        self.enqueue(code, stamp, key, entry)
+        self.hold(key, new, used=True, is_sum=code == ADD or (code == RENEW and key in self.near.sums))
+        if self.queue.spoiled:
+            self.forget_spoiled()
+        if self.listening and code != RENEW:
+            before = old if is_visible(old, wall_ms) else None
+            if new[STATE] == LIVE or before is not None:
+                self.events.append(Change("set" if new[STATE] == LIVE else "deleted", key, new, before, remote=False))
+
+    def forget_spoiled(self) -> None:
+        """Forget the keys of writes that the queue has lost, since no upstream would correct what they show.
+
+        Without an upstream they stay: the process is a cache of its own until it is attached.
+        """
+        keys, self.queue.spoiled = self.queue.spoiled, []
+        if self.attached:
+            self.near.forget(keys)
+
+    def hold(self, key: Key, entry: Entry, *, used: bool, is_sum: bool = False) -> None:
+        """Store the entry of `key`."""
+        for gone in self.near.hold(key, entry, used=used, is_sum=is_sum):
+            self.calls.asked.pop(gone, None)  # its DROP follows the GET, so no change would follow the answer
+
+    def spare(self) -> None:
+        """Make room for the answer to an `ask`."""
+        for gone in self.near.spare():
+            self.calls.asked.pop(gone, None)
+
+    def evict(self, key: Key, reading: Reading) -> bool:
+        """Drop a key from the memory of this process only. False if it had no value here."""
+        entry = self.entry(key, reading)
+        self.evict_all([key], reading)
+        return entry is not None and entry[STATE] == LIVE
+
+    def evict_all(self, keys: Collection[Key], reading: Reading) -> None:  # noqa: ARG002 - as above
+        """Drop these keys from the memory of this process only."""
+        self.near.forget(keys)
+        for key in keys:
+            self.calls.asked.pop(key, None)
+
+    def expire_step(self, reading: Reading) -> tuple[list[Key], bool]:
+        """Forget held keys that have expired. Returns them, and whether there may be more."""
+        most = self.tuning.step_entries
+        due = self.table.due(reading.wall_ms, most)
+        self.evict_all(due, reading)
+        return due, len(due) >= most
+
+    # ---- loads (`core.map.loads`) ---------------------------------------------------------------------------------
+
+    def latest(self, key: Key) -> int:
+        """The stamp of the latest change of `key` that is known here."""
+        return self._known(key) & -STEP
+
+    def _known(self, key: Key) -> int:
+        entry = self.table.entries.get(key)
+        if entry is None:
+            return self.near.forgotten
+        return entry[STAMP] if key in self.near.sums else entry[AS_OF]
+
+    def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
+        """The `as_of` of a load of `key` that begins now, for `put_loaded`."""
+        return loads.beginning(self.clock, self.tuning, self._known(key), reading, writes=writes)
+
+    def put_loaded(
+        self,
+        key: Key,
+        value: Value,
+        expires_at: int,
+        as_of: int,
+        reading: Reading,
+        *,
+        writes: bool = False,
+        pin: bool = False,
+    ) -> Version | None:
+        """Write a value that was loaded since `as_of`; None if the key may have changed since then."""
+        self.check_lease(reading.wall_ms)
+        old, known = self.table.entries.get(key), self._known(key)
+        times = loads.ending(self.clock, self.tuning, old, known, as_of, reading, writes=writes)
+        if times is None:
+            return None
+        stamp, as_of = self.clock.pin() if pin else times[0], times[1]
+        self._write(WRITE, stamp, key, live_entry(stamp, self.origin, expires_at, value, as_of), reading.wall_ms)
+        return self.written
+
+    def announce(self, key: Key, expires_at: int, reading: Reading) -> bool:
+        """Tell other processes that this one loads `key` until `expires_at`; if that has passed, that it does not."""
+        ends = expires_at <= reading.wall_ms
+        if self.lease_ms == NEVER or (ends and key not in self.announcing):
+            self.announcing.pop(key, None)
+            return False
+        self.announcing[key] = self.call("announce", (key, expires_at), reading.mono_ns + self.tuning.silent_ms * _MS)
+        if ends:
+            del self.announcing[key]
+        return True
+
+    def announces(self, key: Key) -> bool:
+        """Whether this process has announced a load of `key`, and not its end."""
+        return key in self.announcing
+
+    def is_announced(self, key: Key, *, near: bool = False) -> bool:
+        """Whether the connected members know that this process loads `key`.
+
+        `near`: only those of this region count. The upstream answers for all at once, so with other regions it is True.
+        """
+        call = self.announcing.get(key)
+        return call is None or call.done or (near and bool(self.far))
+
+    def loads_elsewhere(self, key: Key, reading: Reading) -> bool:
+        """Whether another process is loading `key`. The upstream shows a follower no announcement of its own."""
+        self.check_lease(reading.wall_ms)
+        entry = self.table.entries.get(key)
+        return entry is not None and entry[STATE] == LOADING and reading.wall_ms < entry[EXPIRES]
+
+    def is_far(self, origin: int) -> bool:
+        """Whether `origin` is a member in another region."""
+        return origin in self.far
+
+    def bring(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
+        """Let the upstream fetch a value that it has evicted, or send an entry that is overdue. Whether it may come."""
+        entry = self.table.entries.get(key) if self.holds(key, reading.wall_ms) else None
+        if self.lease_ms == NEVER or (entry is not None and entry[STATE] in (LIVE, DEAD, LOADING)):
+            return False
+        if not self.asks(key, reading, within_ms):
+            self.ask(key, reading)
+            self._fetching = {each: call for each, call in self._fetching.items() if not call.done}
+            arguments = (key, within_ms) if self.home else (key,)  # an earlier release knows no limit
+            self._fetching[key, within_ms] = self.call("fetch", arguments, reading.mono_ns + ASK_NS)
+        return True
+
+    def asks(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
+        """Whether the value of `key` may still come."""
+        self.check_lease(reading.wall_ms)
+        call = self._fetching.get((key, within_ms))
+        return call is not None and not call.done and self.lease_ms != NEVER
+
+    # ---- the rest -------------------------------------------------------------------------------------------------
+
+    def inherit(self, writes: Iterable[QueuedWrite]) -> None:
+        """Take the writes of an earlier backend of this process. They keep their origins."""
+        for write in writes:
+            self.queue.put(write)
+            self.clock.accept(write.stamp)
+            self.written = self.logged = Version(write.stamp, write.origin)
+
+    def take_events(self) -> list[Event]:
+        """All events since the last call."""
+        events, self.events = self.events, []
+        if events and self.tell is not None:
+            self.tell(events)
+        return events
+
+    def stats(self) -> dict[str, int]:
+        """Those figures of `Report.stats` that a follower has."""
+        table = self.table
+        sizes = {
+            "live": table.budget.live,
+            "visible": table.budget.live,
+            "bytes": table.budget.bytes,
+            "log_records": len(self.queue),
+        }
+        return {"evicted": self.near.evicted, **sizes}

@@ -1,0 +1,70 @@
+"""Which followers hold which keys. A change of a key that none holds costs one lookup in a dict."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from crdtcache.core.entry import Key
+from crdtcache.core.map.keys import named, space_of
+from crdtcache.followers.protocol.follower_state import Served
+
+__all__ = ["Holders"]
+
+
+class Holders:
+    """Marks the keys of followers as stale. `make_due`: a follower is to get a report.
+
+    `writing`: the follower and the key of the write that is being applied.
+    """
+
+    def __init__(self, make_due: Callable[[Served], None]) -> None:
+        self.writing: tuple[Served, Key | None] | None = None
+        self._make_due = make_due
+        self.by_key: dict[Key, int] = {}  # key -> the bits of the followers that hold it
+        self._by_bit: dict[int, Served] = {}
+
+    def add(self, link: int, now_ns: int, *, beside: bool) -> Served:
+        """A new follower, with the lowest bit that is free."""
+        bit = next(1 << place for place in range(len(self._by_bit) + 1) if 1 << place not in self._by_bit)
+        served = self._by_bit[bit] = Served(link, bit, beside, now_ns)
+        return served
+
+    def remove(self, served: Served) -> None:
+        """A follower has gone."""
+        self.drop(served, list(served.held))
+        del self._by_bit[served.bit]
+
+    def hold(self, served: Served, key: Key) -> None:
+        """Tell a follower the changes of `key` from now on."""
+        if key not in served.held:
+            served.held[key] = None
+            self.by_key[key] = self.by_key.get(key, 0) | served.bit
+
+    def drop(self, served: Served, keys: Iterable[Key]) -> None:
+        """Tell it no more of these."""
+        for key in keys:
+            if key in served.held:
+                del served.held[key]
+                served.stale.pop(key, None)
+                if others := self.by_key.pop(key) ^ served.bit:
+                    self.by_key[key] = others
+
+    def changed(self, key: Key | None) -> None:
+        """The entry of `key` has changed; None: all were cleared."""
+        if key is None or (key.__class__ is tuple and space_of(key) is not None):
+            for served in self._by_bit.values():
+                if served.held:
+                    served.flushes[space_of(key) if key is not None else None] = None
+                    self._make_due(served)
+            return
+        if key.__class__ is tuple:
+            key = named(key)
+        bits = self.by_key.get(key, 0)
+        # The hashes come first, because `python -bb` refuses to compare text with bytes.
+        if bits and self.writing is not None and hash(self.writing[1]) == hash(key) and self.writing[1] == key:
+            bits &= ~self.writing[0].bit  # `Intake.write` looks whether the writer knows the result
+        while bits:
+            served = self._by_bit[bits & -bits]
+            served.stale[key] = None
+            self._make_due(served)
+            bits &= bits - 1

@@ -1,0 +1,108 @@
+"""An upstream checks and applies the writes of its followers (N2 to N5)."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any, Final
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import Entry, Key
+from crdtcache.core.follower_relay import Record
+from crdtcache.core.map.counter_value import fits
+from crdtcache.core.replica import Replica
+from crdtcache.errors import CounterError
+from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.holders import Holders
+from crdtcache.followers.protocol.messages import Broken, check_numbers, checked_entry, checked_key
+
+__all__ = ["Intake"]
+
+_SAFE_NS: Final = 10_000_000_000  # by then a disk has the write, and a replica without peers can do no more for it
+
+
+class Intake:
+    """`stranded`: writes that are stored but not logged, because earlier ones are missing; each with since when."""
+
+    def __init__(self, replica: Replica, holders: Holders) -> None:
+        self.stranded: deque[tuple[Record, Served, int]] = deque()
+        self._replica, self._relay, self._holders = replica, replica.relay, holders
+
+    def view(self, served: Served, reading: Reading, key: Key) -> Entry:
+        """The entry of `key` as this follower is told it."""
+        return self._relay.view(
+            key, reading, loading=self._replica.operations.loads_elsewhere(key, reading, by=served.bit)
+        )
+
+    def write(self, served: Served, request: Any, reading: Reading) -> None:
+        """Apply a WRITE, an ADD or a TOUCH. The key is stale unless the follower knows the result. Raises `Broken`."""
+        replica, code = self._replica, request[0]
+        key = request[4] if code == messages.WRITE else request[2 if code == messages.ADD else 1]
+        if key is not None or code != messages.WRITE:
+            self._holders.hold(served, checked_key(key))
+        replica.take_events()  # those so far are not this follower's own
+        self._holders.writing, written, known = (served, key), replica.operations.written, None
+        if code == messages.WRITE:
+            known = checked_entry(request[5]) if key is not None else None
+            self._relay_write(served, Record(request[1], request[2], request[3], key, known), reading)
+        elif code == messages.ADD:
+            self._add(key, request[1], request[3], request[4], reading)
+        else:
+            check_numbers(request[4], bits=54)
+            self._relay.touch(key, request[2:4], request[4], reading)
+        replica.take_events()
+        self._holders.writing = None  # a call in the same frame may change this key, as a confirmed add does
+        served.applied += 1
+        if replica.operations.written != written:
+            served.versions[replica.origin] = replica.operations.written.stamp
+        if key is not None and (known is None or self.view(served, reading, key) != known):
+            served.stale[key] = None
+
+    def _relay_write(self, served: Served, record: Record, reading: Reading) -> None:
+        check_numbers(record.lo, record.stamp)
+        check_numbers(record.origin, bits=64)
+        if not self._relay.accepts(record, reading):
+            raise Broken("its clock is ahead, or its write is malformed")
+        if self._relay.write(record, reading):
+            served.versions[record.origin] = max(record.stamp, served.versions.get(record.origin, 0))
+        else:
+            self.stranded.append((record, served, reading.mono_ns))
+
+    def _add(self, key: Key, stamp: int, delta: int, expires_at: int, reading: Reading) -> None:
+        check_numbers(stamp)
+        check_numbers(expires_at, bits=54)
+        if delta.__class__ is not int or not fits(delta) or stamp > self._relay.limit(reading):
+            raise Broken("its clock is ahead, or its increment is malformed")
+        try:
+            self._replica.operations.add(key, delta, expires_at, reading, since=stamp)
+        except CounterError:
+            return  # the key was set to something else meanwhile, and the follower is told so
+
+    def is_stranded(self, served: Served) -> bool:
+        """N4: whether writes of this follower are applied, and wait for earlier ones before they are spread."""
+        return any(writer is served for _, writer, _ in self.stranded)
+
+    def rescue(self, reading: Reading, *, ready: bool) -> None:
+        """N4: spread stranded writes once the writes before them are here, or will not come any more."""
+        for _ in range(len(self.stranded)):
+            record, served, since_ns = self.stranded[0]
+            if self._relay.follows(record):
+                self._relay.write(record, reading)
+                served.versions[record.origin] = max(record.stamp, served.versions.get(record.origin, 0))
+            elif (ready and self._replica.report.caught_up()) or reading.mono_ns - since_ns > _SAFE_NS:
+                self._relay.adopt(record, reading)
+                served.versions[self._replica.origin] = self._replica.operations.written.stamp
+            else:
+                break
+            self.stranded.popleft()
+        self._replica.relay.finish(reading)
+
+    def note_safe(self, served: Served, now_ns: int) -> None:
+        """N4: count the writes of a follower that it need not send again."""
+        while served.unsafe and not (self.stranded and self.is_stranded(served)):
+            applied, versions, at_ns = served.unsafe[0]
+            shared = all(self._replica.receipts.acknowledged((stamp, origin)) for origin, stamp in versions)
+            if not (shared or now_ns - at_ns > _SAFE_NS):
+                return
+            served.unsafe.popleft()
+            served.safe = applied

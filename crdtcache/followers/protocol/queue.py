@@ -1,0 +1,236 @@
+"""The writes of a follower, from the call that made them until they are safe (N4).
+
+unsent --sent--> unapplied --the upstream has it--> unsafe --a second replica has it--> gone
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import chain
+from typing import Final
+
+from crdtcache.core.entry import AS_OF, DEAD, EXPIRES, LIVE, STATE, VALUE, Entry, Key, dead_entry, live_entry, merge
+from crdtcache.core.map.counter_value import number_of
+from crdtcache.core.table.budget import weight
+from crdtcache.followers.protocol.messages import ADD, FRAME_BYTES, TOUCH, WRITE, is_visible, portable
+
+__all__ = ["Queue", "QueuedWrite"]
+
+_WRITE_BYTES: Final = 400  # of memory, besides key and value
+_KEPT_BYTES: Final = 8_000_000  # beyond it, applied writes are not kept for another upstream: each worker has a queue
+_SHRUNK_EIGHTHS: Final = 7  # a full queue shrinks to this share of its limit, so that it is not searched at each write
+
+
+@dataclass(slots=True, eq=False)
+class QueuedWrite:
+    """One request that changes `key`. `lo`: the stamp of the origin's WRITE before this one.
+
+    `entry` is what a WRITE stores, and the version with its new lease for a TOUCH. For an ADD it is the counter as it
+    would be if the increment began it. A clear has no key and no entry. `sent`: some upstream may have applied it.
+    """
+
+    code: int
+    origin: int
+    lo: int
+    stamp: int
+    key: Key | None
+    entry: Entry | None
+    sent: bool = False
+
+    @property
+    def size(self) -> int:
+        """About how many bytes of memory it takes."""
+        return _WRITE_BYTES + weight(self.key) + weight(self.entry and self.entry[VALUE])
+
+    @property
+    def removed(self) -> int:
+        """The stamp of the version that this delete has seen; 0 for none."""
+        value = self.entry[VALUE] if self.entry is not None and self.entry[STATE] == DEAD else None
+        return value[0] if isinstance(value, tuple) else 0
+
+    def request(self, home: str) -> Sequence[object]:
+        """As it is sent to an upstream with this home."""
+        entry = self.entry
+        if entry is None or self.code == WRITE:
+            return WRITE, self.origin, self.lo, self.stamp, self.key, portable(entry, self.key, home)
+        if self.code == ADD:
+            return ADD, self.stamp, self.key, entry[VALUE], entry[EXPIRES]
+        return TOUCH, self.key, *entry[:2], entry[EXPIRES]
+
+    def over(self, known: Entry, wall_ms: int) -> Entry:
+        """The entry of the key once this write is applied to `known` (N1)."""
+        own = self.entry
+        assert own is not None, "a clear has no key"
+        if self.code == WRITE:
+            return merge(known, own)
+        if not is_visible(known, wall_ms):
+            return own if self.code == ADD else known
+        if self.code == TOUCH:
+            return (*known[:2], *own[2:AS_OF], *known[AS_OF:]) if known[:2] == own[:2] else known
+        number = number_of(known[VALUE])
+        return known if number is None else (*known[:STATE], LIVE, number + (number_of(own[VALUE]) or 0))
+
+    def bury(self) -> None:
+        """Drop the value. A tombstone of the same version remains, so the value before does not outlive this write."""
+        if self.code == WRITE and self.entry is not None and self.entry[STATE] == LIVE:
+            self.entry = dead_entry(*self.entry[:2], as_of=self.entry[AS_OF])
+
+    def moved(self, origin: int, stamp: int, by_ms: int) -> Entry | None:
+        """The entry of this write at another time, after the clock was corrected. A load keeps its duration."""
+        entry = self.entry
+        if entry is None:
+            return None
+        expires = max(1, entry[EXPIRES] + by_ms) if entry[EXPIRES] else 0
+        if self.code == TOUCH:
+            return (*entry[:2], stamp, origin, expires, *entry[AS_OF:])
+        as_of = max(1, stamp - (entry[0] - entry[AS_OF]))
+        value = None if self.removed >= stamp else entry[VALUE]  # it does not remove that version any more
+        return (*live_entry(stamp, origin, expires, None, as_of)[:STATE], entry[STATE], value)
+
+
+class Queue:
+    """Holds at most `most_bytes`; None: no limit. `lost` counts the writes that were buried or dropped for that.
+
+    `sent`, `applied` and `safe` count the writes on the current connection. `spoiled`: the keys of lost writes.
+    """
+
+    __slots__ = ("_unapplied", "_unsafe", "bytes", "lost", "most_bytes", "of_key", "safe", "spoiled", "unsent")
+
+    def __init__(self, most_bytes: int | None) -> None:
+        self.most_bytes = most_bytes
+        self.unsent: deque[QueuedWrite] = deque()
+        self._unapplied: deque[QueuedWrite] = deque()
+        self._unsafe: deque[QueuedWrite] = deque()
+        self.of_key: dict[Key | None, list[QueuedWrite]] = {}  # those that are not applied
+        self.spoiled: list[Key] = []
+        self.bytes = self.lost = self.safe = 0
+
+    def __len__(self) -> int:
+        return len(self.unsent) + len(self._unapplied) + len(self._unsafe)
+
+    def __iter__(self) -> Iterator[QueuedWrite]:
+        return chain(self._unsafe, self._unapplied, self.unsent)
+
+    @property
+    def applied(self) -> int:
+        """How many writes the upstream has applied."""
+        return self.safe + len(self._unsafe)
+
+    @property
+    def sent(self) -> int:
+        """How many writes were sent."""
+        return self.applied + len(self._unapplied)
+
+    @property
+    def waiting(self) -> int:
+        """How many writes are not known to be applied."""
+        return len(self.unsent) + len(self._unapplied)
+
+    def put(self, write: QueuedWrite) -> None:
+        """Add a write."""
+        self.unsent.append(write)
+        self.of_key.setdefault(write.key, []).append(write)
+        self.bytes += write.size
+
+    def over(self, key: Key, told: Entry, wall_ms: int) -> Entry:
+        """The entry that the upstream has `told`, after the writes that it had not applied by then."""
+        for write in self.of_key.get(key, ()):
+            told = write.over(told, wall_ms)
+        return told
+
+    def counts(self, key: Key) -> bool:
+        """Whether an increment of `key` is not applied yet."""
+        return any(write.code == ADD for write in self.of_key.get(key, ()))
+
+    def take(self, largest: int, home: str) -> list[Sequence[object]]:
+        """The next writes for one frame. A value above `largest` bytes, which the upstream refuses, is buried."""
+        requests: list[Sequence[object]] = []
+        room = FRAME_BYTES
+        while self.unsent and room > 0:
+            write = self.unsent[0]
+            value = write.entry[VALUE] if write.entry is not None else None
+            if isinstance(value, str | bytes) and len(value) > largest:
+                self._bury(write)
+            write.sent = True
+            self._unapplied.append(write)
+            del self.unsent[0]  # last: an exception of a signal handler may double a write, and must not lose it
+            requests.append(write.request(home))
+            room -= write.size
+        return requests
+
+    def confirm(self, applied: int, safe: int) -> None:
+        """The upstream has applied so many writes, and so many are safe."""
+        for _ in range(applied - self.applied):
+            self._unsafe.append(self._unapplied.popleft())
+            self._settle(self._unsafe[-1])
+        while self._unsafe and (self.safe < safe or self.bytes > _KEPT_BYTES):
+            self._forget_oldest()
+
+    def _forget_oldest(self) -> None:
+        self.bytes -= self._unsafe.popleft().size
+        self.safe += 1
+
+    def _settle(self, write: QueuedWrite) -> None:
+        writes = self.of_key[write.key]
+        writes.remove(write)
+        if not writes:
+            del self.of_key[write.key]
+
+    def rewind(self) -> None:
+        """The connection has ended. The next one gets all writes that are not safe, but no increment twice (N5)."""
+        again = [write for write in (*self._unsafe, *self._unapplied) if write.code != ADD]
+        self.replace([*again, *self.unsent])
+
+    def replace(self, writes: Sequence[QueuedWrite]) -> None:
+        """Begin again with `writes`, of which none is sent. If a signal handler raises, nothing has changed."""
+        new = Queue(None)
+        for write in writes:
+            new.put(write)
+        self.unsent, self._unapplied, self._unsafe = new.unsent, new._unapplied, new._unsafe
+        self.of_key, self.bytes, self.safe = new.of_key, new.bytes, 0
+
+    def is_full(self) -> bool:
+        """Whether it is beyond its limit. One write is always possible."""
+        return self.most_bytes is not None and self.bytes > self.most_bytes and len(self) > 1
+
+    def shrink(self, is_held: Callable[[Key], bool]) -> dict[int, int]:
+        """Make room: forget applied writes, bury values that this process has evicted, then drop the oldest writes.
+
+        The next WRITE of an origin follows the one before those that are dropped, or no frontier would ever pass it.
+        Returns that stamp for each origin whose next WRITE is still to be made.
+        """
+        assert self.most_bytes is not None
+        goal = self.most_bytes * _SHRUNK_EIGHTHS // 8
+        while self._unsafe and self.bytes > goal:
+            self._forget_oldest()
+        for write in self.unsent:
+            if self.bytes <= goal:
+                break
+            if write.key is not None and not is_held(write.key):
+                self._bury(write)
+        before: dict[int, int] = {}
+        while self.bytes > goal and len(self.unsent) > 1:
+            write = self.unsent.popleft()
+            self._settle(write)
+            self.bytes -= write.size
+            self._lose(write)
+            if write.code == WRITE:
+                before.setdefault(write.origin, write.lo)
+        for write in self.unsent if before else ():
+            if write.code == WRITE and write.origin in before:
+                write.lo = before.pop(write.origin)
+        return before
+
+    def _lose(self, write: QueuedWrite) -> None:
+        self.lost += 1
+        if write.key is not None:
+            self.spoiled.append(write.key)
+
+    def _bury(self, write: QueuedWrite) -> None:
+        before, size = write.entry, write.size
+        write.bury()
+        if write.entry is not before:
+            self._lose(write)
+        self.bytes += write.size - size

@@ -1,0 +1,130 @@
+"""Whether a node is a replica or a follower, and how a replica leaves its followers. The simulator runs this code.
+
+               its index does not fit, and a much larger member is connected (F9)
+    REPLICA ------------------------------------------------------------------------> DEMOTING
+       ^                                                                                  |
+       | become_replica                                                   become_follower |
+       |                                                                                  v
+    PROMOTING <---------------------------------------------------------------------- FOLLOWER
+               it has the host lock (N6), or no larger replica is left to follow (F10)
+
+The machine only decides. Its driver stops the old backend, builds the new one, and then calls `become_...`.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Final
+
+from crdtcache.core.clock import MS, NEVER
+from crdtcache.core.replica import Replica
+from crdtcache.followers.protocol.from_replica import confirmed_until
+from crdtcache.followers.protocol.upstream import Upstream
+from crdtcache.tuning import Tuning
+
+__all__ = ["Retirement", "Role", "RoleMachine"]
+
+_SETTLE_LEASES: Final = 10  # 30 s by default: longer than a member needs to leave, or to be restarted
+_SUCCESSOR_NS: Final = 3_000 * MS  # the longest wait until a follower has begun to take over
+_DISMISS_NS: Final = 3_500 * MS  # a stalled follower may show its entries until its lease is over
+
+
+class Role(Enum):
+    """The states of `RoleMachine`."""
+
+    REPLICA = "replica"
+    DEMOTING = "demoting"
+    FOLLOWER = "follower"
+    PROMOTING = "promoting"
+
+
+class RoleMachine:
+    """The role of one node. `may_demote`: whether it may give up its replica for want of memory."""
+
+    def __init__(self, role: Role, tuning: Tuning, *, may_demote: bool) -> None:
+        self.role = role
+        #: F9: the address of the member that the node follows for want of memory; None if it does not.
+        self.larger: str | None = None
+        #: F9: as a follower, the node sends its writes after this stamp again.
+        self.confirmed = NEVER
+        self._may_demote = may_demote
+        self._settle_ns = _SETTLE_LEASES * tuning.silent_ms * MS
+        self._stays_until_ns = 0
+        self._alone_since_ns = NEVER
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether a change is decided, and the new backend is not built yet."""
+        return self.role in (Role.DEMOTING, Role.PROMOTING)
+
+    def review_replica(self, replica: Replica, now_ns: int) -> bool:
+        """F9. Returns whether the node begins to demote."""
+        if self.role is not Role.REPLICA or not self._may_demote or now_ns < self._stays_until_ns:
+            return False
+        self.larger = replica.report.outgrown()
+        if self.larger is not None:
+            self.role, self.confirmed = Role.DEMOTING, confirmed_until(replica)
+        return self.larger is not None
+
+    def review_follower(self, now_ns: int, *, connected: bool, has_host_lock: bool, orphaned: bool) -> bool:
+        """N6 and F10. Returns whether the node begins to promote.
+
+        `orphaned`: its upstream is about to leave, and a search has found no other one.
+        """
+        if self.role is not Role.FOLLOWER:
+            return False
+        self._alone_since_ns = NEVER if connected else min(self._alone_since_ns, now_ns)
+        abandoned = orphaned or now_ns - self._alone_since_ns > self._settle_ns
+        if has_host_lock or (self.larger is not None and abandoned):
+            self.role = Role.PROMOTING
+        return self.role is Role.PROMOTING
+
+    def become_follower(self) -> None:
+        """The node has a follower as its backend."""
+        self.role, self._alone_since_ns = Role.FOLLOWER, NEVER
+
+    def become_replica(self, now_ns: int) -> None:
+        """The node has a replica. After a change it keeps that for a while, or it would follow a member that leaves."""
+        if self.role is not Role.REPLICA:
+            self._stays_until_ns = now_ns + self._settle_ns
+        self.role, self.larger, self.confirmed = Role.REPLICA, None, NEVER
+
+
+class _Phase(Enum):
+    AWAITING_SUCCESSOR = 0
+    FILLING_SUCCESSOR = 1
+    DISMISSING = 2
+    DONE = 3
+
+
+class Retirement:
+    """A replica leaves its followers. They stay until their next replica is filled, so none of their lookups misses.
+
+    Each phase gets a share of `budget_ns`, and the rest is for the handover to the other members.
+    """
+
+    def __init__(self, upstream: Upstream, now_ns: int, budget_ns: int) -> None:
+        self._upstream = upstream
+        self._limits_ns = [
+            min(budget_ns // 5, _SUCCESSOR_NS),
+            budget_ns * 3 // 10,
+            min(budget_ns * 2 // 5, _DISMISS_NS),
+        ]
+        self._phase, self._since_ns = _Phase.AWAITING_SUCCESSOR, now_ns
+        upstream.retire()
+
+    def step(self, now_ns: int, successor: str = "") -> bool:
+        """Go on, and return whether the replica may stop. `successor`: the process that has the host lock now."""
+        while self._phase is not _Phase.DONE:
+            if self._waits(successor) and now_ns - self._since_ns < self._limits_ns[self._phase.value]:
+                return False
+            self._phase, self._since_ns = _Phase(self._phase.value + 1), now_ns
+            if self._phase is _Phase.DISMISSING:
+                self._upstream.retire(dismiss=True)
+        return True
+
+    def _waits(self, successor: str) -> bool:
+        if self._phase is _Phase.DISMISSING:
+            return bool(self._upstream.served)
+        awaited = "awaited" if self._phase is _Phase.AWAITING_SUCCESSOR else "filling"
+        return self._upstream.succession(successor) == awaited

@@ -1,0 +1,406 @@
+"""A replica's side of the streams of its followers. It applies their writes, and tells each the changes of its keys.
+
+As in the core, the driver pulls: a report is made when the follower's connection can take it. So a slow follower costs
+a set of keys, and no queue of values.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.entry import EXPIRES, Key, is_key
+from crdtcache.core.outcome import Change, Event, PeerDown, PeerGone, PeerUp
+from crdtcache.core.replica import Replica
+from crdtcache.core.report import Peer
+from crdtcache.core.spread.topology import GROUPS
+from crdtcache.errors import KeyTypeError
+from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.attachment import Attachment
+from crdtcache.followers.protocol.barrier import Showing
+from crdtcache.followers.protocol.follower_state import Batch, Pending, Served
+from crdtcache.followers.protocol.holders import Holders
+from crdtcache.followers.protocol.intake import Intake
+from crdtcache.followers.protocol.messages import Broken, Identity, check_numbers, checked_key, pack, portable
+from crdtcache.followers.protocol.waits import Done, Until, Wait
+
+__all__ = ["Service", "Upstream"]
+
+Service = Callable[..., Wait[object]]
+"""Begins the work of a call. It gets the `Served` that calls, and the arguments. It may raise ValueError."""
+
+_MS: Final = 1_000_000
+_MOST_NOTICES: Final = 200_000  # events that wait for one follower
+_SHORT: Final = 512  # bytes of a frame that may be a lone GET
+_MOST_CALLS: Final = 10_000
+_MOST_LENT: Final = 1_024
+_UNTOLD: Final = 256  # applied writes of which a follower is not told before its next keepalive
+
+
+class Upstream:
+    """Serves the followers of `replica`. Not thread-safe: callers hold the lock of the replica around every call.
+
+    Each connection has a number. `services`: the calls that followers may make, beside those at the end here.
+    `wake` is called when `due` has something new, in the middle of a change of the replica. The driver sets
+    `ready`, whether the replica has all entries of the cluster, and `address`, where it listens.
+    """
+
+    def __init__(
+        self, replica: Replica, rng: random.Random, services: Mapping[str, Service], wake: Callable[[], None]
+    ) -> None:
+        self.table = replica.table
+        self.ready = False
+        self.address = ""
+        self.changes = 0  # requests that may have given the replica something to send
+        self.served: dict[int, Served] = {}
+        self.due: dict[Served, None] = {}  # those that have a report to get
+        self.showing = Showing(replica, self.served, self._make_due)
+        self._replica, self._relay, self._rng, self._wake = replica, replica.relay, rng, wake
+        self._services: dict[str, Service] = {
+            "announce": self._announce,
+            "fetch": self._fetch,
+            "seen": self._seen,
+            "sync": lambda _: Done(True),
+            **services,
+        }
+        self._holders = Holders(self._make_due)
+        self.intake = Intake(replica, self._holders)
+        self._lent: deque[tuple[int, int]] = deque(maxlen=_MOST_LENT)  # returned origins, each with the replica's
+        #: The stamps of the latest confirmed adds, which the replica writes for its followers.
+        self.adds: deque[tuple[int, Identity]] = deque(maxlen=_MOST_LENT)
+        self._loans: deque[tuple[int, int, Identity]] = deque(maxlen=_MOST_LENT)  # origin, its stamp before, borrower
+        self._roster: list[Peer] = []
+        self._retiring = False
+        self._look_ns = 0
+        self._now = Reading(0, 0)
+        replica.receipts.on_owed = wake
+
+    # ---- connections ----------------------------------------------------------------------------------------------
+
+    def connected(self, number: int, reading: Reading, *, beside: bool) -> None:
+        """There is a new connection. `beside`: of a process of this host."""
+        self.served[number] = self._holders.add(number, reading.mono_ns, beside=beside)
+        self._relay.watch(self._holders.changed, self._holders.by_key)
+        self.showing.changed()
+
+    def lost(self, number: int, reading: Reading) -> None:
+        """A connection has ended. Its follower forgets what it holds, and may come again."""
+        served = self.served.pop(number, None)
+        if served is None:
+            return
+        self._holders.remove(served)
+        self.due.pop(served, None)
+        for key in [key for key, bit in self._relay.loaders.items() if bit == served.bit]:
+            self._replica.operations.announce(key, 0, reading, by=served.bit)
+        if not self.served:
+            self._stop_watching()
+        if served.beside:
+            self._look_ns = 0
+        self.showing.changed()
+
+    def _stop_watching(self) -> None:
+        self._relay.watch(None)
+        self.table.mirror = None
+
+    def retire(self, *, dismiss: bool = False) -> None:
+        """The replica is about to leave. Its followers look for another one. `dismiss`: they are to hang up now."""
+        self._retiring = True
+        for served in self.served.values():
+            if served.identity is not None:
+                self.notify(served, (messages.DISMISS if dismiss else messages.RETIRE,))
+
+    def succession(self, heir: str) -> str:
+        """After `retire`: "awaited", "filling" or "ready" for the replica that is to serve next; "none" if none is.
+
+        `heir`: the process that has the lock of the host. Followers from elsewhere hang up when they have a replica.
+        """
+        if heir and heir != self._replica.name:
+            return "ready" if self._replica.report.is_ready_member(heir) else "filling"
+        return "awaited" if self.served else "none"
+
+    def inherit(self, attachment: Attachment, reading: Reading) -> Served:
+        """Apply the queue of the follower that this process was. Its calls end without a reply."""
+        calls = attachment.follower.calls
+        calls.expire(NEVER + 1)
+        attachment.follower.listening = False
+        attachment.connected(reading)
+        self.connected(0, reading, beside=False)
+        served = self.served[0]
+        while (frame := attachment.poll(reading)) is not None:
+            self.receive(0, frame, reading)
+            for answer in self.poll(0, reading):
+                attachment.receive(answer, reading)
+        self.lost(0, reading)
+        return served
+
+    def end(self) -> None:
+        """Serve no more. In a forked child, the followers go on with the parent."""
+        self._stop_watching()
+        self._relay.loaders.clear()
+        self._replica.receipts.owed.clear()
+        self._replica.receipts.set_followed(followed=False)
+        self._replica.receipts.on_owed = lambda: None
+
+    @property
+    def listening(self) -> bool:
+        """Whether a follower wants all changes as events."""
+        return any(served.listens for served in self.served.values())
+
+    def siblings(self) -> list[Peer]:
+        """The followers of this host, as peers."""
+        found = [served.identity for served in self.served.values() if served.beside and served.identity is not None]
+        return [Peer(*who[1:4], who.number, who.generation, "", True, 0, "alive", True) for who in found]
+
+    def writer_of(self, stamp: int, origin: int) -> Peer | None:
+        """The follower that made this version, as a peer that is gone, only to name it. None if it is not known."""
+        loans = (who for lent, after, who in reversed(self._loans) if lent == origin and after < stamp)
+        adds = (who for added, who in self.adds if added == stamp and origin == self._replica.origin)
+        who = next(loans, None) or next(adds, None)
+        return who and Peer(*who[1:4], origin, who.generation, "", False, None, "left", True)
+
+    def peers(self, now_ns: int) -> list[Peer]:
+        """The peers of a follower: this replica first, its peers, and the followers of its host."""
+        replica = self._replica
+        own = (replica.name, replica.profile.region, replica.profile.zone, replica.origin, replica.profile.generation)
+        return [
+            Peer(*own, replica.profile.advertise or self.address, True, 0, "alive"),
+            *replica.report.peers(now_ns),
+            *self.siblings(),
+        ]
+
+    # ---- receiving ------------------------------------------------------------------------------------------------
+
+    def answer(self, number: int, frame: bytes, reading: Reading) -> bytes | None:
+        """`receive` and `poll` in one short step, for a lone GET of a plain value. None: call `receive`."""
+        served, table = self.served[number], self._replica.table
+        if len(frame) > _SHORT or served in self.due or served.identity is None or served.dismissed:
+            return None
+        try:
+            echo_ms, acknowledged, ping, ((code, call, key),) = messages.unpack(frame)
+        except (ValueError, TypeError):
+            return None
+        plain = code == messages.GET and ping is False and type(echo_ms) is type(acknowledged) is type(call) is int
+        if not (plain and is_key(key)):
+            return None
+        entry = table.promote(key)
+        if entry is None or key in table.sums or key in table.former or 0 < entry[EXPIRES] <= reading.wall_ms:
+            entry = self.intake.view(served, reading, key)
+        self._holders.hold(served, key)
+        if served.beside:
+            table.share(key)
+        served.echo_ms, served.acknowledged, served.heard_ns = echo_ms, acknowledged, reading.mono_ns
+        served.number += 1
+        clock = self._replica.map.clock.last
+        served.told = (clock, served.applied, self.ready)
+        state = (served.number, echo_ms, reading.wall_ms, clock, served.applied, served.safe, self.ready, False)
+        return pack((*state, ((messages.FOUND, call, portable(entry, key, served.home)),)))
+
+    def receive(self, number: int, frame: bytes, reading: Reading) -> None:
+        """Process one frame. Raises `Broken`."""
+        served, self._now = self.served[number], reading
+        applied = served.applied
+        if served.identity is not None and served.upstream != self._replica.origin:
+            raise Broken("the clock of this replica was set back, so it does not account for the origin any more")
+        try:
+            echo_ms, acknowledged, ping, requests = messages.unpack(frame)[:4]
+            check_numbers(echo_ms, acknowledged)
+            served.echo_ms, served.acknowledged, served.heard_ns = echo_ms, acknowledged, reading.mono_ns
+            for request in requests:
+                self._take(served, request, reading)
+        except (ValueError, TypeError, IndexError, KeyError, KeyTypeError) as error:
+            raise Broken(f"a malformed frame: {error}") from None
+        finally:
+            self._holders.writing = None
+            if served.applied != applied:
+                served.unsafe.append(Batch(served.applied, tuple(served.versions.items()), reading.mono_ns))
+                self._replica.relay.finish(reading)
+        if ping or served.gets or served.stale or served.applied - served.told[1] >= _UNTOLD:
+            self.intake.note_safe(served, reading.mono_ns)
+            self.due[served] = None
+
+    def _take(self, served: Served, request: Any, reading: Reading) -> None:
+        if (served.identity is None) != (request[0] == messages.ATTACH):
+            raise Broken("a stream begins with one ATTACH")
+        self.changes += request[0] not in (messages.GET, messages.DROP, messages.USED)
+        match request[0]:
+            case messages.GET:
+                self._holders.hold(served, checked_key(request[2]))
+                self._replica.table.promote(request[2])
+                if served.beside:
+                    self._replica.table.share(request[2])
+                served.gets.append(request[1:3])
+            case messages.WRITE | messages.ADD | messages.TOUCH:
+                self.intake.write(served, request, reading)
+            case messages.DROP:
+                self._holders.drop(served, request[1])
+            case messages.USED:
+                for key in request[1]:
+                    self._replica.table.promote(checked_key(key))
+            case messages.CALL:
+                self._call(served, request, reading)
+            case messages.LISTEN:
+                served.listens = request[1] is True
+            case messages.ATTACH:
+                self._welcome(served, Identity(*request[1:6]), reading)
+                served.home = str(request[6]) if len(request) > 6 else ""
+            case messages.SUCCEED:
+                self._replica.handover.await_heir(reading)
+            case messages.LEAVE if served.origin:
+                self._lent.append((served.origin, served.upstream))
+                served.origin = 0
+
+    def _welcome(self, served: Served, identity: Identity, reading: Reading) -> None:
+        check_numbers(identity.number, identity.generation, bits=64)
+        if not all(text.__class__ is str and text.isprintable() for text in identity[1:4]):
+            raise Broken("a name is malformed")
+        # An origin of the replica's own group takes the ways that its links were chosen for.
+        fresh = (self._rng.getrandbits(59) + 1) * GROUPS + self._replica.origin % GROUPS
+        origin, lender = self._lent.pop() if self._lent else (0, 0)
+        served.identity, served.upstream = identity, self._replica.origin
+        served.origin = origin if lender == served.upstream else fresh
+        last = self._replica.map.context.frontier.get(served.origin, 0)
+        self._loans.append((served.origin, last, identity))
+        profile = self._replica.profile
+        self.notify(served, (messages.WELCOME, served.origin, last, profile.limits.value_bytes, profile.region))
+        self.showing.arrived(identity.number)
+        if not (served.beside and self._tell_peers(reading)):
+            self.notify(served, (messages.PEERS, self.peers(reading.mono_ns)))
+        if self._retiring:
+            self.notify(served, (messages.RETIRE,))
+
+    # ---- calls ----------------------------------------------------------------------------------------------------
+
+    def _call(self, served: Served, request: Any, reading: Reading) -> None:
+        number, name, most_ms, arguments = request[1:5]
+        check_numbers(number, most_ms)
+        if name not in self._services:
+            self.notify(served, (messages.REPLY, number, None, f"its upstream does not know {name!r:.40}"))
+        elif len(served.calls) >= _MOST_CALLS:
+            self.notify(served, (messages.REPLY, number, None, ""))
+        else:
+            try:
+                wait = self._services[name](served, *arguments)
+            except ValueError as error:
+                self.notify(served, (messages.REPLY, number, None, str(error)))
+            else:
+                served.calls[number] = Pending(wait, reading.mono_ns + most_ms * _MS)
+
+    def _announce(self, served: Served, key: Key, expires_at: int) -> Wait[object]:
+        check_numbers(expires_at, bits=54)
+        self._holders.hold(served, checked_key(key))
+        served.stale[key] = None
+        self._replica.map.loads.watch(key)
+        begins = (
+            self._replica.operations.announce(key, expires_at, self._now, by=served.bit)
+            and expires_at > self._now.wall_ms
+        )
+        return Until(lambda: not begins or self._replica.operations.is_announced(key))
+
+    def _fetch(self, _served: Served, key: Key, within_ms: int = NEVER) -> Wait[object]:
+        check_numbers(within_ms, bits=64)
+        comes = self._replica.operations.bring(checked_key(key), self._now, within_ms)
+        return Until(lambda: not (comes and self._replica.operations.asks(key, self._now, within_ms)))
+
+    def _seen(self, _served: Served, stamp: int, origin: int) -> Wait[object]:
+        check_numbers(stamp, origin, bits=64)
+        return Until(lambda: self._replica.report.has_seen((stamp, origin)))
+
+    # ---- events of the replica ------------------------------------------------------------------------------------
+
+    def tell(self, events: Sequence[Event]) -> None:
+        """Pass on the events of the replica. A follower makes those of its own writes itself."""
+        writer, written = self._holders.writing or (None, None)
+        listeners = [served for served in self.served.values() if served.listens]
+        for event in events:
+            if isinstance(event, Change):
+                own = hash(event.key) == hash(written) and event.key == written and event.kind in ("set", "deleted")
+                for served in listeners:
+                    if not (own and served is writer):
+                        entries = [portable(each, event.key, served.home) for each in (event.entry, event.previous)]
+                        self.notify(served, (messages.CHANGE, event.kind, event.key, *entries, served is not writer))
+            elif isinstance(event, PeerUp | PeerDown | PeerGone):
+                self._look_ns = 0
+                for served in self.served.values():
+                    if served.identity is not None:
+                        self.notify(served, (messages.MEMBER, *_member_notice(event)))
+
+    def notify(self, served: Served, notice: Sequence[Any]) -> None:
+        """Send a notice with the next report."""
+        served.notices.append(notice)
+        self._make_due(served)
+
+    def _make_due(self, served: Served) -> None:
+        if served not in self.due:
+            self.due[served] = None
+            self._wake()
+
+    # ---- time, and sending ----------------------------------------------------------------------------------------
+
+    def is_busy(self) -> bool:
+        """Whether something waits for a change of the replica. The driver then calls `advance` often."""
+        return (
+            bool(self.intake.stranded) or self.showing.is_busy() or any(served.calls for served in self.served.values())
+        )
+
+    def advance(self, reading: Reading) -> list[int]:
+        """Do what is due. Returns the connections to close: silent ones, and those that do not take their events."""
+        now, self._now = reading.mono_ns, reading
+        if self.intake.stranded:
+            self.intake.rescue(reading, ready=self.ready)
+        self.showing.advance(reading)
+        clock, ahead = self._replica.map.clock.last, self.showing.is_ahead(reading)
+        for served in self.served.values():
+            for number, (wait, until_ns) in list(served.calls.items()) if served.calls else ():
+                if wait.step() or now >= until_ns:
+                    del served.calls[number]
+                    self.notify(served, (messages.REPLY, number, wait.result(), ""))
+            if served.identity is not None and (served.told[2] != self.ready or (ahead and served.told[0] < clock)):
+                self.due[served] = None
+        if now < self._look_ns:
+            return []
+        tuning = self._replica.tuning
+        self._look_ns = now + tuning.keepalive_ms * _MS // 4
+        self._tell_peers(reading)
+        self._replica.links.prune(reading)
+        since_ns = now - (tuning.silent_ms + tuning.keepalive_ms // 10) * _MS  # the lease, and some drift of clocks
+        return [
+            n for n, served in self.served.items() if served.heard_ns < since_ns or len(served.notices) > _MOST_NOTICES
+        ]
+
+    def _tell_peers(self, reading: Reading) -> bool:
+        """Tell all followers of the peers, if more than their lag has changed. Returns whether it did."""
+        peers = self.peers(reading.mono_ns) if self.served else []
+        roster = [peer._replace(lag_ms=None, send_lag_ms=None) for peer in peers]
+        if roster == self._roster:
+            return False
+        self._roster = roster
+        for served in self.served.values():
+            if served.identity is not None:
+                self.notify(served, (messages.PEERS, peers))
+        return True
+
+    def poll(self, number: int, reading: Reading) -> list[bytes]:
+        """The frames of the next report for a connection; none if there is nothing to tell."""
+        served = self.served[number]
+        if self.due.pop(served, NEVER) is NEVER or served.identity is None or served.dismissed:
+            return []
+        served.dismissed = (messages.DISMISS,) in served.notices if self._retiring else False
+        parts, clock = served.take(partial(self.intake.view, served, reading)), self._replica.map.clock.last
+        state = (served.echo_ms, reading.wall_ms, clock, served.applied, served.safe, self.ready)
+        frames = [pack((served.number, *state, False, part)) for part in parts[:-1]]
+        served.number += 1
+        frames.append(pack((served.number, *state, served.syncs, parts[-1])))
+        if served.syncs and served.acknowledged >= served.asked:
+            served.asked = served.number
+        served.told, served.syncs = (clock, served.applied, self.ready), False
+        return frames
+
+
+def _member_notice(event: PeerUp | PeerDown | PeerGone) -> tuple[str, int, str, str, str]:
+    who = event.member if isinstance(event, PeerGone) else event.hello
+    kind = "up" if isinstance(event, PeerUp) else "down" if isinstance(event, PeerDown) else "gone"
+    return kind, who.origin, who.name, who.region, "" if isinstance(event, PeerUp) else event.reason

@@ -1,0 +1,262 @@
+"""The thread in which a replica serves its followers, those of its host and those that came through its port.
+
+It has a thread of its own, because the thread of the network may be merging for some milliseconds, and the lookups of
+the followers wait. One thread serves all of them, and never waits for one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import logging
+import selectors
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Final, Protocol
+
+from crdtcache.core.clock import Reading
+from crdtcache.followers import mirror
+from crdtcache.followers.channel import Channel
+from crdtcache.followers.host_lock import HostLock
+from crdtcache.followers.protocol.messages import FRAME_BYTES, Broken
+from crdtcache.followers.protocol.upstream import Upstream
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.own_sockets import LOOK_S, listen_at
+from crdtcache.process.system import now, other_user
+
+__all__ = ["Server"]
+
+_TICK_S: Final = 0.1
+_BUSY_S: Final = (0.001, 0.02)  # between two looks while a follower or a member waits: a quarter of that wait
+
+_log = logging.getLogger("crdtcache")
+
+
+class Host(Protocol):
+    """The node whose replica is served."""
+
+    def look(self) -> None:
+        """Called under the lock, often: bring `Upstream.ready` and `Upstream.address` up to date."""
+
+    def heard(self) -> None:
+        """Called under the lock if `Upstream.listening` may have changed."""
+
+    def changed(self, wake: Callable[[], None] | None) -> None:
+        """The replica may have something to send. If given, call `wake` once when a member has answered."""
+
+
+class Server:
+    """Carries frames to and from `upstream`. `lock` is that of the node. `largest`: the greatest value in bytes."""
+
+    def __init__(self, lock: AbstractContextManager[object], clock: TimeSource, host: Host, largest: int) -> None:
+        self.upstream: Upstream  # set before `start`; its `wake` is that of this object
+        self.limit = 4 * largest + 2 * FRAME_BYTES  # of a frame; a character may take four bytes
+        self._lock, self._clock, self._host = lock, clock, host
+        self._channels: dict[int, Channel] = {}
+        self._coming: deque[Channel] = deque()
+        self._numbers = itertools.count(1)
+        self._host_lock: HostLock | None = None
+        self._listener: socket.socket | None = None
+        self._binding = threading.RLock()
+        self._awake = self._closing = False
+        self._active_s = self._tick_s = self._look_s = 0.0
+        self._selector = selectors.DefaultSelector()
+        self._bell, self._end = socket.socketpair()
+        self._end.setblocking(False)
+        self._thread = threading.Thread(target=self._run, name="crdtcache followers", daemon=True)
+
+    def start(self, host_lock: HostLock | None = None) -> None:
+        """Begin to serve; with `host_lock`, also at the socket of the host. Raises OSError or RuntimeError."""
+        try:
+            if host_lock is not None:
+                self.open(host_lock)
+            self._selector.register(self._bell, selectors.EVENT_READ)
+            self._thread.start()
+        except BaseException:
+            self.abandon()
+            raise
+
+    def open(self, host_lock: HostLock) -> None:
+        """Serve at the socket of the host, too. Raises OSError."""
+        with self._binding:
+            self._host_lock = host_lock
+            self._listen(host_lock)
+        self._ring()
+
+    def _listen(self, host_lock: HostLock) -> None:
+        former, self._listener = self._listener, listen_at(host_lock.socket)
+        if former is not None:
+            self._selector.unregister(former)
+            former.close()
+        self._listener.setblocking(False)
+        self._selector.register(self._listener, selectors.EVENT_READ)
+
+    def take(self, channel: Channel) -> None:
+        """Serve a follower that has greeted at the port. Any thread."""
+        self._coming.append(channel)
+        self._ring()
+
+    def wake(self) -> None:
+        """There is something to tell. Call it under the lock."""
+        if not self._awake:
+            self._awake = True
+            self._ring()
+
+    def _ring(self) -> None:
+        with contextlib.suppress(OSError):
+            self._end.send(b"!")
+
+    def resign(self) -> None:
+        """Give up the socket of the host, before another process takes the host lock. Followers that are here stay."""
+        with self._binding:
+            host_lock, self._host_lock = self._host_lock, None
+            if host_lock is not None:
+                with contextlib.suppress(OSError):
+                    host_lock.socket.unlink()
+
+    def close(self) -> None:
+        """End the thread, and all connections."""
+        self.resign()
+        self._closing = True
+        self._ring()
+        if self._thread is not threading.current_thread():
+            self._thread.join(1.0)
+
+    def abandon(self) -> None:
+        """Close all sockets in this process: in a forked child, or when the thread has ended."""
+        sockets = [channel.socket for channel in (*self._channels.values(), *self._coming)]
+        for each in (*sockets, self._selector, self._listener, self._bell, self._end):
+            if each is not None:
+                each.close()
+
+    # ---- in the thread --------------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        timeout = 0.0
+        try:
+            while not self._closing:
+                try:
+                    timeout = self._turn(self._selector.select(timeout))
+                except Exception:  # noqa: BLE001 - a bug here must not end the service for good
+                    _log.exception("the followers of this node are disconnected by an error of this package")
+                    self._drop_all()
+                    time.sleep(_TICK_S)
+        finally:
+            self._drop_all()
+            self.abandon()
+
+    def _turn(self, ready: list[tuple[selectors.SelectorKey, int]]) -> float:
+        """Serve the sockets that are `ready`. Returns for how long to sleep at most."""
+        upstream, at_s = self.upstream, now()
+        with self._lock:
+            self._awake = True
+            reading, before = self._clock.reading(), (upstream.changes, len(self._channels))
+            for key, _ in ready:
+                if key.data is not None:
+                    self._read(key.data, reading)
+                elif key.fileobj is self._bell:
+                    self._bell.recv(4_096)
+                else:
+                    self._accept(reading)
+            while self._coming:
+                self._add(self._coming.popleft(), reading, beside=False)
+            changed = before != (upstream.changes, len(self._channels))
+            worked = upstream.is_busy()
+            if worked or at_s >= self._tick_s:
+                self._advance(at_s, reading)
+            if upstream.due:
+                self._report(reading)
+            busy = worked and upstream.is_busy()
+            if changed or worked:
+                self._host.heard()
+            self._awake = bool(upstream.due) and any(not self._channels[each.link].unsent for each in upstream.due)
+        if changed or worked:
+            self._host.changed(self._ring if busy else None)
+        if at_s >= self._look_s:
+            self._stay_there(at_s)
+        if changed or not busy:
+            self._active_s = at_s
+        if self._awake or busy:
+            return 0.0 if self._awake else min(max(_BUSY_S[0], (at_s - self._active_s) / 4), _BUSY_S[1])
+        return _TICK_S if self._channels else LOOK_S
+
+    def _advance(self, at_s: float, reading: Reading) -> None:
+        if at_s >= self._tick_s:
+            self._tick_s = at_s + (_TICK_S if self.upstream.ready else _TICK_S / 10)
+            self._host.look()
+        for number in self.upstream.advance(reading):
+            self._drop(number, reading, "it is silent, or does not take its events")
+
+    def _accept(self, reading: Reading) -> None:
+        assert self._listener is not None
+        try:
+            connection, _ = self._listener.accept()
+        except OSError:  # it has gone again, or there are too many open files
+            time.sleep(_BUSY_S[0])  # it may still wait, and then the selector returns at once
+            return
+        if other_user(connection):
+            connection.close()
+        else:
+            channel = Channel(connection, self.limit)
+            self._add(channel, reading, beside=True)
+            channel.to_pass = mirror.offer(self.upstream.table)
+
+    def _add(self, channel: Channel, reading: Reading, *, beside: bool) -> None:
+        number = next(self._numbers)
+        self._channels[number] = channel
+        self._selector.register(channel.socket, selectors.EVENT_READ, number)
+        self._host.look()
+        self.upstream.connected(number, reading, beside=beside)
+
+    def _read(self, number: int, reading: Reading) -> None:
+        channel = self._channels[number]
+        try:
+            for frame in channel.receive():
+                answer = None if channel.unsent else self.upstream.answer(number, frame, reading)
+                if answer is None:
+                    self.upstream.receive(number, frame, reading)
+                else:
+                    self._send(number, [answer])
+            if channel.unsent and channel.flush():
+                self._selector.modify(channel.socket, selectors.EVENT_READ, number)
+        except (OSError, Broken) as error:
+            self._drop(number, reading, str(error))
+
+    def _report(self, reading: Reading) -> None:
+        for served in list(self.upstream.due):
+            if not self._channels[served.link].unsent and (frames := self.upstream.poll(served.link, reading)):
+                self._send(served.link, frames)
+
+    def _send(self, number: int, frames: list[bytes]) -> None:
+        channel = self._channels[number]
+        try:
+            channel.send(frames)
+        except OSError:
+            channel.end()  # its last writes are still to be read, and the end of the stream comes after them
+        if channel.unsent:
+            self._selector.modify(channel.socket, selectors.EVENT_READ | selectors.EVENT_WRITE, number)
+
+    def _drop(self, number: int, reading: Reading, reason: str) -> None:
+        _log.debug("a follower has gone: %s", reason)
+        channel = self._channels.pop(number)
+        self._selector.unregister(channel.socket)  # first, because a forked child may hold a copy of the socket
+        channel.end()
+        channel.socket.close()
+        self.upstream.lost(number, reading)
+
+    def _drop_all(self) -> None:
+        with self._lock:
+            for number in list(self._channels):
+                self._drop(number, self._clock.reading(), "this replica serves no more")
+            self._host.heard()
+
+    def _stay_there(self, at_s: float) -> None:
+        """Make the lock and the socket again if a cleaner of temporary files has removed them."""
+        self._look_s = at_s + LOOK_S
+        with self._binding, contextlib.suppress(OSError):
+            if self._host_lock is not None and self._host_lock.keep() and not self._host_lock.socket.exists():
+                self._listen(self._host_lock)

@@ -1,0 +1,119 @@
+"""Where a follower finds its upstream. This file has the interface, and the socket of the host.
+
+`discovery` finds the nearest replica over the network, and `spawn` starts the replica of a host as a process.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+from crdtcache.followers.channel import ANY_LENGTH, Channel
+from crdtcache.followers.connection import Connection
+from crdtcache.followers.host_lock import HostLock
+from crdtcache.followers.protocol.calls import Call
+from crdtcache.process.system import now, other_user
+
+__all__ = ["FIRST_PAUSE_S", "HostSource", "Source"]
+
+FIRST_PAUSE_S: Final = 0.002
+"""Between the first two attempts to connect. The pauses then grow."""
+
+_LONGEST_PAUSE_S: Final = 0.25
+_CONTEND_S: Final = 0.025  # between two attempts to get the host lock from a replica that is about to leave
+
+
+class Source:
+    """Finds the upstreams of `connection`. The driver's loop calls `poll`, and no method that it calls may block."""
+
+    #: How long `Node.start` waits for the first upstream, so that the first write can use a lent origin.
+    start_s = 0.25
+    #: A shorter time without an upstream is a takeover, and no condition.
+    takeover_s = 2.0
+
+    def __init__(self, connection: Connection) -> None:
+        #: When `poll` has something to do, in the seconds of `now`.
+        self.due_s = 0.0
+        #: Why the last attempt to connect has failed.
+        self.failure = ""
+        #: Why all replicas refuse this node.
+        self.refusal = ""
+        #: A mistake in the settings, for which `Node.start` raises.
+        self.error = ""
+        #: These two are arguments of `RoleMachine.review_follower`.
+        self.has_host_lock = self.orphaned = False
+        #: Makes the loop call `poll` soon. Any thread may call it.
+        self.wake: Callable[[], None] = lambda: None
+        self._connection = connection
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether an upstream is being started, so that it is worth waiting for."""
+        return False
+
+    def poll(self) -> Channel | None:
+        """A connection to use from now on, if there is a new one. It may also end the present one."""
+        raise NotImplementedError
+
+    def has_tried(self) -> bool:
+        """Whether the first attempt to find an upstream has ended."""
+        return bool(self.failure) or self._connection.is_current()
+
+    def farewell(self, seconds: float) -> Call | None:
+        """The node closes: the call whose reply it waits for, if any."""
+        connection = self._connection
+        return connection.call("sync", (), seconds) if connection.follower.queue.waiting else None
+
+    def await_departure(self, seconds: float) -> None:
+        """After the reply "leaving" to `farewell`: wait until the upstream has left the cluster."""
+
+    def close(self) -> None:
+        """Give up the attempts that are under way. `poll` may be called again later."""
+
+
+class HostSource(Source):
+    """The replica of this host. A follower that gets `lock` takes over."""
+
+    def __init__(self, connection: Connection, lock: HostLock) -> None:
+        super().__init__(connection)
+        self._lock, self._pause_s = lock, FIRST_PAUSE_S
+
+    def poll(self) -> Channel | None:
+        """Compete for the lock while the host has no replica that stays, and connect to the one that has it."""
+        attachment, at_s = self._connection.attachment, now()
+        connected = self._connection.channel is not None
+        if connected and attachment.welcomed:
+            self._pause_s = FIRST_PAUSE_S
+            if not attachment.retiring:
+                self.due_s = inf
+                return None
+        if at_s < self.due_s < inf:
+            return None
+        self._pause_s = min(1.5 * self._pause_s, _LONGEST_PAUSE_S)
+        self.due_s = at_s + (_CONTEND_S if attachment.welcomed else self._pause_s)
+        if attachment.retiring or not connected:
+            self._contend()
+        return None if connected or self.has_host_lock or self.is_starting else self._connect()
+
+    def _contend(self) -> None:
+        with suppress(OSError):
+            self.has_host_lock = self._lock.take(self._connection.attachment.identity.name)
+
+    def _connect(self) -> Channel | None:
+        connection = None
+        try:
+            connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            connection.setblocking(False)
+            connection.connect(str(self._lock.socket))
+            if other_user(connection):
+                raise PermissionError("another user answers there")
+        except OSError as error:
+            if connection is not None:
+                connection.close()
+            self.failure = self.error or f"{self._lock.socket}: {error.strerror or error}"
+            return None
+        self.failure = self.error = ""
+        return Channel(connection, ANY_LENGTH)

@@ -1,0 +1,309 @@
+"""A worker's side of `one_copy_per_host="process"`: it starts the replica of its host, and replaces one that hangs.
+
+The worker that gets the host lock starts the process (`cli.replica`) and hands it the locked file. So of many workers
+only one starts a process, and the kernel frees the lock when that process ends.
+
+Decision: `posix_spawn`, a new session and a second fork. Under gevent, `subprocess` forks in Python and runs the fork
+hooks. Ctrl-C must not reach the replica before its workers have ended, and no worker is to have a child to reap.
+
+Decision: the settings travel as JSON. After an upgrade in place, the replica runs a later release than its starter.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+import re
+import secrets
+import signal
+import socket
+import sys
+import tempfile
+import threading
+from contextlib import suppress
+from dataclasses import fields
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+from crdtcache.config.addresses import parse_peers
+from crdtcache.config.ports import PortAddress
+from crdtcache.config.settings import ARGUMENTS, Settings
+from crdtcache.errors import ConfigError
+from crdtcache.followers.channel import Channel
+from crdtcache.followers.connection import Connection
+from crdtcache.followers.host_lock import HostLock
+from crdtcache.followers.protocol.calls import Call
+from crdtcache.followers.sources import HostSource
+from crdtcache.process.forks import close_in_children
+from crdtcache.process.identity import command_line, is_stopped, own_process, supervisor
+from crdtcache.process.system import now
+from crdtcache.process.wait import wait_until
+
+__all__ = ["LOCK_FILE", "ProcessSource"]
+
+LOCK_FILE: Final = 3
+"""The descriptor of the host lock in the replica. Descriptor 0 is a socket to its starter."""
+
+_OF_WORKERS: Final = {  # the arguments that do not concern the replica
+    *("name", "one_copy_per_host", "follow", "loader", "stale_ttl", "negative_ttl", "sweep_interval"),
+    *("codec", "pickle_key", "thread", "switch_interval", "clock"),
+}
+_BOOT: Final = """\
+import os, sys
+os.closerange(4, 1 << 20)
+if os.fork(): os._exit(0)
+import json
+order = json.loads(sys.stdin.buffer.readline())
+sys.path[:] = order["sys.path"]
+os.chdir("/")
+from crdtcache.cli.replica import main
+main(order)"""
+_NAME: Final = re.compile(r".*-(?P<mark>replica-[0-9a-f]{6})-(?P<pid>\d+)")
+_HUNG_LEASES: Final = 10  # 30 s by default, as gunicorn's timeout for a worker
+_STARTING_S: Final = 0.01  # between two polls of a replica that starts
+_RETRY_S: Final = (1.0, 30.0)  # the first and the longest pause after a start has failed
+_CALL_S: Final = 30.0
+_SIDECAR: Final = "or run `crdtcache serve` beside the workers, and give them follow=True"
+
+_log = logging.getLogger("crdtcache")
+
+
+class ProcessSource(HostSource):
+    """The replica of this host, which is started if there is none. Raises `ConfigError` for settings that cannot work.
+
+    `version`: the release of this package.
+    """
+
+    start_s, takeover_s = 60.0, 5.0
+
+    def __init__(self, connection: Connection, lock: HostLock, settings: Settings, version: str) -> None:
+        super().__init__(connection, lock)
+        self._settings, self._arguments = settings, _arguments_of(settings)
+        fingerprint = hashlib.sha256(json.dumps([version, self._arguments], sort_keys=True).encode()).hexdigest()
+        self._worker = (connection.attachment.identity.number, fingerprint, own_process(), supervisor())
+        self._child: socket.socket | None = None  # to a replica that starts
+        self._join: Call | None = None
+        self._leaving = False
+        self._retry_s = self._retry_pause_s = 0.0
+        self._polled_s, self._silent_s = now(), 0.0
+        self._bound: int | None = None
+        self._asked = 0  # the last request for seeds that was answered
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether this process has started a replica that has not reported yet."""
+        return self._child is not None
+
+    def has_tried(self) -> bool:
+        """Whether the replica knows of this worker, or could not be started."""
+        return bool(self.error) or (self._join is not None and self._join.done)
+
+    def poll(self) -> Channel | None:
+        """As `HostSource.poll`. It also does for the replica what needs the application: logs, and `peers=`."""
+        connection, attachment = self._connection, self._connection.attachment
+        if self._child is not None:
+            self._hear(self._child)
+        self._watch_for_hang()
+        while attachment.log_records:
+            level, text = attachment.log_records.popleft()
+            _log.log(level, "%s", text)
+        self.refusal, asked = attachment.host.get("refusal", ""), attachment.host.get("wants_seeds", 0)
+        if asked and asked != self._asked:
+            threading.Thread(target=self._send_seeds, name="crdtcache peers", daemon=True).start()
+        self._asked = asked
+        found = super().poll()
+        if found is not None and not self._leaving:
+            self._join = connection.call("join", self._worker, _CALL_S)
+        if self._child is not None:
+            self.due_s = min(self.due_s, now() + _STARTING_S)
+        return found
+
+    def _send_seeds(self) -> None:
+        ask = self._settings.peers
+        try:
+            answer = [str(seed) for seed in parse_peers(ask() if callable(ask) else ask or ())], ""
+        except Exception as error:  # noqa: BLE001 - the user's function may raise anything
+            answer = [], f"{type(error).__name__}: {error}"
+        self._connection.call("seeds", answer, _CALL_S)
+        self.wake()
+
+    # ---- starting the replica -------------------------------------------------------------------------------------
+
+    def _contend(self) -> None:
+        idle = self._leaving and not self._connection.follower.queue.waiting
+        if self._child is not None or idle or now() < self._retry_s:
+            return
+        mark, attachment = f"replica-{secrets.token_hex(3)}", self._connection.attachment
+        name = f"{self._settings.name.removesuffix(f'-{os.getpid()}')[:200]}-{mark}"
+        try:
+            if self._lock.take(name):
+                known = {"peers": attachment.peers, "siblings": attachment.siblings(), "ready": attachment.was_ready}
+                order = {"arguments": self._arguments, "name": name, "worker": self._worker, **known}
+                self._child = _spawn(self._lock, mark, {**order, "killed": self._lock.former})
+        except (OSError, ConfigError) as error:
+            self._fail(str(error))
+
+    def _hear(self, child: socket.socket) -> None:
+        """The replica reports once: nothing but a line's end if it runs, else why it does not."""
+        try:
+            said = child.recv(65_536).decode("utf-8", "replace")
+        except BlockingIOError:
+            return
+        except OSError:
+            said = ""
+        child.close()
+        self._child, self.due_s = None, 0.0
+        if said == "\n":
+            self._retry_pause_s = 0.0
+        else:
+            self._fail(said.strip() or f"it has ended; see {self._lock.log}")
+
+    def _fail(self, why: str) -> None:
+        self.failure = self.error = f"the replica of this host cannot be started: {why}"
+        self._retry_pause_s = min(2 * self._retry_pause_s or _RETRY_S[0], _RETRY_S[1])
+        self._retry_s = now() + self._retry_pause_s
+
+    def _watch_for_hang(self) -> None:
+        """Kill a replica process that has long been silent. Time in which this process was stalled does not count."""
+        connection, at_s = self._connection, now()
+        lease_s, step_s = self._settings.tuning.silent_ms / 1_000, at_s - self._polled_s
+        self._polled_s = at_s
+        if connection.channel is not None and not connection.is_silent() and connection.attachment.welcomed:
+            self._silent_s = 0.0
+            return
+        self._silent_s += min(step_s, 0.5)
+        if self._silent_s < (_HUNG_LEASES - 1) * lease_s:
+            return
+        self._silent_s = 0.0
+        found = _NAME.fullmatch(connection.attachment.upstream_name or self._lock.holder())
+        if found is None:  # the replica is a process of the application, or `crdtcache serve`
+            return
+        pid, command = int(found["pid"]), command_line(int(found["pid"]))
+        connected = connection.channel is not None and connection.is_silent()
+        # Without a connection it may be reading a large disk. In another PID namespace, the pid means another process.
+        if (connected or is_stopped(pid)) and (command is None or found["mark"].encode() in command):
+            _log.warning("%s has not answered for %g s, so it is replaced", found[0], _HUNG_LEASES * lease_s)
+            with suppress(OSError):
+                os.kill(pid, signal.SIGKILL)
+
+    # ---- leaving --------------------------------------------------------------------------------------------------
+
+    def farewell(self, seconds: float) -> Call | None:
+        """The replica replies when it has applied and saved the writes."""
+        connection = self._connection
+        self._leaving, self._bound = True, self._lock.bound_at()
+        needed = connection.channel is not None or self.is_starting or connection.follower.queue.waiting
+        return connection.call("leave", (), seconds) if needed else None
+
+    def await_departure(self, seconds: float) -> None:
+        """When PID 1 of a container ends, the kernel kills the replica. So its last worker must not end before it."""
+        lock = self._lock
+        wait_until(lambda: lock.bound_at() not in (self._bound, None) or lock.is_free(), seconds)
+
+    def close(self) -> None:
+        """A replica that starts goes on by itself."""
+        child, self._child = self._child, None
+        if child is not None:
+            child.close()
+
+
+def _arguments_of(settings: Settings) -> dict[str, Any]:
+    """The arguments of the replica as JSON types. Raises `ConfigError` for those that cannot work there."""
+    port = "resp=" if settings.resp else "http=" if settings.http else ""
+    for wrong, what, cure in (
+        (not hasattr(os, "posix_spawn"), "this operating system", f"use one_copy_per_host=False, {_SIDECAR}"),
+        (settings.clock is not None, "clock=", "leave it out, or use one_copy_per_host=False in such tests"),
+        (settings.thread is False, "thread=False", "leave it out, because a follower has a thread in any case"),
+        (settings.durability == "safe", 'durability="safe"', "call wait_replicated(to='region') after such writes"),
+        (
+            port and settings.codec is not None,
+            f"codec= and {port}",
+            "the replica has no code of the application; mount web_app() in a worker, or use one_copy_per_host=True",
+        ),
+    ):
+        if wrong:
+            raise ConfigError(f'one_copy_per_host="process" does not work with {what}: {cure}')
+    tls, tuning = settings.tls, settings.tuning
+    return {name: getattr(settings, name) for name in ARGUMENTS.keys() - _OF_WORKERS} | {
+        "peers": True if callable(settings.peers) else settings.peers,
+        "zone": settings.zone or None,
+        "advertise": settings.advertise or None,
+        "secret": [each.hex() for each in settings.secret],
+        "tls": tls and [*map(os.path.abspath, tls.paths), list(tls.names)],
+        "path": settings.path and os.path.abspath(settings.path),  # noqa: PTH100 - a link to the folder stays one
+        "resp": settings.resp and _url(settings.resp),
+        "http": settings.http and _url(settings.http),
+        "tuning": {
+            each.name: value for each in fields(tuning) if (value := getattr(tuning, each.name)) != each.default
+        },
+    }
+
+
+def _url(port: PortAddress) -> str:
+    options = {name: str(Path(file).absolute()) for name, file in (("cert", port.cert), ("key", port.key)) if file}
+    options |= {"confirm": "region"} if port.confirms else {}
+    password = f":{quote(port.password, safe='')}@" if port.password else ""
+    return f"{port.scheme}{'s' if port.cert else ''}://{password}{port.address}?{urlencode(options)}"
+
+
+def _interpreter() -> Path:
+    """The Python of this process. `sys.executable` may be uWSGI, or a frozen application. Raises `ConfigError`."""
+    name = f"python{sys.version_info[0]}.{sys.version_info[1]}{sys.abiflags}"
+    found = [Path(sys.prefix, "bin", name), Path(sys.executable or ""), Path(sys.base_prefix, "bin", name)]
+    for path in found if not getattr(sys, "frozen", False) else ():
+        if path.name.startswith("python") and os.access(path, os.X_OK):
+            return path
+    raise ConfigError(f"this program has no Python to start: use one_copy_per_host=True, {_SIDECAR}")
+
+
+def _spawn(lock: HostLock, mark: str, order: dict[str, Any]) -> socket.socket:
+    """Start the process, with `mark` in its command line. Returns the socket on which it reports its start."""
+    with lock.handed_over() as file:
+        python = _interpreter()
+        command = [str(python), "-S", "-P", *["-B"] * sys.dont_write_bytecode, "-c", _BOOT, f"crdtcache {mark}"]
+        # The name of the cluster has the worker of pytest-xdist already.
+        environment = {name: text for name, text in os.environ.items() if name != "PYTEST_XDIST_WORKER"}
+        ours, theirs = socket.socketpair()
+        close_in_children(ours)
+        copies: list[int] = []
+
+        def above_targets(number: int) -> int:
+            """The descriptor, or a copy of it that no action below overwrites."""
+            while number <= LOCK_FILE:
+                copies.append(number := os.dup(number))
+            return number
+
+        try:
+            pid = os.posix_spawn(
+                python,
+                command,
+                {**environment, "TMPDIR": tempfile.gettempdir()},
+                file_actions=[
+                    (os.POSIX_SPAWN_DUP2, above_targets(theirs.fileno()), 0),
+                    (os.POSIX_SPAWN_DUP2, above_targets(file), LOCK_FILE),
+                    (os.POSIX_SPAWN_OPEN, 1, str(lock.log), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
+                    (os.POSIX_SPAWN_DUP2, 1, 2),
+                ],
+                setsid=True,
+                setsigmask=(),
+                setsigdef=(signal.SIGTERM, signal.SIGCHLD),
+            )
+        except BaseException:
+            ours.close()
+            raise
+        finally:
+            theirs.close()
+            for each in copies:
+                os.close(each)
+    paths = [str(Path(each).absolute()) for each in sys.path]
+    if (package := str(Path(__file__).absolute().parents[2])) not in paths:  # an import hook has found it
+        paths.insert(0, package)
+    with suppress(OSError):  # it has ended at once, and the end of the stream says so
+        ours.sendall(json.dumps({**order, "sys.path": paths}).encode() + b"\n")
+    with suppress(ChildProcessError):  # the application reaps all children, or ignores SIGCHLD
+        os.waitpid(pid, 0)
+    ours.setblocking(False)
+    return ours

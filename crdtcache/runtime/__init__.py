@@ -1,0 +1,1 @@
+"""The lifecycle of a node: start, close and fork, and the change between the roles of replica and follower."""

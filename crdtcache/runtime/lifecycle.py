@@ -1,0 +1,529 @@
+"""The lifecycle of a node: start, changes of role, close, and forks. `network.run` has its states.
+
+    trio      async with node      the driver runs in a nursery around the block
+    asyncio   async with node      a private daemon thread runs trio; the caller's loop only waits for it
+    threads   with node, start()   the same thread
+
+A node that is always a follower and has no ports needs no trio, and has only the thread of its `FollowerDriver`.
+
+Starting waits for a port to open and closing for a thread to end, both for a bounded time, and neither for a peer. So
+`start()` and `with` may be used inside an event loop too, such as that of a notebook. The first start imports trio.
+
+Decision: the place where the block is entered decides, not an argument: one class, and the same three lines of a quick
+start everywhere. `thread=True` asks for the thread inside trio as well, for an application that keeps its loop busy.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import logging
+import os
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from math import inf
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Final
+
+from crdtcache.cache.state import State
+from crdtcache.errors import ConfigError, WouldBlock
+from crdtcache.followers.driver import FollowerDriver
+from crdtcache.loading.single_flight import Flights
+from crdtcache.network.conditions import Conditions
+from crdtcache.network.control import is_answering
+from crdtcache.network.run import Phase, Run, Running
+from crdtcache.process.exits import needed_at_exit
+from crdtcache.process.forks import free, notice, watch_forks
+from crdtcache.process.host import check_host, is_green
+from crdtcache.process.loops import aside, event_loop
+from crdtcache.process.wait import await_until, wait_until
+from crdtcache.process.wake import Waiter
+from crdtcache.runtime.drivers import credentials_of
+from crdtcache.runtime.roles import Roles
+
+if TYPE_CHECKING:  # these import trio
+    import trio
+
+    from crdtcache.network.driver import Driver
+    from crdtcache.network.thread import NetworkThread
+    from crdtcache.storage.saver import Saver
+
+__all__ = ["Lifecycle"]
+
+_RESUME_S: Final = 1.0  # the first call in a forked process waits so long until it listens; nearly always some ms
+_STEP_S: Final = 0.005
+
+_log = logging.getLogger("crdtcache")
+
+
+class Lifecycle:
+    """Starts and ends the drivers of one node. It alone writes `run`, and calls the steps of `roles`.
+
+    To trio it is one driver (`supervisor.Runner`), which runs the driver of each role in turn.
+    """
+
+    def __init__(self, roles: Roles, state: State, run: Run, flights: Flights) -> None:
+        #: Whether the node ever ran.
+        self.began = False
+        #: Whether `stop` was called. A stop may have to wait for a change of role, so this is no phase.
+        self.stopping = False
+        #: Why the node could not go on after a fork.
+        self.refusal = ""
+        self._roles, self._state, self._run, self._flights = roles, state, run, flights
+        self._driver: Driver | FollowerDriver  # the last one
+        self._later: Callable[[], object] | None = None  # see `start_later`
+        self._switched_s = 0.0  # the switch interval before the start
+        self._turn = threading.RLock()  # one start or close at a time
+        self._blocks: list[object] = []  # the trio task of each open `with` block; None for those outside trio
+        self._thread: NetworkThread | FollowerDriver | None = None
+        self._again_s = 0.0  # no thread could be started: when to try again, in monotonic seconds
+        self._nursery: trio.Nursery | None = None  # of the current driver
+        self._stop_by_s = inf  # on trio's clock
+        self._block: AbstractAsyncContextManager[None] | None = None
+        self._token: trio.lowlevel.TrioToken | None = None  # of the trio run that the block is in
+        self._host: object = None  # the trio task that the block is in
+        self._moves = False  # that task is starting or ending it, and other tasks wait
+        if roles.settings.durability == "safe":
+            state.saved = self._await_disk
+        if roles.settings.peers:
+            _with_peers.add(self)
+        needed_at_exit(state.lock)
+        watch_forks(self)
+
+    @property
+    def driver(self) -> Running | None:
+        """The driver of the current role, from a start until the end."""
+        return self._run.driver
+
+    @property
+    def disk(self) -> Saver | None:
+        """The file in which the replica keeps its entries."""
+        return self._roles.disk
+
+    @property
+    def running(self) -> bool:
+        """Whether the network is up. False while it waits to be started again after a failure."""
+        return self._run.running
+
+    @property
+    def phase(self) -> str:
+        """The state, as `status()` names it."""
+        phase = self._run.phase
+        return {Phase.CHANGING_ROLE: Phase.RUNNING, Phase.STARTING: Phase.RESTARTING}.get(phase, phase).value
+
+    @property
+    def mode(self) -> str | None:
+        """Where the driver runs: "trio" (a nursery of the caller), "thread" (its own), or None if it does not run."""
+        if self.driver is None:
+            return None
+        return "thread" if self._thread is not None else "trio"
+
+    @property
+    def inside(self) -> bool:
+        """Whether the caller runs in a thread of the network."""
+        thread, driver = self._thread, self.driver
+        return (thread is not None and thread.inside) or (isinstance(driver, FollowerDriver) and driver.inside)
+
+    def never_sent(self) -> bool:
+        """Whether this node has writes, and never ran. A script easily forgets the start."""
+        return not self.began and self._state.stats()["log_records"] > 0
+
+    def _await_disk(self) -> None:
+        # All peers would wait for the thread of the network, and a command would time out.
+        if (disk := self.disk) is not None and not (self.inside or is_answering()):
+            disk.wait()
+
+    def _use_new_driver(self) -> None:
+        # Attached before it runs. Otherwise a local call that does housekeeping would take the events of the driver.
+        self._run.driver = self._driver = self._roles.make_driver(self._review_role)
+        self._state.attach(self._driver)
+
+    def _begin(self) -> None:
+        """After `Roles.choose`. Raises `ConfigError`."""
+        try:
+            self._use_new_driver()
+        except BaseException:
+            self._forget()
+            raise
+        self._run.phase, self.began, self.refusal = Phase.STARTING, True, ""
+
+    def _forget(self) -> None:
+        """The end of a run. It waits for the disk."""
+        try:
+            self._roles.release()
+        finally:  # a signal handler may raise meanwhile
+            self._state.attach(None)
+            self._run.phase = Phase.CLOSED if self.began else Phase.NEW
+            self._run.driver = self._thread = self._token = self._host = None
+            if self._switched_s:
+                sys.setswitchinterval(self._switched_s)
+                self._switched_s = 0.0
+
+    # ---- forks (`forks`), and a start at the first use ------------------------------------------------------------
+
+    def before_fork(self) -> list[Any]:
+        """Returns the locks of this node. While they are held, none of its data is half changed."""
+        roles = self._roles
+        # Under gevent, `subprocess` forks in Python, and the import of trio itself runs a subprocess.
+        if roles.sharing != "process" and not is_green() and (roles.settings.secret or roles.may_follow):
+            import crdtcache.network.driver  # what forty workers need not do each
+            import crdtcache.network.thread  # noqa: F401
+
+            if roles.settings.secret and (credentials := credentials_of(roles.settings)) is not None:
+                credentials()
+        _with_peers.discard(self)  # the children have its writes, and may send them
+        return [self._state.lock, Flights.still, *roles.locks]
+
+    def at_fork(self) -> None:
+        """The process forks now, and the locks are held."""
+        if self.driver is not None and self._roles.replica is not None:
+            self._roles.replica.persistence.shared()  # the child will connect to this process, which has all this data
+
+    def after_fork(self) -> None:
+        """In a forked child: release what belongs to the parent, and become another member."""
+        state, driver, ran = self._state, self.driver, self._thread is not None
+        if self.disk is not None:
+            self.disk.after_fork()
+        free(Flights.still)
+        half_changed = free(state.lock)
+        self._turn = threading.RLock()
+        self._block = self._token = self._host = self._thread = self._nursery = self._run.driver = None
+        self._run.phase, self._moves = Phase.CLOSED if self.began else Phase.NEW, False
+        self._blocks.clear()  # they end in the parent; the last `with` of the child hands over its writes
+        if driver is not None:
+            driver.abandon()
+        self._roles.renew(driver.address if driver is not None and ran else None, half_changed=half_changed)
+        self._flights.renew()
+        state.postponed.renew()
+        state.subscriptions.renew()
+        unused = isinstance(state.driver, Waiter)  # this process was itself forked, and not used yet
+        state.attach(None)
+        if ran or unused:
+            self._run.phase = Phase.FORKED if self._later is None else self._run.phase
+            state.await_use(self._later or self._resume, may_follow=self._roles.may_follow or state.line is not None)
+
+    def _resume(self) -> None:
+        try:
+            self.start(None)  # the parent could listen, so what keeps this process from it will pass
+            wait_until(self._has_tried, _RESUME_S)
+        except ConfigError as error:
+            self._run.phase, self.refusal = Phase.CLOSED, f"after a fork this node stays on its own: {error}"
+            _log.warning("%s", self.refusal)
+
+    def _has_tried(self) -> bool:
+        thread = self._thread
+        if isinstance(self._state.driver, Waiter):  # the system gives no thread
+            return True
+        return thread.has_started if isinstance(thread, FollowerDriver) else self.running
+
+    def start_later(self, begin: Callable[[], object]) -> None:
+        """Call `begin` at the first lookup or write, also in a forked child, unless the node is started before."""
+        if self._later is None and not self.began:
+            self._later = begin
+            self._state.await_use(begin, may_follow=self._roles.may_follow)
+
+    def cancel_first_use(self) -> None:
+        """The node is closed, so a first use is not to start it any more."""
+        if isinstance(self._state.driver, Waiter):
+            self._state.attach(None)
+        if self._run.phase is Phase.FORKED:
+            self._run.phase = Phase.CLOSED
+
+    # ---- in a thread of its own -----------------------------------------------------------------------------------
+
+    def start(self, timeout: float | None) -> None:
+        """Start the thread, and wait until it has tried to listen. Does nothing if it was started before.
+
+        Raises `ConfigError`. `timeout`: as in `NetworkThread.start`.
+        """
+        notice()
+        with self._turn:
+            if self.driver is not None:
+                return
+            if self._later is not None:
+                self._later = None
+                self._state.attach(None)
+            roles = self._roles
+            if roles.settings.thread is False and roles.sharing != "process":
+                raise ConfigError("thread=False: such a node runs only by `async with node` inside trio")
+            check_host(needs_trio=roles.needs_trio)
+            roles.choose()
+            self._begin()
+            if isinstance(self._driver, FollowerDriver) and not roles.needs_trio:
+                self._thread = self._driver
+            else:
+                from crdtcache.network.thread import NetworkThread
+
+                self._thread = NetworkThread(self, f"crdtcache {roles.settings.name}")
+            self._start(self._thread, timeout)
+
+    def _start(self, thread: NetworkThread | FollowerDriver, timeout: float | None) -> None:
+        try:
+            thread.start(timeout)
+        except (RuntimeError, MemoryError) as error:
+            # The system gives no thread. So no task can try again later; the next write or miss does it.
+            self._run.phase = Phase.RESTARTING
+            pause_s = thread.failed(error) if isinstance(thread, FollowerDriver) else thread.supervisor.failed(error)
+            self._again_s = time.monotonic() + pause_s
+            self._state.attach(Waiter(self._start_again))
+            return
+        except BaseException:
+            self._forget()
+            raise
+        if isinstance(thread, FollowerDriver):
+            self._run.phase = Phase.RUNNING
+        if isinstance(self._state.driver, Waiter):
+            self._state.attach(self.driver)
+        if switch_s := self._roles.settings.switch_interval:
+            self._switched_s = sys.getswitchinterval()
+            sys.setswitchinterval(switch_s)
+
+    def _start_again(self) -> None:
+        if time.monotonic() >= self._again_s and self._turn.acquire(blocking=False):
+            try:
+                if self._thread is not None and not self._thread.running:
+                    self._start(self._thread, None)
+            finally:
+                self._turn.release()
+
+    def close(self, timeout: float) -> None:
+        """End the driver in at most `timeout` seconds. Does nothing if none runs."""
+        with self._turn:
+            if self._thread is not None:
+                try:
+                    self._thread.close(timeout)
+                finally:
+                    self._forget()
+                return
+        token = self._token
+        if token is not None:  # without the lock, because a task of that trio run may just want it
+            if event_loop() == "trio":
+                raise WouldBlock("this node runs in a nursery of this trio run; use `await node.aclose()`")
+            import trio
+
+            with contextlib.suppress(trio.RunFinishedError):
+                trio.from_thread.run(self._stop, timeout, trio_token=token)
+
+    def begin_block(self) -> None:
+        """A `with` enters the node. It starts the node after this call, so a block that ends now leaves it open."""
+        self._blocks.append(_trio_task())
+
+    def end_block(self) -> bool:
+        """A `with` ends. Returns whether the node is to be closed: only the last block that is open closes it.
+
+        So a function with `with cache:` does not close the node of a service that has entered it. A nursery ends with
+        the last block of its own task, whatever other tasks do. Never waits, because it is called in event loops.
+        """
+        task = _trio_task()
+        with contextlib.suppress(ValueError):
+            self._blocks.remove(task)
+        return not self._blocks or (self._host is task is not None and task not in self._blocks)
+
+    @contextlib.contextmanager
+    def last_end(self) -> Iterator[bool]:
+        """Around the end of the node; gives whether it is to end. A block that begins meanwhile starts it again."""
+        with self._turn:
+            # The task of its nursery is ending it. Do not wait for trio here: another task may wait for this lock.
+            ending = self._moves and self._token is not None
+            yield self.driver is None or not (self._blocks or ending)
+
+    # ---- in an event loop -----------------------------------------------------------------------------------------
+
+    async def enter(self, limit_s: float) -> None:
+        """Start in a nursery if the caller runs in trio. Otherwise start the thread, without blocking the loop."""
+        await await_until(lambda: not self._moves, inf)
+        if self._is_up():
+            return
+        if event_loop() != "trio" or self._roles.settings.thread is True or not self._roles.needs_trio:
+            await aside(lambda: self.start(limit_s))
+            return
+        import trio
+
+        from crdtcache.network.thread import running
+
+        self._moves = True
+        try:
+            await aside(self._roles.choose)
+            self._token, self._host = trio.lowlevel.current_trio_token(), trio.lowlevel.current_task()
+            self._begin()
+            self._block = running(self)
+            await self._block.__aenter__()
+        except BaseException:
+            self._block = None
+            await aside(self._forget)
+            raise
+        finally:
+            self._moves = False
+
+    def _is_up(self) -> bool:
+        """Whether the node was started and no thread is about to end it. Never waits."""
+        if not self._turn.acquire(blocking=False):
+            return False
+        try:
+            return self.driver is not None
+        finally:
+            self._turn.release()
+
+    async def leave(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+        close: Callable[[], object],
+    ) -> bool | None:
+        """End the `async with`: its nursery, and then the node by `close`. An exception of its body is not wrapped."""
+        block, self._block = self._block, None
+        if block is None:
+            if not self._moves:  # else the task of the nursery is ending it
+                await aside(close)
+            return None
+        self._moves = True
+        try:
+            return await block.__aexit__(kind, error, trace)
+        finally:
+            try:
+                if self._thread is None:
+                    await aside(self._forget)
+                await aside(close)
+            finally:
+                self._moves = False
+
+    async def aclose(self, limit_s: float) -> None:
+        """As `close`. The block of an `async with` continues with a node that is only local."""
+        if self._thread is None and self.driver is not None and event_loop() == "trio":
+            await self._stop(limit_s)
+        else:
+            await aside(lambda: self.close(limit_s))
+
+    async def _stop(self, limit_s: float) -> None:
+        """Stop the driver that runs in a block. The block itself continues to its end."""
+        import trio
+
+        from crdtcache.network.leaving import STOP_S
+
+        if self.driver is not None:
+            await self.stop(min(limit_s, STOP_S))
+            while self.running:  # it was cancelled, and is closing its sockets
+                await trio.lowlevel.checkpoint()
+            await aside(self._forget)
+
+    # ---- in trio: one driver after the other ----------------------------------------------------------------------
+
+    @property
+    def conditions(self) -> Conditions:
+        """Those of the current driver."""
+        return self._driver.conditions
+
+    async def run(self, *, task_status: trio.TaskStatus[None] | None = None) -> None:
+        """As `Driver.run`."""
+        import trio
+
+        machine, run, pid = self._roles.machine, self._run, os.getpid()
+        try:
+            while True:
+                if machine.is_changing:
+                    run.phase = Phase.CHANGING_ROLE
+                    await trio.to_thread.run_sync(self._roles.change)
+                    self._use_new_driver()
+                async with trio.open_nursery() as self._nursery:
+                    driver = self._driver
+                    await self._nursery.start(driver.run_in_trio if isinstance(driver, FollowerDriver) else driver.run)
+                    run.phase = Phase.RUNNING
+                    if task_status is not None:
+                        task_status.started()
+                        task_status = None
+                if not machine.is_changing or (self.stopping and trio.current_time() >= self._stop_by_s):
+                    return
+        except BaseExceptionGroup as group:  # the callers expect a `ConfigError` as it is
+            if len(group.exceptions) == 1 and isinstance(group.exceptions[0], Exception):
+                raise group.exceptions[0] from None
+            raise
+        finally:
+            if pid == os.getpid() and run.running:  # Python may end an abandoned task late, in a forked child
+                run.phase, self._nursery = Phase.RESTARTING, None
+
+    def _review_role(self) -> None:
+        from crdtcache.network.leaving import STOP_S
+
+        if (
+            self._nursery is not None
+            and self._run.phase is Phase.RUNNING
+            and not self.stopping
+            and self._roles.review()
+        ):
+            self._run.phase = Phase.CHANGING_ROLE
+            self._nursery.start_soon(self._retire, STOP_S)
+
+    def _is_changing(self) -> bool:
+        return self._run.phase is Phase.CHANGING_ROLE or (self.running and self._roles.machine.is_changing)
+
+    async def stop(self, seconds: float = inf) -> None:
+        """End `run` after at most `seconds`. First make sure that another node has everything that is here."""
+        import trio
+
+        from crdtcache.network.leaving import STOP_S
+
+        end = trio.current_time() + (STOP_S if seconds == inf else seconds)
+        self.stopping, self._stop_by_s = True, end
+        while True:
+            await _until(lambda: not self._is_changing(), end - trio.current_time())
+            driver, left = self._driver, max(0.0, end - trio.current_time())
+            if not isinstance(driver, FollowerDriver):
+                await self._retire(left)
+                break
+            if driver.clients is not None:
+                await driver.clients.stop()
+            await aside(partial(driver.deliver, left))
+            if not (self._is_changing() and left):
+                driver.stop()
+                break
+        if self._is_changing() and self._nursery is not None:
+            self._nursery.cancel_scope.cancel()
+
+    async def _retire(self, seconds: float) -> None:
+        import trio
+
+        driver, end = self._driver, trio.current_time() + seconds
+        assert not isinstance(driver, FollowerDriver)
+        if driver.running:
+            await _until(self._roles.retire(seconds), seconds)
+        await driver.stop(max(0.0, end - trio.current_time()))
+
+    def abandon(self) -> None:
+        """As `Driver.abandon`."""
+        self._run.phase, self._nursery = Phase.RESTARTING, None
+        self._driver.abandon()
+
+
+async def _until(holds: Callable[[], bool], seconds: float) -> None:
+    import trio
+
+    with trio.move_on_after(max(0.0, seconds)):
+        while not holds():  # noqa: ASYNC110 - there is no event for it, and this runs only once
+            await trio.sleep(_STEP_S)
+
+
+_with_peers: weakref.WeakSet[Lifecycle] = weakref.WeakSet()
+
+
+@atexit.register
+def _warn_of_unsent() -> None:
+    if any(life.never_sent() for life in list(_with_peers)):
+        _log.warning(
+            "a node with peers= was written to, but never started, so no other process has these writes: "
+            "put `with cache:` around them, or call cache.start()"
+        )
+
+
+def _trio_task() -> object:
+    """The trio task that calls; None outside trio."""
+    if event_loop() != "trio":
+        return None
+    import trio
+
+    return trio.lowlevel.current_task()

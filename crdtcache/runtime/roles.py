@@ -1,0 +1,475 @@
+"""The backend of one node, and how it is exchanged for that of another role. `followers.protocol.role` decides when.
+
+    default                        a replica; a follower of a much larger member while its index does not fit (F9, F10)
+    one_copy_per_host=True         the replica if it gets the lock of its host, else a follower of the process with it
+    one_copy_per_host="process"    always a follower, of a replica in a process of its own (`spawn`)
+    follow=True                    always a follower, of the nearest replica
+
+No object changes its role. A node that does builds a new backend, and gives it the writes that the old one still owes.
+Nothing here imports trio before the node is started.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import random
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from crdtcache.cache.backend import Backend
+from crdtcache.cluster.follower_view import Followed
+from crdtcache.cluster.readiness import Readiness
+from crdtcache.cluster.replica_view import Local
+from crdtcache.cluster.view import Cluster
+from crdtcache.config.settings import Settings, digest_seed
+from crdtcache.core.outcome import Event
+from crdtcache.core.replica import Replica
+from crdtcache.core.report import Peer
+from crdtcache.core.wire.messages import MemberRow
+from crdtcache.followers.channel import Channel
+from crdtcache.followers.connection import Connection
+from crdtcache.followers.driver import FollowerDriver
+from crdtcache.followers.host_lock import HostLock
+from crdtcache.followers.protocol.follower import Follower
+from crdtcache.followers.protocol.from_replica import unsent_writes
+from crdtcache.followers.protocol.messages import ADD, Identity
+from crdtcache.followers.protocol.queue import QueuedWrite
+from crdtcache.followers.protocol.role import Retirement, Role, RoleMachine
+from crdtcache.followers.protocol.upstream import Service, Upstream
+from crdtcache.followers.server import Server
+from crdtcache.network.run import Phase
+from crdtcache.process.forks import abandon
+from crdtcache.process.host import is_green
+from crdtcache.process.wait import now
+from crdtcache.runtime import drivers
+from crdtcache.runtime.backends import identity_of, new_follower, new_origin, new_replica
+from crdtcache.runtime.components import Parts
+
+if TYPE_CHECKING:
+    from crdtcache.network.admission import Greeted
+    from crdtcache.network.driver import Driver
+    from crdtcache.storage.saver import Saver
+
+__all__ = ["Roles"]
+
+_log = logging.getLogger("crdtcache")
+
+
+class Roles:
+    """Either `replica` or `line`, the connection of a follower, is None. `cluster` is the view of the other one."""
+
+    def __init__(self, settings: Settings, parts: Parts, backend: Replica | Follower) -> None:
+        self.settings, self._parts, self._state = settings, parts, parts.state
+        self.replica: Replica | None = None
+        self.line: Connection | None = None
+        self.disk: Saver | None = None
+        self.cluster: Cluster
+        may_demote = not settings.one_copy_per_host and settings.durability != "safe"
+        self.machine = RoleMachine(
+            Role.FOLLOWER if settings.follow else Role.REPLICA, settings.tuning, may_demote=may_demote
+        )
+        #: The address of a node of this host to call first.
+        self.parent = ""
+        #: Why this process shares no copy, although it was told to.
+        self.apart = ""
+        #: Whether a framework's adapter uses the node. Under gevent it then chooses the set-up that works.
+        self.adapted = False
+        self._correction = backend.correction
+        self._local: Local | None = None
+        self._server: Server | None = None
+        self._host_lock: HostLock | None = None
+        self._services: Mapping[str, Service] = {}  # in a replica process: further calls of its followers
+        self._expected: Sequence[Identity] = ()  # the followers of the killed replica before this one
+        with self._state.lock:
+            self._use_replica(backend) if isinstance(backend, Replica) else self._use_follower(backend)
+
+    @property
+    def backend(self) -> Backend:
+        """The operations of the replica, or the follower."""
+        return self._state.backend
+
+    def stats(self) -> dict[str, int]:
+        """The figures of the backend. The caller holds the lock."""
+        return self._state.stats()
+
+    @property
+    def sharing(self) -> bool | str:
+        """The value of `one_copy_per_host` that is in force. Under gevent, no replica can run in this process."""
+        given = self.settings.one_copy_per_host
+        return not self.settings.follow and ("process" if (given or self.adapted) and is_green() else given)
+
+    @property
+    def may_follow(self) -> bool:
+        """Whether it was told to follow, or to share the copy of its host."""
+        return self.settings.follow or bool(self.sharing)
+
+    @property
+    def needs_trio(self) -> bool:
+        """Whether the node may run a replica, or ports for clients."""
+        settings = self.settings
+        has_ports = settings.resp is not None or settings.http is not None
+        return has_ports or settings.thread is False if settings.follow else self.sharing != "process"
+
+    @property
+    def listening(self) -> bool:
+        """Whether a follower wants the changes of this replica as events."""
+        return self._server is not None and self._server.upstream.listening
+
+    @property
+    def waits_for_ports(self) -> bool:
+        """Whether the replica of this host is another process, which is to have the ports for clients."""
+        return self._host_lock is not None and self.line is not None
+
+    def host_status(self) -> dict[str, Any] | None:
+        """The role of this process, and the replica that holds its entries; None for a replica that shares nothing."""
+        line, host_lock = self.line, self._host_lock
+        if line is None and not self.sharing:
+            return None
+        role = "stopped" if self._parts.run.driver is None else "partial" if line is not None else "full"
+        followed = line.attachment.upstream_name if line is not None else ""
+        asked = {"asked": line.asked if line else 0, "unanswered": line.unanswered if line else 0}
+        return {"role": role, "full_node": followed or (host_lock.holder() if host_lock else ""), **asked}
+
+    def replica_status(self) -> dict[str, Any]:
+        """The addresses of `resp` and `http`, and the state of the `disk`: here, or in the host's replica process."""
+        driver, line, disk, local = self._parts.run.driver, self.line, self.disk, self._local
+        ports = driver.clients if driver is not None else None
+        status = {name: ports.address(name) if ports is not None else "" for name in ("resp", "http")}
+        refused = driver.refusal if driver is not None and local is not None and local.readiness.is_refused() else ""
+        return {**status, "disk": disk and disk.state, "refusal": refused, **(line.attachment.host if line else {})}
+
+    # ---- backends, under the lock ---------------------------------------------------------------------------------
+
+    def _use_replica(self, replica: Replica, killed: str = "", *, was_ready: bool = False) -> Local:
+        """After a takeover, the other arguments are those of `Readiness.take_over`."""
+        state, run, settings, saver = self._state, self._parts.run, self.settings, None
+        if settings.path is not None:
+            from crdtcache.storage.saver import Saver
+
+            saver = Saver(Path(settings.path), replica, state.lock, state.clock, settings.max_disk_bytes, state.changed)
+            saver.succeeds = bool(killed)
+        readiness = Readiness(replica, state.lock, run, state.clock, has_seeds=bool(settings.peers))
+        readiness.take_over(killed, was_ready=was_ready)  # first: lookups ask `cluster` without the lock
+        commit = saver.commit if saver else None
+        self._local = Local(replica, state.lock, state.clock, readiness, lambda: run.driver, state.change, commit)
+        self._local.is_process = bool(self._services)
+        self.cluster, self.replica, self.line = self._local, replica, None
+        self._adopt(replica.operations, saver)
+        return self._local
+
+    def _use_follower(self, follower: Follower, writes: Sequence[QueuedWrite] = ()) -> None:
+        parts, state = self._parts, self._state
+
+        def arrived() -> None:
+            if line.missed and line.attachment.welcomed:
+                line.missed = False
+                state.subscriptions.tell_gap()
+            followed.note_frames()
+            parts.waiters.ring()
+            drivers.wake_handlers(parts)
+
+        follower.inherit(writes)
+        identity = identity_of(self.settings, state.clock.reading())
+        self.line = line = Connection(follower, identity, state.lock, state.clock, arrived)
+        self.cluster = followed = Followed(line, parts.run, state.change)
+        self.replica, self._local = None, None
+        self._adopt(follower, None)
+
+    def _adopt(self, backend: Backend, disk: Saver | None) -> None:
+        state = self._state
+        self.disk, backend.tell = disk, state.subscriptions.tell
+        state.overflow, state.replica = disk.overflow if disk is not None else None, self.replica
+        state.use_backend(backend, self.line)
+
+    def _follow(self) -> None:
+        with self._state.lock:
+            if self.replica is not None:
+                follower = new_follower(self.settings, self._correction)
+                follower.clock.accept(self.replica.map.clock.last)
+                self._use_follower(follower, unsent_writes(self.replica, self.machine.confirmed))
+
+    def _take_over(self, host_lock: HostLock | None) -> None:
+        """Become a replica that has the entries and the writes of this follower."""
+        state, line, followed = self._state, self.line, self.cluster
+        assert line is not None
+        assert isinstance(followed, Followed)
+        killed = host_lock.former if host_lock is not None else ""
+        with state.lock:
+            line.running = False
+            line.detach("this node takes over")
+            reading, attachment = state.clock.reading(), line.attachment
+            replica = new_replica(self.settings, self._correction, reading)
+            replica.map.clock.accept(line.follower.clock.last)
+            self._meet(replica, attachment.peers, killed, attachment.siblings())
+            replica.relay.take(attachment.bequest(reading), reading)
+            local = self._use_replica(replica, killed, was_ready=attachment.was_ready)
+            self.parent = self.parent if host_lock is not None else ""
+            upstream = self._serve(host_lock) or Upstream(replica, random.Random(), {}, lambda: None)
+            replica.operations.listening = False  # the follower has sent the events of its own writes
+            local.former = upstream.inherit(attachment, reading)
+            state.listen()
+            followed.successor = local
+            if line.missed:
+                state.subscriptions.tell_gap()
+
+    def _meet(self, replica: Replica, peers: list[Peer], killed: str, siblings: list[Identity]) -> None:
+        """Let a new replica know what a follower knew of the former one. `killed`: its name, if it has crashed."""
+        replica.map.isolated = replica.map.isolated and not peers
+        members = [_row(peer) for peer in peers[bool(killed) :] if _is_member(peer)]
+        replica.links.meet(members, self._state.clock.reading())
+        if peers and peers[0].name == killed:
+            replica.links.note_ended(peers[0].origin)
+        self.parent = peers[0].address if peers and not killed else ""
+        self._expected = siblings if killed else ()
+
+    def _serve(self, host_lock: HostLock | None) -> Upstream | None:
+        """Begin to serve followers, with `host_lock` also those of this host. None if the system does not allow it."""
+        state, replica, local = self._state, self.replica, self._local
+        assert replica is not None
+        assert local is not None
+        try:
+            server = Server(state.lock, state.clock, self, self.settings.max_value_bytes)
+            services = {**local.services(), **self._services}
+            server.upstream = upstream = Upstream(replica, random.Random(), services, server.wake)
+            server.start(host_lock)
+        except (OSError, RuntimeError, MemoryError) as error:  # no file descriptors, or no thread
+            self._keep_apart(error)
+            return None
+
+        def tell(events: list[Event]) -> None:
+            state.subscriptions.tell(events)
+            upstream.tell(events)
+
+        self._server, local.upstream, replica.operations.tell = server, upstream, tell
+        local.readiness.siblings = upstream.siblings
+        expected, self._expected = self._expected, ()
+        upstream.showing.expect(expected, state.clock.reading())
+        return upstream
+
+    def _keep_apart(self, error: Exception) -> None:
+        if self._host_lock is not None:
+            self._host_lock.release()  # to a process that can serve
+            self.apart = (
+                f"this process cannot share a copy with others of this host, so it holds all entries itself: {error}"
+            )
+        _log.warning("%s", self.apart or f"this node cannot serve followers: {error}")
+
+    def _stop_serving(self, *, in_child: bool = False) -> None:
+        server, self._server = self._server, None
+        if server is not None:
+            server.abandon() if in_child else server.close()
+            with self._state.lock:
+                server.upstream.end()
+                if self.replica is not None and self._local is not None:
+                    self.replica.operations.tell, self._local.upstream = self._state.subscriptions.tell, None
+                    self._local.readiness.siblings = list
+                self._state.listen()
+
+    def _take_follower(self, greeted: Greeted) -> None:
+        with self._state.lock:
+            if self._server is None:
+                self._serve(None)
+            if self._server is not None:
+                self._server.take(Channel.after_greeting(greeted.link.stream, self._server.limit))
+
+    # ---- the steps of `Lifecycle` ---------------------------------------------------------------------------------
+
+    @property
+    def locks(self) -> list[Any]:
+        """While these are held, the process may fork."""
+        host_lock, disk = self._host_lock, self.disk
+        return [*([host_lock.fork_lock] if host_lock is not None else ()), *(disk.locks if disk is not None else ())]
+
+    def choose(self) -> None:
+        """Before a start: become the replica of this host or follow it, and read the disk."""
+        self.apart, sharing = "", self.sharing
+        if sharing == "process":
+            self.settings = replace(self.settings, one_copy_per_host=sharing)
+        if sharing:
+            self._compete(self.host_lock, follows=sharing == "process")
+        if isinstance(self.cluster, Followed):
+            self.cluster.follows_process = sharing == "process"
+        if self.disk is not None:
+            self.disk.start()
+
+    def _compete(self, host_lock: HostLock, *, follows: bool) -> None:
+        try:
+            follows = follows or not host_lock.take(self.settings.name)
+        except OSError as error:
+            self._keep_apart(error)
+        if follows:
+            self._follow()
+        elif self.line is not None:
+            self._take_over(None if self.apart else host_lock)
+        elif not self.apart and self._server is None:
+            with self._state.lock:
+                self._serve(None if self._services else host_lock)  # a replica process calls `open_to_host`
+
+    def make_driver(self, tick: Callable[[], None]) -> Driver | FollowerDriver:
+        """A driver for the current backend. That of a replica calls `tick` often. Raises `ConfigError`."""
+        driver: Driver | FollowerDriver
+        if self.line is not None:
+            driver = drivers.follower_driver(self.line, self.settings, self._parts, self.machine, self._host_lock)
+            driver.clients = self._parts.clients() if self.needs_trio else None
+            self.machine.become_follower()
+        else:
+            assert self.replica is not None
+            assert self._local is not None
+            self._local.readiness.restart()
+            driver = drivers.replica_driver(
+                self.replica, self.settings, self._parts, self.parent, tick, self._take_follower
+            )
+            self.machine.become_replica(_now_ns())
+        return driver
+
+    def review(self) -> bool:
+        """Whether this replica begins to demote (F9)."""
+        with self._state.lock:
+            return self.replica is not None and self.machine.review_replica(self.replica, _now_ns())
+
+    def change(self) -> None:
+        """Build the backend that the machine has decided on. It may wait for a disk. It can be repeated."""
+        if self.machine.role is Role.PROMOTING:
+            if self.line is not None:
+                why = "its host has no other one" if self._host_lock is not None else "no larger one is there"
+                _log.info("this node is a replica from now on, because %s", why)
+                self._take_over(self._host_lock)
+            if self.disk is not None:
+                self.disk.start()
+            return
+        limit, disk = self.settings.max_bytes, self.disk
+        _log.warning("max_bytes=%s has no room for all keys, so this node follows a larger one", limit)
+        self._stop_serving()
+        with self._state.lock:
+            self._follow()
+            assert self.line is not None
+            self.line.missed = self.line.running = True  # lookups wait for the driver that comes next
+        if disk is not None:
+            disk.close()
+
+    def retire(self, seconds: float) -> Callable[[], bool]:
+        """Let another process be the replica of the followers. Call the result until it returns True."""
+        server, host_lock, lock = self._server, self._host_lock, self._state.lock
+        if server is None:
+            return lambda: True
+        server.resign()
+        if host_lock is not None:
+            host_lock.release()
+        with lock:
+            retirement = Retirement(server.upstream, _now_ns(), int(seconds * 1e9))
+
+        def step() -> bool:
+            successor = host_lock.holder() if host_lock is not None else ""
+            with lock:
+                return retirement.step(_now_ns(), successor)
+
+        return step
+
+    def release(self) -> None:
+        """The node has left. It waits for the disk."""
+        if self.line is not None:
+            self.line.running = False
+        self._stop_serving()
+        if self._host_lock is not None:
+            self._host_lock.release()
+        if self.disk is not None:
+            self.disk.close()
+
+    def renew(self, parent: str | None, *, half_changed: bool) -> None:
+        """In a forked child: become another process. `parent`: its address, if that ran."""
+        name = self.settings.name.removesuffix(f"-{os.getppid()}")  # a default name ends with the pid
+        self.settings = settings = replace(self.settings, name=f"{name}-{os.getpid()}")
+        line, served = self.line, self._server is not None
+        if self._host_lock is not None:
+            self._host_lock.after_fork()
+        self._stop_serving(in_child=True)
+        if self.replica is not None and not (served and self._host_lock is not None):
+            reading = self._state.clock.reading()
+            self.replica.renamed(new_origin(), settings.name, reading.wall_ms, reading, shaken=half_changed)
+            self.parent = parent or self.parent
+            return
+        abandon((self.replica, line))
+        unsent = line.follower.queue.unsent if line is not None and not line.running and not half_changed else ()
+        follower = new_follower(settings, self._correction)
+        self._use_follower(follower, [write for write in unsent if write.code != ADD])
+
+    # ---- for a replica in a process of its own (`cli.replica`) ----------------------------------------------------
+
+    @property
+    def host_lock(self) -> HostLock:
+        """That of the processes with which this node shares a copy."""
+        if self._host_lock is None:
+            settings = self.settings
+            host = f"{settings.cluster}\0{settings.region}\0{settings.zone}"
+            self._host_lock = HostLock(f"{digest_seed(host, next(iter(settings.secret), None)):016x}")
+        return self._host_lock
+
+    @property
+    def upstream(self) -> Upstream:
+        """The replica's side of its followers, while it runs."""
+        assert self._server is not None, self.apart
+        return self._server.upstream
+
+    def serve_as_process(self, services: Mapping[str, Service]) -> None:
+        """Before the first start: this node has no application, and its followers may make these calls, too."""
+        self._services = services
+
+    def succeed(
+        self, lock_file: int, killed: str, peers: list[Peer], siblings: list[Identity], *, was_ready: bool
+    ) -> None:
+        """Before each start: take the locked file of the host, and what the starter knew of the former replica."""
+        assert self.replica is not None
+        self.host_lock.inherit(lock_file, self.settings.name)
+        with self._state.lock:
+            self._meet(self.replica, peers, killed, siblings)
+            if self._parts.run.phase is Phase.NEW:
+                self._use_replica(self.replica, killed, was_ready=was_ready)
+            elif self._local is not None:
+                self._local.readiness.take_over(killed, was_ready=was_ready)
+
+    def open_to_host(self) -> None:
+        """Let the workers connect. Raises OSError."""
+        assert self._server is not None, self.apart
+        self._server.open(self.host_lock)
+
+    def close_to_host(self) -> int:
+        """Send all followers away. Returns a file that keeps the host lock after the node is closed."""
+        assert self._server is not None
+        self._server.resign()
+        with self._state.lock:
+            self.upstream.retire(dismiss=True)
+        return self.host_lock.retain()
+
+    # ---- for `Server` ---------------------------------------------------------------------------------------------
+
+    def look(self) -> None:
+        """Let the upstream know how far its replica is."""
+        local, driver = self._local, self._parts.run.driver
+        if local is not None and local.upstream is not None:
+            local.upstream.ready = driver is not None and local.can_serve() and not local.is_behind()
+            local.upstream.address = driver.address if driver is not None else ""
+
+    def heard(self) -> None:
+        """A follower may have begun or ceased to listen."""
+        self._state.listen()
+
+    def changed(self, wake: Callable[[], None] | None) -> None:
+        """Followers have written, or wait."""
+        if wake is not None:
+            self._parts.waiters.once(wake)
+        self._state.changed()
+
+
+def _now_ns() -> int:
+    return int(now() * 1e9)
+
+
+def _is_member(peer: Peer) -> bool:
+    return not peer.indirect and peer.standing in ("alive", "suspect")
+
+
+def _row(peer: Peer) -> MemberRow:
+    return MemberRow(peer.origin, peer.generation, peer.name, peer.region, peer.zone, peer.address, 0)
