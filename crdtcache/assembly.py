@@ -34,7 +34,7 @@ from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
 from crdtcache.process.wait import Waiters
 from crdtcache.runtime.backends import new_follower, new_replica
-from crdtcache.runtime.components import Parts
+from crdtcache.runtime.components import Components
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 
@@ -82,13 +82,13 @@ class Assembly:
         self.port_counts = PortCounts()
         self._condition_log = ConditionLog(self._computed_conditions)
         run, waiters = Run(), Waiters()
-        parts = Parts(self.state, run, waiters, self._tick, self.control, self.client_ports)
+        parts = Components(self.state, run, waiters, self._tick, self.control, self.client_ports)
         self.roles = Roles(settings, parts, core)
-        self.life = Lifecycle(self.roles, self.state, run, self.flights)
-        self.waiting = Waiting(self.state, self.loads, self.life, self.roles, waiters)
+        self.lifecycle = Lifecycle(self.roles, self.state, run, self.flights)
+        self.waiting = Waiting(self.state, self.loads, self.lifecycle, self.roles, waiters)
         self.state.voters = lambda: self.roles.cluster.voters()  # noqa: PLW0108 - that of the role at the time
         self.state.is_heard = lambda: self.roles.listening
-        close_former(self.life)
+        close_former(self.lifecycle)
 
     @property
     def settings(self) -> Settings:

@@ -176,7 +176,7 @@ class Node(MutableMapping[K, V]):
         "__weakref__",
         "_flights",
         "_front",
-        "_life",
+        "_lifecycle",
         "_loads",
         "_names",
         "_pace",
@@ -233,7 +233,7 @@ class Node(MutableMapping[K, V]):
         settings = Settings.of(locals())  # its fields are the names of the signature above
         self._parts = parts = Assembly(self, settings)
         self._state, self._reader, self._writer, self._waiting = parts.state, parts.reader, parts.writer, parts.waiting
-        self._life, self._loads, self._flights = parts.life, parts.loads, parts.flights
+        self._lifecycle, self._loads, self._flights = parts.lifecycle, parts.loads, parts.flights
         self._front = parts.state.front
         self._names = Names()
         self._readers = Readers()
@@ -713,11 +713,11 @@ class Node(MutableMapping[K, V]):
         True
         >>> node.close()
         """
-        began = self._life.driver is None
+        began = self._lifecycle.driver is None
         self._flights.background.is_open = True
-        self._life.start(seconds(timeout))
+        self._lifecycle.start(seconds(timeout))
         if began:  # a thread watches it: one for each start, not for each call
-            close_in_supervisor(self._life)
+            close_in_supervisor(self._lifecycle)
         return self
 
     def close(self, timeout: Seconds = CLOSE_S) -> None:
@@ -736,7 +736,7 @@ class Node(MutableMapping[K, V]):
         >>> node["a"]
         1
         """
-        inside = self._life.inside  # a finalizer, or a postponed call
+        inside = self._lifecycle.inside  # a finalizer, or a postponed call
         if not inside:
             refuse_loop("close()", "await node.aclose()")
         if self._state.interrupts():  # the network thread needs the lock that the change holds
@@ -752,7 +752,7 @@ class Node(MutableMapping[K, V]):
     def _close(self, timeout_s: float) -> None:
         end = time.monotonic() + timeout_s
         block(self._flights.background.close(timeout_s / 2))
-        self._life.close(max(timeout_s / 2, end - time.monotonic()))
+        self._lifecycle.close(max(timeout_s / 2, end - time.monotonic()))
 
     async def aclose(self, timeout: Seconds = CLOSE_S) -> None:  # noqa: ASYNC109 - the twin of close
         """As `close`, in trio or asyncio."""
@@ -761,7 +761,7 @@ class Node(MutableMapping[K, V]):
             try:
                 await await_(self._flights.background.close(seconds(timeout) / 2))
             finally:  # also if the caller is cancelled
-                await self._life.aclose(max(seconds(timeout) / 2, end - time.monotonic()))
+                await self._lifecycle.aclose(max(seconds(timeout) / 2, end - time.monotonic()))
 
     @contextmanager
     def _ending_watches(self, handlers_s: float = 0.0) -> Iterator[None]:
@@ -772,37 +772,37 @@ class Node(MutableMapping[K, V]):
         finally:  # a thread that still iterates would keep the process from ending
             self._state.subscriptions.end()
             self._state.subscriptions.thread.close(max(0.0, end - time.monotonic()))
-            self._life.cancel_first_use()
+            self._lifecycle.cancel_first_use()
 
     def __enter__(self) -> Self:
-        self._life.begin_block()
+        self._lifecycle.begin_block()
         try:
             return self.start()
         except BaseException:
-            self._life.end_block()
+            self._lifecycle.end_block()
             raise
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:
         end = time.monotonic() + CLOSE_S
         # Also inside a loop, a notebook's: it waits for threads, not for the network.
-        if self._life.end_block() and self._close_last():
+        if self._lifecycle.end_block() and self._close_last():
             self._state.subscriptions.thread.close(max(0.0, end - time.monotonic()))
 
     def _close_last(self) -> bool:
         """Close the node after the last `with`, unless another one has begun meanwhile. Returns whether it did."""
-        with self._life.last_end() as ends:
+        with self._lifecycle.last_end() as ends:
             if ends:
                 with self._ending_watches():
                     self._close(CLOSE_S)
         return ends
 
     async def __aenter__(self) -> Self:
-        self._life.begin_block()
+        self._lifecycle.begin_block()
         self._flights.background.is_open = True
         try:
-            await self._life.enter(5.0)
+            await self._lifecycle.enter(5.0)
         except BaseException:
-            if self._life.end_block() and self._life.mode == "thread":  # cancelled while it started
+            if self._lifecycle.end_block() and self._lifecycle.mode == "thread":  # cancelled while it started
                 await aside(self._close_last)
             raise
         return self
@@ -810,10 +810,10 @@ class Node(MutableMapping[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None
     ) -> bool | None:
-        if not self._life.end_block():
+        if not self._lifecycle.end_block():
             return None
         block(self._flights.background.close(0))
-        return await self._life.leave(kind, error, tb, self._close_last)
+        return await self._lifecycle.leave(kind, error, tb, self._close_last)
 
     def wait_ready(
         self, timeout: Seconds | None = 10.0, *, min_peers: int | None = None, coverage: float = 1.0
@@ -1355,7 +1355,7 @@ class Node(MutableMapping[K, V]):
         >>> cache.running
         False
         """
-        return self._life.running
+        return self._lifecycle.running
 
     @property
     def peers(self) -> list[Peer]:
@@ -1585,14 +1585,14 @@ class Node(MutableMapping[K, V]):
         ('new', [])
         """
         self._state.use()
-        driver, roles = self._life.driver, self._parts.roles
+        driver, roles = self._lifecycle.driver, self._parts.roles
         replica, line, host = roles.replica, roles.line, roles.replica_status()
         return portrait(
             name=self.name,
             origin=self._state.backend.origin,
             generation=replica.profile.generation if replica else line.attachment.identity.generation if line else 0,
-            state=self._life.phase,
-            mode=self._life.mode,
+            state=self._lifecycle.phase,
+            mode=self._lifecycle.mode,
             host=roles.host_status(),
             address=driver.address if driver is not None else "",
             resp=host["resp"],
@@ -1612,7 +1612,7 @@ class Node(MutableMapping[K, V]):
 
     def _conditions(self) -> list[str]:
         driver, handlers = (
-            self._life.driver,
+            self._lifecycle.driver,
             self._state.subscriptions.thread.conditions() + self._parts.settings.conditions,
         )
         faults = [(name, fault) for name, fault in list(self._loads.faults.items()) if fault]
@@ -1622,13 +1622,13 @@ class Node(MutableMapping[K, V]):
             handlers += line.attachment.host.get("conditions", ())
         if self._loads.has_regional:
             handlers += self._parts.regional_conditions()
-        if (disk := self._life.disk) is not None:
+        if (disk := self._lifecycle.disk) is not None:
             handlers += disk.conditions.texts()
         if driver is None:
             alone = (
-                self._life.began or not self._parts.settings.peers
+                self._lifecycle.began or not self._parts.settings.peers
             )  # it has been closed, or is for this process only
-            reason = self._life.refusal or ("" if alone else "not started: call start(), or use `with`")
+            reason = self._lifecycle.refusal or ("" if alone else "not started: call start(), or use `with`")
             return [*handlers, reason] if reason else handlers
         itself = driver.names_only_itself and not any(peer.connected for peer in self._members())
         alone_so_far = "peers= names only this node: working alone until another one calls"
@@ -1645,7 +1645,7 @@ class Node(MutableMapping[K, V]):
             self.name,
             settings.cluster,
             settings.region,
-            self._life.phase,
+            self._lifecycle.phase,
             self._members(),
             self._state.backend.table.budget.live,
         )

@@ -343,7 +343,7 @@ class Subscriptions:
                 for subscription in found:
                     subscription.receive(event)
 
-    def tell_gap(self) -> None:
+    def notify_gap(self) -> None:
         """A follower has missed the events during a change of upstream. Tell those who subscribe to "lost"."""
         with self._lock:
             for subscription in self._tables["lost"].find(None) if "lost" in self._tables else ():

@@ -29,7 +29,7 @@ import trio
 from crdtcache import TLS, Node, Tuning
 from crdtcache.core.report import Peer
 from crdtcache.followers.protocol import messages
-from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.waits import Done, Until, Wait
 from crdtcache.followers.spawn import LOCK_FILE
@@ -88,8 +88,8 @@ class ReplicaProcess:
         self._order, self._records, self._fingerprint = order, records, order["worker"][1]
         self._workers: dict[int, _User] = {}  # by the number of their identity
         self._supervisors: dict[ProcessId, _User] = {}
-        self._joined: dict[Served, object] = {}  # the connections of workers, each with what it was sent last
-        self._left: set[Served] = set()
+        self._joined: dict[FollowerState, object] = {}  # the connections of workers, each with what it was sent last
+        self._left: set[FollowerState] = set()
         self._verdict, self._decided = Verdict.SERVE, trio.Event()
         self._token = trio.lowlevel.current_trio_token()
         self._wanted_s, self._drained_s, self._woken_s = now(), inf, -inf
@@ -149,7 +149,7 @@ class ReplicaProcess:
         process = process[0], process[1]
         self._workers[number] = _User(fingerprint, process, 0.0 if is_alive(process) else now() + _UNSEEN_S)
 
-    def _followers(self) -> list[Served]:
+    def _followers(self) -> list[FollowerState]:
         """The processes of this host that are connected and stay."""
         served = self._roles.upstream.served.values()
         return [each for each in served if each.beside and each.identity is not None and each not in self._left]
@@ -188,13 +188,13 @@ class ReplicaProcess:
 
     # ---- the calls of workers, under the lock ---------------------------------------------------------------------
 
-    def _join(self, served: Served, *worker: Any) -> Wait[object]:
+    def _join(self, served: FollowerState, *worker: Any) -> Wait[object]:
         self._add_worker(*worker[:4])
         self._joined[served], self._woken_s = None, -inf
         self._notify_workers()
         return Done(True)
 
-    def _leave(self, served: Served) -> Wait[object]:
+    def _leave(self, served: FollowerState) -> Wait[object]:
         """The reply is "leaving" if the worker is to wait until this replica has left. Else it comes after a save."""
         assert served.identity is not None
         self._left.add(served)
@@ -206,7 +206,7 @@ class ReplicaProcess:
         self._notify_workers()
         return Until(self._roles.disk.commit()) if self._roles.disk is not None else Done(True)
 
-    def _take_seeds(self, _served: Served, seeds: list[str], error: str, *_: object) -> Wait[object]:
+    def _take_seeds(self, _served: FollowerState, seeds: list[str], error: str, *_: object) -> Wait[object]:
         self._seeds = list(seeds), error
         self._seeds_came.set()
         return Done(True)

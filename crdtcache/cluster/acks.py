@@ -1,6 +1,6 @@
 """Waiting until other nodes have the writes of this one.
 
-The node asks all members how far they have accounted for its writes (`ReceiptBook.ask`). Members that relay the
+The node asks all members how far they have accounted for its writes (`AckBook.ask`). Members that relay the
 question also relay the answers. A node counts only after its answer, although it may have the write before.
 
 Decision: the wait looks at what the replica knows (`process.wait`). The replica keeps no record of it, so a write
@@ -16,8 +16,8 @@ from typing import Literal, NamedTuple
 from crdtcache.core.entry import Version
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer
-from crdtcache.followers.protocol.barrier import Barrier, Showing
-from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.barrier import Barrier, Barriers
+from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import now
@@ -88,15 +88,15 @@ class Receipts:
         alone_is_enough: bool,
         stalled: Stalled | None = None,
         asks_for: bool = True,
-        showing: Showing | None = None,
-        caller: Served | None = None,
+        barriers: Barriers | None = None,
+        caller: FollowerState | None = None,
         commit: Callable[[], Callable[[], bool]] | None = None,
     ) -> None:
         self._replica, self._lock, self._clock, self._driver = replica, lock, clock, driver
         self._find, self._to, self._alone_is_enough = versions, to, alone_is_enough
         self._stalled, self._asks_for, self._caller = stalled, asks_for, caller
         self._shown = to in ("region", "all")
-        self._showing = showing if self._shown else None
+        self._barriers = barriers if self._shown else None
         self._barrier: Barrier | None = None
         self._commit = commit if self._shown else None
         self._committed: Callable[[], bool] | None = None
@@ -163,11 +163,11 @@ class Receipts:
         members = [peer for peer in members if self._shown or not peer.indirect]
         self._acked = [peer for peer in members if peer.origin in has]
         self._missing = [peer for peer in members if peer.origin not in has]
-        if self._showing is not None and self._versions is not None:
+        if self._barriers is not None and self._versions is not None:
             reading = self._clock.reading()
-            self._barrier = self._barrier or self._showing.begin(reading, self._caller)
-            self._lagging = self._showing.lagging(self._barrier, reading)
-            self._passed = self._showing.has_aged(self._barrier, reading)
+            self._barrier = self._barrier or self._barriers.begin(reading, self._caller)
+            self._lagging = self._barriers.lagging(self._barrier, reading)
+            self._passed = self._barriers.has_aged(self._barrier, reading)
         self._saved = True
         if self._commit is not None and self._versions is not None and not self._acked and not self._awaited():
             self._committed = self._committed or self._commit()
@@ -181,7 +181,7 @@ class Receipts:
         if stalled is None or self._versions is None or not self._passed or not self._saved:
             return False
         up = {peer.origin for peer in (*self._acked, *self._missing)}
-        behind = {each.number for each in self._showing.silent(self._clock.reading())} if self._showing else set()
+        behind = {each.number for each in self._barriers.silent(self._clock.reading())} if self._barriers else set()
         for node, versions in list(stalled.items()):
             if node not in behind and (node not in up or node in self._has(versions)):
                 del stalled[node]

@@ -22,7 +22,7 @@ from crdtcache.followers.protocol.waits import Done, Until, Wait
 from crdtcache.network.run import Run
 from crdtcache.process.wait import now
 
-__all__ = ["Followed"]
+__all__ = ["FollowerView"]
 
 T = TypeVar("T")
 
@@ -31,7 +31,7 @@ _UNDO_NS: Final = 60_000_000_000  # for so long a late reply to an `add` is expe
 _FILL_S: Final = 10.0  # the longest that lookups wait for that one to be filled
 
 
-class Followed:
+class FollowerView:
     """`successor` is set when this process has become a replica. Waits that have begun here then go on there."""
 
     def __init__(self, line: Connection, run: Run, change: Changer) -> None:
@@ -289,7 +289,7 @@ class _Asking(Generic[T]):
 
     def __init__(
         self,
-        cluster: Followed,
+        cluster: FollowerView,
         name: str,
         arguments: Sequence[object],
         seconds: float,

@@ -64,17 +64,17 @@ def scan(replica: Replica, cursor: int, count: int, prefix: str) -> tuple[int, l
     The cursor is a group of keys in the digest. A key never leaves its group. So a key that is here all the time is
     returned, whatever is written or deleted meanwhile.
     """
-    held, most = replica.map, _LOOKED + 10 * count
-    entries, registers = held.table.entries, held.counters.registers
+    lwwmap, most = replica.map, _LOOKED + 10 * count
+    entries, registers = lwwmap.table.entries, lwwmap.counters.registers
     found: list[Key] = []
     while cursor < _GROUPS and len(found) < count and most > 0:
-        keys = held.table.digest.keys_of_group(cursor)
+        keys = lwwmap.table.digest.keys_of_group(cursor)
         for key in keys:
             counter = counter_of(key)
             # A counter has several entries, and is found with the first one.
             if counter is None or (counter not in entries and next(iter(registers[counter])) == key):
                 shown = key if counter is None else counter
-                if held.table.shown(shown) and text_of(shown).startswith(prefix):
+                if lwwmap.table.shown(shown) and text_of(shown).startswith(prefix):
                     found.append(shown)
         most -= len(keys)
         cursor += 1

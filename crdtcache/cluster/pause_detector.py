@@ -12,12 +12,12 @@ from typing import Final
 from crdtcache.core.members.pauses import Pauses
 from crdtcache.process.clocks import TimeSource
 
-__all__ = ["Thaw"]
+__all__ = ["PauseDetector"]
 
 _TRUSTED_S: Final = 0.1  # far shorter than a pause
 
 
-class Thaw:
+class PauseDetector:
     """The pauses of one node. `runs`: whether its network is up."""
 
     __slots__ = ("_clock", "_current_s", "_pauses", "_runs")

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Sized
 from contextlib import AbstractContextManager
 
-from crdtcache.cluster.pause_detector import Thaw
+from crdtcache.cluster.pause_detector import PauseDetector
 from crdtcache.core.replica import Replica
 from crdtcache.errors import JoinRefused
 from crdtcache.network.run import Run
@@ -42,7 +42,7 @@ class Readiness:
         self.siblings: Callable[[], Sized] = list
         self._former: str | None = None
         self._takes_over = False
-        self.thaw = Thaw(replica.joining.pauses, clock, lambda: run.running)
+        self.pause_detector = PauseDetector(replica.joining.pauses, clock, lambda: run.running)
         self._was_ready = self._begun = False
         self._clock, self._started = clock, time.monotonic()
 
@@ -75,7 +75,7 @@ class Readiness:
         driver = self._run.driver
         if self._former is not None or (driver is not None and not driver.running):
             return False  # it failed and is started again: nothing arrives here
-        behind = self.thaw.is_behind()
+        behind = self.pause_detector.is_behind()
         with self._lock:
             replica = self._replica
             up = [peer for peer in replica.report.peers() if peer.connected]
@@ -110,7 +110,7 @@ class Readiness:
         """As `Cluster.is_authoritative`. A node that cannot reach any member is so, as each side of a split is."""
         if self._run.driver is None:
             return True
-        if not self._begun or self.thaw.is_behind():
+        if not self._begun or self.pause_detector.is_behind():
             return False
         replica = self._replica
         if replica.joining.ready:

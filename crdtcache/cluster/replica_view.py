@@ -19,14 +19,14 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Key, Value, Version, version_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer
-from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import check_numbers, checked_key, checked_value, portable
 from crdtcache.followers.protocol.upstream import Service, Upstream
 from crdtcache.followers.protocol.waits import Done, Until, Wait
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wake import Wakeable
 
-__all__ = ["Changer", "Local"]
+__all__ = ["Changer", "ReplicaView"]
 
 T = TypeVar("T")
 
@@ -37,7 +37,7 @@ class Changer(Protocol):
     def __call__(self, change: Callable[[Reading], T], instead: T, /) -> T: ...  # noqa: D102
 
 
-class Local:
+class ReplicaView:
     """`upstream` is set once the replica has followers. `former`: this process as a follower, before it took over.
 
     `commit`: `Saver.commit`, if the replica has a disk.
@@ -55,12 +55,12 @@ class Local:
     ) -> None:
         self._commit = commit
         self.upstream: Upstream | None = None
-        self.former: Served | None = None
+        self.former: FollowerState | None = None
         self.readiness = readiness
         #: Whether the replica is a process of its own. A worker then waits as a replica inside that worker would.
         self.is_process = False
         self.can_serve, self.is_filling = readiness.can_serve, readiness.is_filling
-        self.is_behind, self.is_settled = readiness.thaw.is_behind, readiness.is_settled
+        self.is_behind, self.is_settled = readiness.pause_detector.is_behind, readiness.is_settled
         self.is_authoritative = readiness.is_authoritative
         self._replica, self._lock, self._clock, self._driver, self._change = replica, lock, clock, driver, change
         self._stalled: Stalled = {}
@@ -153,7 +153,7 @@ class Local:
         versions = partial(self._versions, self.former, written) if own else lambda: [version or written]
         return self._receipts(versions, to, skips=skips, asks_for=own)
 
-    def _versions(self, served: Served | None, *others: Version) -> list[Version] | None:
+    def _versions(self, served: FollowerState | None, *others: Version) -> list[Version] | None:
         """`others`, and the last writes for a follower. None while some of these cannot be spread yet (N4)."""
         if served is None:
             return list(others)
@@ -170,9 +170,9 @@ class Local:
         *,
         skips: bool,
         asks_for: bool = True,
-        caller: Served | None = None,
+        caller: FollowerState | None = None,
     ) -> Receipts:
-        showing = self.upstream.showing if self.upstream is not None else None
+        barriers = self.upstream.barriers if self.upstream is not None else None
         followed = caller is not None or (self.upstream is not None and bool(self.upstream.served))
         siblings = len(self.upstream.served) > 1 if self.is_process and self.upstream is not None else followed
         return Receipts(
@@ -185,7 +185,7 @@ class Local:
             alone_is_enough=siblings or self.readiness.alone,
             stalled=self._stalled if skips else None,
             asks_for=asks_for,
-            showing=showing,
+            barriers=barriers,
             caller=caller,
             commit=self._commit if followed else None,
         )
@@ -204,7 +204,14 @@ class Local:
         return self._elect(None, self._change, key, value, expires_at, counter, pin)
 
     def _elect(
-        self, caller: Served | None, change: Changer, key: Key, value: Any, expires_at: int, counter: bool, pin: bool
+        self,
+        caller: FollowerState | None,
+        change: Changer,
+        key: Key,
+        value: Any,
+        expires_at: int,
+        counter: bool,
+        pin: bool,
     ) -> Wait[bool]:
         if not self.is_authoritative():  # the entry of a lock that is held may still be on its way here
             return Done(False)
@@ -249,18 +256,18 @@ class Local:
     def _swept(self, result: Callable[[], object], is_ready: Callable[[], bool] = lambda: True) -> Wait[object]:
         return Swept(self._replica, self._clock, result, is_ready)
 
-    def _keys_for(self, _served: Served, below: str, known: bool) -> Wait[object]:
+    def _keys_for(self, _served: FollowerState, below: str, known: bool) -> Wait[object]:
         listed = partial(keys_below, self._replica, str(below), known=bool(known))
         return self._swept(listed, lambda: not self._replica.operations.index_step(str(below)))
 
-    def _keys_in_for(self, _served: Served, *prefixes: str) -> Wait[object]:
+    def _keys_in_for(self, _served: FollowerState, *prefixes: str) -> Wait[object]:
         return self._swept(partial(self.keys_in, tuple(map(str, prefixes))))
 
-    def _scan_for(self, _served: Served, cursor: int, count: int, prefix: str) -> Wait[object]:
+    def _scan_for(self, _served: FollowerState, cursor: int, count: int, prefix: str) -> Wait[object]:
         check_numbers(cursor, count, bits=64)
         return self._swept(partial(self.scan, cursor, count, str(prefix)))
 
-    def _trace_for(self, served: Served, key: Key) -> Wait[object]:
+    def _trace_for(self, served: FollowerState, key: Key) -> Wait[object]:
         assert self.upstream is not None
         assert served.identity is not None
         entry, mark, seen, peers, *rest = self.trace(checked_key(key))
@@ -269,7 +276,7 @@ class Local:
         return Done((portable(entry, key, served.home), mark, seen, [own, *others], *rest))
 
     def _replicated_for(
-        self, served: Served, version: tuple[int, int] | None, logged: tuple[int, int], to: Any, skips: bool
+        self, served: FollowerState, version: tuple[int, int] | None, logged: tuple[int, int], to: Any, skips: bool
     ) -> Wait[object]:
         """`logged`: the follower's last set or delete. An earlier upstream may have had it. This replica counts."""
         check_reach(to)
@@ -290,11 +297,13 @@ class Local:
         others = 0 if to == "one" else max(0, to - 1) if to.__class__ is int else to
         return self._receipts(versions, others, skips=bool(skips), asks_for=own, caller=served)
 
-    def _admits_pin_for(self, _served: Served, key: Key, size: int) -> Wait[object]:
+    def _admits_pin_for(self, _served: FollowerState, key: Key, size: int) -> Wait[object]:
         check_numbers(size)
         return Done(self._replica.operations.admits_pin(checked_key(key), size, self._clock.reading()))
 
-    def _elect_for(self, served: Served, key: Key, value: Value, expires_at: int, counter: bool | None) -> Wait[object]:
+    def _elect_for(
+        self, served: FollowerState, key: Key, value: Value, expires_at: int, counter: bool | None
+    ) -> Wait[object]:
         """`counter` is None for a value without a pin. An upstream of release 0.3.0 takes no further argument."""
         check_numbers(expires_at, bits=54)
         if counter and value.__class__ is not int:

@@ -55,9 +55,9 @@ def as_version(version: Version | str) -> Version:
 class Waiting:
     """The waits of one node."""
 
-    def __init__(self, state: State, loads: Loads, life: Network, viewer: Viewer, waiters: Waiters) -> None:
+    def __init__(self, state: State, loads: Loads, lifecycle: Network, viewer: Viewer, waiters: Waiters) -> None:
         self._state, self._loads, self._forms, self._mapping = state, loads, loads.forms, loads.mapping
-        self._life, self._viewer, self._waiters = life, viewer, waiters
+        self._lifecycle, self._viewer, self._waiters = lifecycle, viewer, waiters
         self._outage_s = self._doubted_s = -inf  # when calls first and last lacked the replica's word
 
     def wait(self, wait: Wait[T], timeout: Seconds | None) -> T:
@@ -72,8 +72,8 @@ class Waiting:
 
     def can_wait(self) -> bool:
         """Whether the network goes on while this thread sleeps."""
-        in_its_loop = self._life.mode == "trio" and self._state.line is None and event_loop() == "trio"
-        return not (self._life.inside or in_its_loop or self._state.interrupts())
+        in_its_loop = self._lifecycle.mode == "trio" and self._state.line is None and event_loop() == "trio"
+        return not (self._lifecycle.inside or in_its_loop or self._state.interrupts())
 
     def receipts(
         self, version: Version | str | None, to: Reach, timeout: Seconds | None, *, skip_stalled: bool

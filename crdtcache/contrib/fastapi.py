@@ -38,7 +38,7 @@ def lifespan(node: Node[Any, Any], inner: Lifespan | None = None, *, ready_timeo
     """
 
     @asynccontextmanager
-    async def life(app: Any) -> AsyncIterator[Mapping[str, Any]]:
+    async def lifecycle(app: Any) -> AsyncIterator[Mapping[str, Any]]:
         async with node:
             await node.aready(ready_timeout)  # else the first requests would find no session
             if inner is None:
@@ -47,7 +47,7 @@ def lifespan(node: Node[Any, Any], inner: Lifespan | None = None, *, ready_timeo
                 async with inner(app) as state:
                     yield {"crdtcache": node, **(state or {})}
 
-    return life
+    return lifecycle
 
 
 async def current(connection: HTTPConnection) -> Node[Any, Any]:

@@ -72,7 +72,7 @@ class FirstUse:
         """
         if self._begun or self._node.running:
             return self.node()
-        parts_of(self._node).life.start_later(self.node)
+        parts_of(self._node).lifecycle.start_later(self.node)
         return self._node
 
     async def aready(self) -> None:

@@ -71,28 +71,28 @@ class Batches:
     """Gives terms for one replica, and settles what was done on them."""
 
     def __init__(self, state: ReplicaState, parts: Exchange) -> None:
-        self._state, self._held, self._memory = state, state.map, parts.memory
+        self._state, self._map, self._memory = state, state.map, parts.memory
         self._forgets = False  # as in the last terms
         self._is_interrupted = False
 
     @recovering
     def terms(self, *, evicts: bool) -> Terms:
         """The terms from now on."""
-        held, journal, budget = self._held, self._held.journal, self._held.table.budget
+        lwwmap, journal, budget = self._map, self._map.journal, self._map.table.budget
         alone = self._forgets = self._memory.is_alone()
         spills, most, sizes = journal.spill is not None, budget.max_bytes or _ANY >> 1, budget.sizes
-        others_go_first = held.lapses.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most  # `MemoryLimits`
+        others_go_first = lwwmap.lapses.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most  # `MemoryLimits`
         return Terms(
-            origin=held.origin,
-            last=held.clock.last,
+            origin=lwwmap.origin,
+            last=lwwmap.clock.last,
             step=STEP,
             shift=COUNTER_BITS,
-            counters=held.counters.registers,
+            counters=lwwmap.counters.registers,
             watched=journal.watched,
             evictions=_MOST_EVICTIONS if evicts and not (alone and spills) else 0,
-            oldest_victim=held.shared + 1 if alone else 0,  # `eviction.only_here`
-            newest_victim=held.sent if self._state.links else _ANY,  # E2
-            largest_victim=_ANY >> 1 if alone else held.tuning.inline_bytes,
+            oldest_victim=lwwmap.shared + 1 if alone else 0,  # `eviction.only_here`
+            newest_victim=lwwmap.sent if self._state.links else _ANY,  # E2
+            largest_victim=_ANY >> 1 if alone else lwwmap.tuning.inline_bytes,
             most_ghost_bytes=most // 2,  # from there on, each write helps a cycle of key GC
             forgets=alone,
             frees_bytes=not others_go_first,
@@ -106,34 +106,36 @@ class Batches:
 
     def settle(self, batch: Batch) -> None:
         """Account for `batch`. If a signal handler interrupts this, call it again with the same batch."""
-        held, journal = self._held, self._held.journal
+        lwwmap, journal = self._map, self._map.journal
         again, self._is_interrupted = self._is_interrupted, True
-        frontier = held.context.frontier
-        logged = bisect_right(batch.stamps, held.log.mend(held.origin, frontier) if again else frontier[held.origin])
+        frontier = lwwmap.context.frontier
+        logged = bisect_right(
+            batch.stamps, lwwmap.log.mend(lwwmap.origin, frontier) if again else frontier[lwwmap.origin]
+        )
         if logged < len(batch.stamps):
-            held.log.extend_plain(held.origin, batch.stamps[logged:], batch.keys[logged:])
-        held.clock.last = frontier[held.origin] = held.context.last[held.origin] = batch.stamps[-1]
+            lwwmap.log.extend_plain(lwwmap.origin, batch.stamps[logged:], batch.keys[logged:])
+        lwwmap.clock.last = frontier[lwwmap.origin] = lwwmap.context.last[lwwmap.origin] = batch.stamps[-1]
         for key, old in zip(batch.replaced_keys, batch.replaced, strict=True):
-            if old[ORIGIN] != held.origin:
-                held.context.leave_dot(old[STAMP], old[ORIGIN])  # O5
+            if old[ORIGIN] != lwwmap.origin:
+                lwwmap.context.leave_dot(old[STAMP], old[ORIGIN])  # O5
             if old[STATE] == DEAD:
-                held.tombstones.follow(key, None, _UNREAD)
+                lwwmap.tombstones.follow(key, None, _UNREAD)
         if batch.evicted:
             self._settle_evictions(batch)
         if journal.unsaved is not None:
             changed = batch.keys + batch.evicted_keys
-            journal.unsaved.update(zip(changed, map(held.table.entries.get, changed), strict=True))
+            journal.unsaved.update(zip(changed, map(lwwmap.table.entries.get, changed), strict=True))
         journal.replaced += len(batch.keys) + len(batch.evicted)
         journal.evicted += len(batch.evicted)
         self._is_interrupted = False
 
     def _settle_evictions(self, batch: Batch) -> None:
         """The rest of `eviction.make_room`."""
-        held, evicted = self._held, zip(batch.evicted_keys, batch.evicted, strict=True)
+        lwwmap, evicted = self._map, zip(batch.evicted_keys, batch.evicted, strict=True)
         if self._forgets:
-            held.log.cut(held.origin, max([entry[STAMP] for entry in batch.evicted]))
+            lwwmap.log.cut(lwwmap.origin, max([entry[STAMP] for entry in batch.evicted]))
             for key, entry in evicted:
-                held.loads.forgot(key, entry[AS_OF])
-        elif held.journal.spill is not None:
+                lwwmap.loads.forgot(key, entry[AS_OF])
+        elif lwwmap.journal.spill is not None:
             for key, entry in evicted:
-                held.journal.spill(key, entry)
+                lwwmap.journal.spill(key, entry)

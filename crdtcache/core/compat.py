@@ -21,7 +21,7 @@ from crdtcache.core.entry import STAMP, Key, order_of
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.members import Member, Members
-from crdtcache.core.spread.topology import GROUPS, Receiver, Role, Tell, Topology, group_of, nearest
+from crdtcache.core.spread.topology import GROUPS, Delivery, Receiver, Role, Topology, group_of, nearest
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Answer, Question, Slice, TooOld
 
@@ -75,14 +75,14 @@ def note_slice(link: Link, part: Slice, *, whole: bool) -> None:
             del link.too_old[part.origin]
 
 
-def inherit(link: Link, held: LWWMap, keys: Iterable[Key]) -> None:
+def inherit(link: Link, lwwmap: LWWMap, keys: Iterable[Key]) -> None:
     """V3 for the values that a partial peer has sent, the earliest first. It tells no order of use.
 
     Its memory is full, so a value that is old and still there is in use. The latest writes are evicted first.
     """
     if link.hello.partial:
-        entries, born = held.table.entries, held.horizon.born
-        held.table.inherit([key for key in keys if key in entries and entries[key][STAMP] < born], used=False)
+        entries, born = lwwmap.table.entries, lwwmap.horizon.born
+        lwwmap.table.inherit([key for key in keys if key in entries and entries[key][STAMP] < born], used=False)
 
 
 def awaits_fill(link: Link, links: Iterable[Link], since_ns: int) -> bool:
@@ -108,8 +108,8 @@ def reopen(links: Iterable[Link], origin: int) -> None:
 class PartialMembers:
     """The answers of one replica to its partial members."""
 
-    def __init__(self, held: LWWMap, members: Members, links: dict[int, Link], ready: dict[int, None]) -> None:
-        self._held = held
+    def __init__(self, lwwmap: LWWMap, members: Members, links: dict[int, Link], ready: dict[int, None]) -> None:
+        self._map = lwwmap
         self._members = members
         self._links = links
         self._ready = ready
@@ -123,30 +123,30 @@ class PartialMembers:
 
     def answer(self, link: Link, reading: Reading) -> None:
         """Answer as many questions as fill a frame. Large values are only announced: the peer fetches their parts."""
-        while link.compat.questions and link.waiting < self._held.tuning.frame_bytes:
+        while link.compat.questions and link.waiting < self._map.tuning.frame_bytes:
             question, behind = link.compat.questions.popleft()
             told = self._answer(question, reading)
-            entries = [(key, self._held.large.as_sent(key, entry)) for key, entry in told.entries]
+            entries = [(key, self._map.large.as_sent(key, entry)) for key, entry in told.entries]
             link.say(encode(told._replace(behind=behind, entries=entries)))
 
     def _answer(self, question: Question, reading: Reading) -> Answer:
         """The entries of a key, with the clears of its namespaces, and whether the asker may know of newer ones."""
-        held, (key, number, forgotten) = self._held, question
-        entries = held.counters.tally(key).parts(reading.wall_ms)
-        for each in (key, *held.clears.clears_of(key)):
-            if each in held.table.entries:
-                entries[each] = held.table.entries[each]
-        found = {each: entry for each, entry in entries.items() if not held.removes(each, entry)}
+        lwwmap, (key, number, forgotten) = self._map, question
+        entries = lwwmap.counters.tally(key).parts(reading.wall_ms)
+        for each in (key, *lwwmap.clears.clears_of(key)):
+            if each in lwwmap.table.entries:
+                entries[each] = lwwmap.table.entries[each]
+        found = {each: entry for each, entry in entries.items() if not lwwmap.removes(each, entry)}
         # Of the entries that the asker has forgotten, only those matter that may beat the one that is held here.
-        order, reach = order_of(found[key]) if key in found else (0, 0, 0), held.context.reach
+        order, reach = order_of(found[key]) if key in found else (0, 0, 0), lwwmap.context.reach
         behind = any(reach(origin) < stamp and (stamp, stamp, origin) > order for origin, stamp in forgotten)
         return Answer(key, number, behind, list(found.items()))
 
-    def tell_gone(self, gone: list[tuple[Key, int, int]]) -> None:
+    def notify_gone(self, gone: list[tuple[Key, int, int]]) -> None:
         """Pass on versions that have died here by GONE or in a session. No log has that."""
         for link in self._links.values() if gone else ():
             if link.hello.partial:
-                link.say_gone(gone, self._held.table.entries)
+                link.say_gone(gone, self._map.table.entries)
                 self._ready[link.number] = None
 
     def not_logged(self, versions: Iterable[tuple[int, int]]) -> None:
@@ -156,9 +156,9 @@ class PartialMembers:
             if stamp > unlogged.get(origin, 0):
                 unlogged[origin] = stamp
 
-    def tell_gaps(self, link: Link) -> None:
+    def notify_gaps(self, link: Link) -> None:
         """Tell a partial peer, once, that writes of ended processes are in no log. It then drops what it holds."""
-        reach = self._held.context.reach
+        reach = self._map.context.reach
         self._unlogged = {origin: last for origin, last in self._unlogged.items() if reach(origin) < last}
         for origin, last in self._unlogged.items() if link.hello.partial else ():
             if link.compat.lost.get(origin, 0) < last and self._members.has_ended(origin):
@@ -186,12 +186,12 @@ class TopologyWithPartial(Topology):
         self._alone = [origin for origin, region, _ in partial if region not in self._regions]
         self._above = {origin: nearest(here, origin) for origin, region, _ in partial if region == self.region}
 
-    def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Tell]:
+    def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
         """As `Topology.targets`."""
         told = [leaf for leaf, above in self._above.items() if above == self.origin]
         if self._crosses(origin, role):
             told += self._alone
-        copies = {member: Tell.COPY for member in told if member in linked and member != origin}
+        copies = {member: Delivery.COPY for member in told if member in linked and member != origin}
         return super().targets(origin, role, linked) | copies
 
     def neighbours(self) -> dict[int, None]:

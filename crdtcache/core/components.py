@@ -13,7 +13,7 @@ from crdtcache.core.outbox import Outbox
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.repair.handover import Handover
 from crdtcache.core.replica_state import ReplicaState
-from crdtcache.core.spread.acks import ReceiptBook
+from crdtcache.core.spread.acks import AckBook
 from crdtcache.core.spread.backlog import Backlog
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.values.pushes import Pushes
@@ -31,7 +31,7 @@ class Exchange:
             state.directory, state.links, backlog.has_all, self.outbox.say_after_rows, backlog.missing
         )
         self.forwarding = Forwarding(state, self.outbox.deferral)
-        self.receipts = ReceiptBook(state, self.forwarding)
+        self.receipts = AckBook(state, self.forwarding)
         self.sessions = Sessions(state, self.outbox)
         self.rounds = Rounds(state)
         self.memory = MemoryLimits(state, self.rounds, zone)

@@ -64,7 +64,7 @@ class FollowerRelay:
 
     def __init__(self, state: ReplicaState, forwarding: Forwarding, sessions: Sessions, memory: MemoryLimits) -> None:
         self._state = state
-        self._held = state.map
+        self._map = state.map
         self._forwarding = forwarding
         self._sessions = sessions
         self._memory = memory
@@ -73,12 +73,12 @@ class FollowerRelay:
 
     def watch(self, changed: Callable[[Key | None], None] | None, keys: dict[Key, int] | None = None) -> None:
         """Call `changed` with None for a clear, and with the key of each entry that changes, at least if in `keys`."""
-        self._held.journal.on_change, self._held.journal.watched = changed, {} if keys is None else keys
-        self._held.loads.needed |= changed is not None
+        self._map.journal.on_change, self._map.journal.watched = changed, {} if keys is None else keys
+        self._map.loads.needed |= changed is not None
 
     def limit(self, reading: Reading) -> int:
         """The greatest stamp that a follower can have made by now."""
-        return ceiling(self._held.clock.limit(reading.wall_ms), self._held.clock.last)
+        return ceiling(self._map.clock.limit(reading.wall_ms), self._map.clock.last)
 
     def accepts(self, record: Record, reading: Reading) -> bool:
         """Whether a follower can have made this write by now."""
@@ -93,69 +93,69 @@ class FollowerRelay:
 
     def follows(self, record: Record) -> bool:
         """Whether all earlier writes of its origin are accounted for here."""
-        return self._held.context.reach(record.origin) >= record.lo
+        return self._map.context.reach(record.origin) >= record.lo
 
     def write(self, record: Record, reading: Reading) -> bool:
         """N2: apply a write. After a gap it is only stored, and the result is False. Call `finish` after the last."""
-        held, context = self._held, self._held.context
+        lwwmap, context = self._map, self._map.context
         origin, _, stamp, key, entry = record
-        if origin == held.origin:
+        if origin == lwwmap.origin:
             return True  # a fork has inherited it from this process
         follows = self.follows(record)
         if key is not None and entry is not None:
             self._offer(key, self._guarded(key, entry, reading), reading, (origin, stamp) if follows else (0, 0))
-        elif held.raise_clear_mark((stamp, origin)):
+        elif lwwmap.raise_clear_mark((stamp, origin)):
             self._sessions.interrupt()
         if follows and stamp > context.reach(origin):
             self._unspread.setdefault(origin, context.reach(origin))
             context.know(origin)
-            held.log.append(origin, stamp, key, order_of(entry) if entry and entry[AS_OF] != stamp else None)
+            lwwmap.log.append(origin, stamp, key, order_of(entry) if entry and entry[AS_OF] != stamp else None)
             context.advance(origin, stamp)
             context.note_last(origin, stamp)
-            held.clock.accept(stamp)
+            lwwmap.clock.accept(stamp)
         return follows
 
     def _guarded(self, key: Key, entry: Entry, reading: Reading) -> Entry:
         """N3: a tombstone in the place of a value that a forgotten change may have beaten."""
-        held, tuning = self._held, self._held.tuning
+        lwwmap, tuning = self._map, self._map.tuning
         late = stamp_ms(entry[AS_OF]) < reading.wall_ms - tuning.min_dead_age_ms + 2 * tuning.max_drift_ms
         if not self._state.members.known:  # it evicts without leaving a ghost
-            late = late or entry[AS_OF] < held.loads.changed(key)
-        known = held.table.entries.get(key)
+            late = late or entry[AS_OF] < lwwmap.loads.changed(key)
+        known = lwwmap.table.entries.get(key)
         # An announced load, and the tombstone that it leaves, are older than a delete that was collected before.
         if late and entry[STATE] != DEAD and (known is None or known[STATE] in (DEAD, LOADING)):
             return dead_entry(*entry[:2], as_of=entry[AS_OF])
         return entry
 
     def _offer(self, key: Key, entry: Entry, reading: Reading, upto: tuple[int, int]) -> None:
-        held = self._held
+        lwwmap = self._map
         slowest_ms = self._state.slowest_ms(reading) if 0 < entry[EXPIRES] <= reading.wall_ms else None
-        reading = Reading(max(reading.wall_ms, held.clock.due_ms(entry[TOUCH])), reading.mono_ns)  # see `ceiling`
-        sent, held.sent = held.sent, NEVER  # a follower can see the writes here, so replacing one is no conflict
+        reading = Reading(max(reading.wall_ms, lwwmap.clock.due_ms(entry[TOUCH])), reading.mono_ns)  # see `ceiling`
+        sent, lwwmap.sent = lwwmap.sent, NEVER  # a follower can see the writes here, so replacing one is no conflict
         try:
-            if held.offer(key, entry, reading, slowest_ms, upto=upto) is Verdict.TAKEN:
+            if lwwmap.offer(key, entry, reading, slowest_ms, upto=upto) is Verdict.TAKEN:
                 self._sessions.brought([key])
         finally:
-            held.sent = sent
+            lwwmap.sent = sent
 
     def take(self, entries: Iterable[tuple[Key, Entry]], reading: Reading) -> None:
         """Store what this process held as a follower, before it became a replica."""
         for key, entry in entries:
             self._offer(key, entry, reading, (0, 0))
-            self._held.table.promote(key)
+            self._map.table.promote(key)
 
     def adopt(self, record: Record, reading: Reading) -> None:
         """N4: spread a write whose origin has a gap here, as a touch of this replica. A clear mark needs no log."""
-        held, key = self._held, record.key
-        entry = held.table.entries.get(key) if key is not None else None
+        lwwmap, key = self._map, record.key
+        entry = lwwmap.table.entries.get(key) if key is not None else None
         if key is not None and entry is not None and entry[:2] == (record.stamp, record.origin):
-            held.renew(key, entry, entry[EXPIRES], reading)
+            lwwmap.renew(key, entry, entry[EXPIRES], reading)
 
     def touch(self, key: Key, version: tuple[int, int], expires_at: int, reading: Reading) -> None:
         """N5: a follower's touch. It concerns the version that the follower saw, or any sum of a counter."""
-        entry = self._held.visible(key, reading)
-        if entry is not None and (entry[:2] == version or key in self._held.table.sums):
-            self._held.touch(key, expires_at, reading)
+        entry = self._map.visible(key, reading)
+        if entry is not None and (entry[:2] == version or key in self._map.table.sums):
+            self._map.touch(key, expires_at, reading)
 
     @recovering
     def finish(self, reading: Reading) -> None:
@@ -163,7 +163,7 @@ class FollowerRelay:
         for origin, since in self._unspread.items():
             self._forwarding.took(origin, since, Role.WRITER)
         self._unspread.clear()
-        self._held.hide_cleared()
+        self._map.hide_cleared()
         self._memory.keep(reading)
 
     def view(self, key: Key, reading: Reading, *, loading: bool) -> Entry:
@@ -171,12 +171,12 @@ class FollowerRelay:
 
         Without a visible entry it is a tombstone, as of the latest change. `loading`: another process loads the key.
         """
-        held, table = self._held, self._held.table
-        if key in held.counters.registers and (total := held.counters.value(key, reading.wall_ms)) is not None:
+        lwwmap, table = self._map, self._map.table
+        if key in lwwmap.counters.registers and (total := lwwmap.counters.value(key, reading.wall_ms)) is not None:
             return (*total[:STATE], COUNT, total[VALUE])
         entry = table.entries.get(key)
-        if entry is not None and entry[STATE] in (LIVE, GHOST) and held.visible(key, reading) == entry:
+        if entry is not None and entry[STATE] in (LIVE, GHOST) and lwwmap.visible(key, reading) == entry:
             return table.former.get(key, entry)
-        if entry is not None and (loading or entry[STATE] == DEAD) and not cleared(entry, held.clears.mark_of(key)):
+        if entry is not None and (loading or entry[STATE] == DEAD) and not cleared(entry, lwwmap.clears.mark_of(key)):
             return entry
-        return dead_entry(0, 0, as_of=held.loads.known(key))
+        return dead_entry(0, 0, as_of=lwwmap.loads.known(key))

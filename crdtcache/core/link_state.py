@@ -11,7 +11,7 @@ from crdtcache.core.clock import MS
 from crdtcache.core.entry import Entry, Key
 from crdtcache.core.members.connection import ControlLink
 from crdtcache.core.repair.session import Session
-from crdtcache.core.spread.topology import Tell
+from crdtcache.core.spread.topology import Delivery
 from crdtcache.core.spread.window import Window
 from crdtcache.core.values.pace import FetchPace
 from crdtcache.core.wire.frames import encode
@@ -19,7 +19,7 @@ from crdtcache.core.wire.messages import Fetch, Gone, Hello, Question, Row, TooO
 
 __all__ = ["DIRECT", "FrameTimes", "Link", "Outgoing"]
 
-DIRECT = (Tell.COPY, Tell.GATEWAY)
+DIRECT = (Delivery.COPY, Delivery.GATEWAY)
 """How a peer is told of own writes if it gets them from here."""
 
 _GIVEN_UP_MS = 2_000  # without a request for another part
@@ -55,7 +55,7 @@ class Feed:
 
     def __init__(self) -> None:
         self.cursors: dict[int, int] = {}  # origin -> up to which stamp its log was sent on this link
-        self.carries: Tell | None = None  # how the peer gets own writes; None: from another member
+        self.carries: Delivery | None = None  # how the peer gets own writes; None: from another member
         self.gateway: dict[int, bool] = {}  # origin -> whether the peer acts as its gateway
         self.asks: dict[int, None] = {}  # origins that wait for the peer's row; the next slice requests it
         self.due_rows: dict[int, None] = {}  # origins with a row to be sent to the peer

@@ -48,27 +48,27 @@ class Operations:
         self.table, self.tuning, self.correction = state.map.table, state.tuning, state.correction
         #: Called by `take_events` with its result, under the lock. So the events are in the order of the changes.
         self.tell: Callable[[list[Event]], None] | None = None
-        self._state, self._held, self._members, self._links = state, state.map, state.members, state.links
+        self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
         self._memory, self._backlog, self._sessions = parts.memory, parts.backlog, parts.sessions
         self._loaders, self._receipts, self._sweeper = parts.relay.loaders, parts.receipts, parts.sweeper
 
     @property
     def listening(self) -> bool:
         """Whether changes become events. False until there is an event handler."""
-        return self._held.journal.listening
+        return self._map.journal.listening
 
     @listening.setter
     def listening(self, value: bool) -> None:
-        self._held.journal.listening = value
+        self._map.journal.listening = value
 
     @property
     def written(self) -> Version:
         """The version of the last own write."""
-        return Version(self._held.context.last.get(self.origin, 0), self.origin)
+        return Version(self._map.context.last.get(self.origin, 0), self.origin)
 
     def take_events(self) -> list[Event]:
         """All events since the last call: first the changes in their order, then the others."""
-        changes = self._held.journal.changes
+        changes = self._map.journal.changes
         if not changes and not self._state.events:
             return []
         events: list[Event] = [*changes, *self._state.events]
@@ -82,7 +82,7 @@ class Operations:
 
     def entry(self, key: Key, reading: Reading) -> Entry | None:
         """The visible entry of `key` (live or ghost), or None."""
-        return self._held.visible(key, reading)
+        return self._map.visible(key, reading)
 
     def put(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
         """Write `value`, and return its version."""
@@ -93,7 +93,7 @@ class Operations:
         if self._state.shaken_ns is not None:
             self._state.mend()
         try:
-            stamp = self._held.put(key, value, expires_at, wall_ms)
+            stamp = self._map.put(key, value, expires_at, wall_ms)
             if self.table.budget.over():
                 self._memory.make(Reading(wall_ms, (wall_ms - self._sweeper.lead_ms) * MS))
         except BaseException:
@@ -105,10 +105,10 @@ class Operations:
     @recovering
     def put_pinned(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
         """As `put`, with a pin (V4). Ask `admits_pin` first."""
-        held = self._held
-        held.clock.issue(reading.wall_ms)
-        stamp = held.clock.pin()
-        held.write(key, live_entry(stamp, self.origin, expires_at, value), self.table.entries.get(key), reading)
+        lwwmap = self._map
+        lwwmap.clock.issue(reading.wall_ms)
+        stamp = lwwmap.clock.pin()
+        lwwmap.write(key, live_entry(stamp, self.origin, expires_at, value), self.table.entries.get(key), reading)
         self._memory.keep(reading)
         return Version(stamp, self.origin)
 
@@ -122,7 +122,7 @@ class Operations:
             continue  # expired pins count until they are swept
         if budget.admits_pin(size):
             return True
-        self._held.journal.pressed["pins"] = reading.wall_ms
+        self._map.journal.pressed["pins"] = reading.wall_ms
         return False
 
     @recovering
@@ -131,30 +131,30 @@ class Operations:
 
         `since`: when a follower made it. Raises `CounterError` if `key` holds no whole number, and beyond 64 bits.
         """
-        total = self._held.counters.add(key, delta, expires_at, reading, since)
+        total = self._map.counters.add(key, delta, expires_at, reading, since)
         old_enough = reading.wall_ms - self._state.detector.own.generation > self.tuning.min_dead_age_ms
         if not total % _FOLDS and old_enough and self._backlog.caught_up():
-            self._held.counters.fold(key, reading)
+            self._map.counters.fold(key, reading)
         self._memory.keep(reading)
         return total
 
     @recovering
     def delete(self, key: Key, reading: Reading) -> tuple[Version, bool]:
         """Delete a key on all nodes, even an absent one. Returns the version, and whether a value was visible here."""
-        deleted = self._held.delete(key, reading)
+        deleted = self._map.delete(key, reading)
         self._memory.keep(reading)  # a tombstone takes memory, too
         return deleted
 
     @recovering
     def touch(self, key: Key, expires_at: int, reading: Reading) -> bool:
         """Give a visible entry a new expiry. False if there is none."""
-        return self._held.touch(key, expires_at, reading)
+        return self._map.touch(key, expires_at, reading)
 
     @recovering
     def evict(self, key: Key, reading: Reading) -> bool:
         """Drop a value from the memory of this node only. False if there is none, or if it is pinned."""
         entry = self.table.entries.get(key)
-        return entry is not None and not is_pinned(entry) and self._held.evict(key, reading)
+        return entry is not None and not is_pinned(entry) and self._map.evict(key, reading)
 
     @recovering
     def bring(self, key: Key, reading: Reading, within_ms: int | None = NEVER) -> bool:
@@ -178,11 +178,11 @@ class Operations:
 
     def latest(self, key: Key) -> int:
         """The stamp of the latest change of `key` that is known here. A load is no change, nor is its announcement."""
-        return self._held.loads.changed(key) & -STEP
+        return self._map.loads.changed(key) & -STEP
 
     def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
         """The `as_of` of a load of `key` that begins now, for `put_loaded`."""
-        return self._held.loads.began(key, reading, writes=writes)
+        return self._map.loads.began(key, reading, writes=writes)
 
     @recovering
     def put_loaded(
@@ -200,7 +200,7 @@ class Operations:
 
         `writes`: as in `began`. Then the result is None after a long run, too. `pin`: as in `put_pinned`.
         """
-        stamp = self._held.loads.put(key, value, expires_at, as_of, reading, writes=writes, pin=pin)
+        stamp = self._map.loads.put(key, value, expires_at, as_of, reading, writes=writes, pin=pin)
         if stamp:
             self._memory.keep(reading)
         return Version(stamp, self.origin) if stamp else None
@@ -219,12 +219,12 @@ class Operations:
         again = own and entry is not None and entry[STATE] == LOADING and entry[TOUCHER] == self.origin
         heard = self._links or self._receipts.followed
         taken = (by or not own) and self.loads_elsewhere(key, reading, by=by)
-        tells = again or (begins and heard and not taken and self._held.visible(key, reading) is None)
+        tells = again or (begins and heard and not taken and self._map.visible(key, reading) is None)
         if tells and begins:
             loaders.pop(key, None)
             loaders.update({key: by} if by else ())
         if tells:
-            self._held.loads.announce(key, expires_at, reading)
+            self._map.loads.announce(key, expires_at, reading)
             if begins:
                 self._receipts.ask(reading, region=home_of(key))
         return bool(tells)
@@ -267,17 +267,17 @@ class Operations:
     @recovering
     def clear(self, reading: Reading) -> Version:
         """Clear all entries of the whole cluster that were written before this instant."""
-        version = self._held.clear(reading)
+        version = self._map.clear(reading)
         self._sessions.interrupt()
-        clearing.clear_step(self._held, reading)
+        clearing.clear_step(self._map, reading)
         return version
 
     @recovering
     def clear_space(self, name: str, reading: Reading) -> Version:
         """Clear all entries of one namespace that were written before this instant, on all nodes."""
-        version, _ = self._held.delete(space_key(name), reading)
+        version, _ = self._map.delete(space_key(name), reading)
         self._sessions.interrupt()
-        clearing.clear_step(self._held, reading)
+        clearing.clear_step(self._map, reading)
         return version
 
     @recovering
@@ -293,12 +293,12 @@ class Operations:
         `index_step` has returned False.
         """
         self._state.mend()
-        return list(dict.fromkeys(map(named, self._held.table.prefixes.below(begin))))
+        return list(dict.fromkeys(map(named, self._map.table.prefixes.below(begin))))
 
     @recovering
     def index_step(self, begin: str = "") -> bool:
         """Build a part of the index for `keys_below(begin)`. Returns whether there is more to do."""
-        index = self._held.table.prefixes
+        index = self._map.table.prefixes
         index.prepare(begin)
         index.step(8 * self.tuning.step_entries)
         return bool(index.waiting)
@@ -306,6 +306,6 @@ class Operations:
     @recovering
     def expire_step(self, reading: Reading) -> tuple[list[Key], bool]:
         """Expire up to `step_entries` by the local clock now. Returns their keys, and whether there may be more."""
-        found = expiry.expire(self._held, reading, self._state.absences.cutoff(reading), self.tuning.step_entries)
+        found = expiry.expire(self._map, reading, self._state.absences.cutoff(reading), self.tuning.step_entries)
         self._memory.keep(reading)  # keys are shown again if the clock was set back, or if this reading is older
         return found

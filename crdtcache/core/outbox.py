@@ -60,7 +60,7 @@ class Outbox:
     def __init__(self, state: ReplicaState, pushes: Pushes) -> None:
         self._pushes = pushes
         self.deferral = Deferral(state)
-        self._held = state.map
+        self._map = state.map
         self._links = state.links
         self._region = state.region
         self._ready = state.ready
@@ -79,15 +79,15 @@ class Outbox:
         is_far = target.hello.region != self._region
         if is_far and reading.mono_ns - target.sent_ns < self._keepalive_ns and self.deferral.holds(target, reading):
             return None
-        last = self._held.context.last.get(self._held.origin, 0)
+        last = self._map.context.last.get(self._map.origin, 0)
         messages: list[bytes] = []
-        room = self._held.tuning.frame_bytes - 64
+        room = self._map.tuning.frame_bytes - 64
         if target.window.size:
             room = min(room, target.window.frame_bytes())
         if target.waits or target.window.size:
             self._all(target, messages, room, reading)
-        elif target.feed.cursors.get(self._held.origin, last) < last:
-            self._slices_of(self._held.origin, last, target, messages, _HEAD_BYTES, room)
+        elif target.feed.cursors.get(self._map.origin, last) < last:
+            self._slices_of(self._map.origin, last, target, messages, _HEAD_BYTES, room)
         marks = is_far and (bool(messages) or target.window.full)
         if not messages:
             if reading.mono_ns - target.sent_ns < self._keepalive_ns:
@@ -96,7 +96,7 @@ class Outbox:
             rare_ns = self._keepalive_ns * len(self._links) // _SIGNED
             if last > target.gossip.signed or reading.mono_ns - target.gossip.signed_ns >= rare_ns:
                 target.gossip.signed, target.gossip.signed_ns = last, reading.mono_ns
-                messages.append(encode(self._rows([self._held.origin], target, reading)))
+                messages.append(encode(self._rows([self._map.origin], target, reading)))
         if marks:  # a keepalive on a full link has one, too: the last one may have been lost
             mark = target.window.sent(_HEAD_BYTES + sum(map(len, messages)), reading.mono_ns)
             if mark is not None:
@@ -107,7 +107,7 @@ class Outbox:
 
     def _all(self, target: Link, messages: list[bytes], room: int, reading: Reading) -> None:
         """The messages for a link on which more than own writes is to be sent."""
-        last = self._held.context.last.get(self._held.origin, 0)
+        last = self._map.context.last.get(self._map.origin, 0)
         self._compat.answer(target, reading)
         size = _HEAD_BYTES
         while target.control and size + len(target.control[0]) <= room:
@@ -128,9 +128,9 @@ class Outbox:
             size = self._between_regions(target, messages, size, room, reading)
         else:
             size = self._slices(target, messages, self._better(target, messages, size, room), room)
-        if receipt and feed.cursors.get(self._held.origin, last) < last:
+        if receipt and feed.cursors.get(self._map.origin, last) < last:
             # The receipt overtakes own writes. A peer in a confirmed `add` must know that they will follow.
-            messages.append(encode(self._rows([self._held.origin], target, reading)))
+            messages.append(encode(self._rows([self._map.origin], target, reading)))
         if is_open and target.session is not None and size < room // 2:
             self._session(target, messages, size, room, reading)
         if is_open and not messages and (values.requests or values.has_pushes):  # parts delay nothing else
@@ -139,7 +139,7 @@ class Outbox:
     def _between_regions(self, link: Link, messages: list[bytes], size: int, room: int, reading: Reading) -> int:
         """Versions ahead, and then as many slices as the window allows."""
         feed, values, now = link.feed, link.values, reading.mono_ns
-        has_backlog = 0 < feed.behind_ns <= now - self._held.tuning.graft_delay_ms * MS
+        has_backlog = 0 < feed.behind_ns <= now - self._map.tuning.graft_delay_ms * MS
         if link.window.closed or has_backlog:  # the socket may be full before the window is
             before, size = size, self._overtake(link, messages, size, reading)
             if size > before or link.window.closed:
@@ -157,13 +157,13 @@ class Outbox:
         size = self._slices(link, messages, before, room)
         feed.parts_lead = max(0, feed.parts_lead - (size - before))
         versions_ahead.earn(link, size - before)
-        last = self._held.context.last
+        last = self._map.context.last
         is_behind = any(cursor < last.get(origin, 0) for origin, cursor in feed.cursors.items())
         feed.behind_ns = (feed.behind_ns or now) if is_behind else 0
         return size
 
     def _part(self, link: Link, messages: list[bytes]) -> None:
-        values, most = link.values, self._held.tuning.inline_bytes
+        values, most = link.values, self._map.tuning.inline_bytes
         values.pushed_last = values.has_pushes and not (values.requests and values.pushed_last)
         length = min(most, link.window.size // 3 or most)
         part = self._pushes.next_chunk(link, length) if values.pushed_last else self._fetches.answer(link)
@@ -172,23 +172,23 @@ class Outbox:
 
     def _overtake(self, link: Link, messages: list[bytes], size: int, reading: Reading) -> int:
         serves = link.is_ready or True in link.feed.gateway.values()  # a joiner serves nothing, but may forward
-        for data, count in versions_ahead.overtake(self._held, link, reading) if serves else ():
+        for data, count in versions_ahead.overtake(self._map, link, reading) if serves else ():
             messages.append(data)
             self._counts["versions_ahead"] += count
             size += len(data)
-            if size > self._held.tuning.frame_bytes // 4:
+            if size > self._map.tuning.frame_bytes // 4:
                 break
         return size
 
     def lags(self, link: Link, reading: Reading) -> bool:
         """Whether writes have been waiting for this connection."""
-        return versions_ahead.lag_ms(self._held, link, reading.wall_ms) >= self._held.tuning.graft_delay_ms // 2
+        return versions_ahead.lag_ms(self._map, link, reading.wall_ms) >= self._map.tuning.graft_delay_ms // 2
 
     def _better(self, link: Link, messages: list[bytes], size: int, room: int) -> int:
         """Send the current entries of the keys that the peer has named, after the control messages about them."""
         while link.feed.better and size < room // 2:
-            keys = list(islice(link.feed.better, self._held.tuning.window_entries))
-            offer, rest = offer_of(0, 0, keys, self._held, room - size, {})
+            keys = list(islice(link.feed.better, self._map.tuning.window_entries))
+            offer, rest = offer_of(0, 0, keys, self._map, room - size, {})
             for key in keys[: len(keys) - len(rest)]:
                 del link.feed.better[key]
             if offer.entries:
@@ -197,18 +197,18 @@ class Outbox:
         return size
 
     def _slices(self, link: Link, messages: list[bytes], size: int, room: int) -> int:
-        own, frontier = self._held.origin, self._held.context.frontier
+        own, frontier = self._map.origin, self._map.context.frontier
         # The cursor of the own origin stays for new writes. All others are for pulls and forwarded writes. They go up
         # to the frontier, even if there are no newer writes, because the peer waits for that and asks no other member.
         stays = own if link.feed.carries in DIRECT else None
-        heads = {o: self._held.context.last.get(o, 0) if o == stays else frontier.get(o, 0) for o in link.feed.cursors}
+        heads = {o: self._map.context.last.get(o, 0) if o == stays else frontier.get(o, 0) for o in link.feed.cursors}
         for origin, head in heads.items():
             size = self._slices_of(origin, head, link, messages, size, room)
         return size
 
     def _slices_of(self, origin: int, head: int, link: Link, messages: list[bytes], size: int, room: int) -> int:
         feed = link.feed
-        stays = origin == self._held.origin and feed.carries in DIRECT
+        stays = origin == self._map.origin and feed.carries in DIRECT
         while (feed.cursors[origin] < head or origin in feed.asks) and (size < room // 2 or not messages):
             flags = feed.gateway.get(origin, False), origin in feed.asks
             lo = feed.cursors[origin]
@@ -218,11 +218,11 @@ class Outbox:
                 if made is None or made.hi >= min(head, cursors.get(origin, 0)):
                     cursors.pop(origin, None)
             if made is None:
-                messages.append(link.too_old_for(origin, self._held.log.floor(origin)))
+                messages.append(link.too_old_for(origin, self._map.log.floor(origin)))
                 del feed.cursors[origin]
                 feed.asks.pop(origin, None)
                 if stays:
-                    feed.cursors[origin] = self._held.context.frontier[origin]
+                    feed.cursors[origin] = self._map.context.frontier[origin]
                 break
             data, hi, items, announced = made
             if announced and link.is_ready:  # a joiner requests the values for which it has room
@@ -234,7 +234,7 @@ class Outbox:
             size += len(data)
             feed.cursors[origin] = hi
             start, end = feed.runs.get(origin, (lo, lo))
-            unbroken = lo == end or self._held.log.back(origin, lo) <= end < lo
+            unbroken = lo == end or self._map.log.back(origin, lo) <= end < lo
             feed.runs[origin] = start if unbroken else lo, hi
             if hi >= head:
                 feed.asks.pop(origin, None)
@@ -248,17 +248,17 @@ class Outbox:
         self, home: str, origin: int, lo: int, budget: int, flags: tuple[bool, bool], overtaken: int | None
     ) -> _Encoded | None:
         """The next slice, as `make_slice` makes it. The bytes are reused for every peer at the same cursor."""
-        held, context = self._held, self._held.context
+        lwwmap, context = self._map, self._map.context
         # The entries matter, not only the log. An item may have been replaced by a write of another origin, or removed.
         # An old copy would bring it to a joiner that has already adopted the row that covers its removal.
-        changes = held.journal.replaced, context.last.get(held.origin, 0)
+        changes = lwwmap.journal.replaced, context.last.get(lwwmap.origin, 0)
         basis = origin, lo, context.frontier[origin], flags, changes, overtaken, home
         if self._basis == basis and len(self._slice.data) <= budget + 1_024:
             return self._slice
         part = (
-            make_slice(held, origin, lo, budget)
+            make_slice(lwwmap, origin, lo, budget)
             if overtaken is None
-            else make_slice(held, origin, lo, budget, overtaken)
+            else make_slice(lwwmap, origin, lo, budget, overtaken)
         )
         if part is None:
             return None
@@ -268,15 +268,15 @@ class Outbox:
         self._basis, self._slice = basis, _Encoded(data, part.hi, items, announced)
         self._counts["slices_made"] += 1
         self._counts["entries_sent"] += items
-        if origin == held.origin and part.hi > held.sent:
-            held.sent = part.hi
+        if origin == lwwmap.origin and part.hi > lwwmap.sent:
+            lwwmap.sent = part.hi
         return self._slice
 
     def _session(self, link: Link, messages: list[bytes], size: int, room: int, reading: Reading) -> None:
         session = link.session
         assert session is not None
         # Offers send own writes, too. From here on, a peer may have seen all of them.
-        self._held.sent = max(self._held.sent, self._held.context.frontier[self._held.origin])
+        self._map.sent = max(self._map.sent, self._map.context.frontier[self._map.origin])
         while size < room // 2:
             message = session.next_message(room - size)
             if message is None:
@@ -308,7 +308,7 @@ class Outbox:
             idle, news = [], []
             for row in rows:
                 told = said.get(row.origin, 0)
-                if row.last > told or row.origin == self._held.origin:
+                if row.last > told or row.origin == self._map.origin:
                     news.append(row)
                 elif row.now != told and (row.last or row.origin in here):
                     idle.append(row)
@@ -321,10 +321,10 @@ class Outbox:
         said.update((row.origin, row.now) for row in rows if row.last)
         link.gossip.met = max([link.gossip.met, *(member.number for member in fresh)])
         members = self._members.rows(reading.mono_ns, fresh + others)
-        root, pruned = self._held.table.digest.root(), self._held.context.prune_mark
+        root, pruned = self._map.table.digest.root(), self._map.context.prune_mark
         context = ContextMessage(rows, clock_ms, mark, members, root, *self._clocks(link, reading), pruned)
         link.say(encode(context))
-        self._compat.tell_gaps(link)
+        self._compat.notify_gaps(link)
         link.gossip.told_ns = reading.mono_ns
         self._counts["contexts_sent"] += 1
 
@@ -339,8 +339,8 @@ class Outbox:
 
         A process that asks for a row may have none here yet.
         """
-        own = self._held.context
-        own.advance(self._held.origin, self._held.clock.announce(reading.wall_ms))
+        own = self._map.context
+        own.advance(self._map.origin, self._map.clock.announce(reading.wall_ms))
         rows = [
             Row(origin, own.last.get(origin, 0), own.frontier[origin]) for origin in origins if origin in own.frontier
         ]
@@ -353,8 +353,8 @@ class Outbox:
 
     def position(self, reading: Reading, said: dict[int, int]) -> tuple[list[Row], int, tuple[int, int]]:
         """(rows except those that were `said`, clock, clear mark): how a context message or a session begins."""
-        own = self._held.context
-        own.advance(self._held.origin, self._held.clock.announce(reading.wall_ms))
+        own = self._map.context
+        own.advance(self._map.origin, self._map.clock.announce(reading.wall_ms))
         rows = own.rows(said)
         if len(rows) > MOST_ROWS:  # keep those that moved last; the others belong to ended processes
             rows = nlargest(MOST_ROWS, rows, key=lambda row: row.now)

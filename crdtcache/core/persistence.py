@@ -21,29 +21,29 @@ class Persistence:
     """The persistence face of one replica."""
 
     def __init__(self, state: ReplicaState, parts: Exchange) -> None:
-        self._state, self._held, self._members = state, state.map, state.members
+        self._state, self._map, self._members = state, state.map, state.members
         self._memory, self._sessions = parts.memory, parts.sessions
 
     def shared(self) -> None:
         """This process is about to fork. The child will hold all entries that are here now."""
-        self._held.shared, self._held.isolated = self._held.clock.last, False
+        self._map.shared, self._map.isolated = self._map.clock.last, False
 
     def track(self) -> None:
         """Note changes for `checkpoint` from now on. The first one has all entries that are held now."""
-        self._held.journal.unsaved = dict(self._held.table.entries)
+        self._map.journal.unsaved = dict(self._map.table.entries)
 
     def untrack(self) -> None:
         """Note no changes any more. There is no disk, or it must be written anew."""
-        self._held.journal.unsaved = None
+        self._map.journal.unsaved = None
 
     def unsaved(self, clear_mark: tuple[int, int]) -> bool:
         """Whether anything has changed since the last checkpoint, which had this `clear_mark`."""
-        return bool(self._held.journal.unsaved) or self._held.context.clear_mark != clear_mark
+        return bool(self._map.journal.unsaved) or self._map.context.clear_mark != clear_mark
 
     def checkpoint(self) -> Checkpoint:
         """The changes since the last checkpoint. A disk must store all of them in one transaction."""
         self._state.mend()
-        return checkpoint.take(self._held)
+        return checkpoint.take(self._map)
 
     @recovering
     def restore(
@@ -59,11 +59,11 @@ class Persistence:
 
         `used`: the earlier process had them in use. They come in its order of use, the most recent first (V3).
         """
-        checkpoint.restore(self._held, entries, mark, stamp, reading)
+        checkpoint.restore(self._map, entries, mark, stamp, reading)
         keys = [key for key, _ in entries]
         if used:
-            self._held.table.inherit(keys, used=True)
-        self._held.hide_cleared()
+            self._map.table.inherit(keys, used=True)
+        self._map.hide_cleared()
         self._state.compat.not_logged([entry[:2] for _, entry in entries])
         self._sessions.brought(keys)
         self._memory.keep(reading)
@@ -71,7 +71,7 @@ class Persistence:
     @recovering
     def account(self, saved: Accounted | None, *, whole: bool) -> bool:
         """Adopt the context of a disk, after all its entries. `whole`: each of them was there, unchanged."""
-        return checkpoint.account(self._held, saved, whole=whole and not self._members.known)
+        return checkpoint.account(self._map, saved, whole=whole and not self._members.known)
 
     def keep_evicted(
         self, spill: Callable[[Key, Entry], bool] | None, ask: Callable[[Key, bool], object] | None = None
@@ -81,30 +81,30 @@ class Persistence:
         `ask`: called with the key of such a value if a peer wants it, or (True) this replica. Call `recalled` when the
         disk has answered.
         """
-        self._held.journal.spill = spill
+        self._map.journal.spill = spill
         self._state.recalls.ask = ask
 
     @recovering
     def recalled(self, key: Key) -> None:
         """The disk was asked for `key`. If it had the value, `take_back` was called."""
         self._state.recalls.answer(key)
-        self._state.refill.recalled(key)
+        self._state.refetch.recalled(key)
 
     @recovering
     def take_back(self, key: Key, saved: Entry, reading: Reading) -> bool:
         """Hold an evicted value again that a disk has kept. False if the key has changed since then."""
-        found = eviction.take_back(self._held, key, saved, reading)
+        found = eviction.take_back(self._map, key, saved, reading)
         self._memory.keep(reading)
         return found
 
     @recovering
     def drop_ghosts(self, keys: Collection[Key], reading: Reading) -> int:
         """The disk has dropped the evicted values of `keys`. Returns how many keys were forgotten for that."""
-        return eviction.drop_ghosts(self._held, keys, reading) if self._memory.is_alone() else 0
+        return eviction.drop_ghosts(self._map, keys, reading) if self._memory.is_alone() else 0
 
     def has_many_ghosts(self) -> bool:
         """Whether the disk should drop evicted values, because the index of their keys needs too much memory.
 
         Only a node without peers may forget such keys.
         """
-        return self._memory.is_alone() and eviction.has_many_ghosts(self._held)
+        return self._memory.is_alone() and eviction.has_many_ghosts(self._map)

@@ -19,9 +19,9 @@ from crdtcache.core.members.directory import Directory
 from crdtcache.core.members.members import Members
 from crdtcache.core.outcome import Event
 from crdtcache.core.spread.gaps import Gaps
-from crdtcache.core.values.disk_reads import Recalls
+from crdtcache.core.values.disk_reads import DiskReads
 from crdtcache.core.values.fetches import Fetches
-from crdtcache.core.values.refetch import Refill
+from crdtcache.core.values.refetch import Refetch
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Message
 from crdtcache.errors import CounterError, KeyTypeError
@@ -72,7 +72,7 @@ class ReplicaState:
 
     def __init__(
         self,
-        held: LWWMap,
+        lwwmap: LWWMap,
         members: Members,
         correction: Correction,
         rng: random.Random,
@@ -81,13 +81,13 @@ class ReplicaState:
         *,
         seeded: bool,
     ) -> None:
-        self.map = held
+        self.map = lwwmap
         self.members = members
         self.correction = correction
         self.rng = rng
         self.region = region
         self.seeded = seeded
-        self.tuning = held.tuning
+        self.tuning = lwwmap.tuning
         self.counts = dict.fromkeys(COUNTS, 0)
         self.events: list[Event] = []
         self.links: dict[int, Link] = {}
@@ -95,12 +95,12 @@ class ReplicaState:
         self.shaken_ns: int | None = None  # when an exception interrupted a change
         self.directory = Directory(members, rng)
         self.detector = Detector(self.directory, self.links, rng, region, generation)
-        self.compat = PartialMembers(held, members, self.links, self.ready)
-        self.gaps = Gaps(held.tuning, rng, self.compat.not_logged, region)
-        self.absences = Absences(held, members, self.gaps, seeded=seeded)
-        self.fetches = Fetches(held, members, self.links, self.ready, region)
-        self.recalls = Recalls(held, self.links, self.fetches)
-        self.refill = Refill(held, self.fetches, self.recalls)
+        self.compat = PartialMembers(lwwmap, members, self.links, self.ready)
+        self.gaps = Gaps(lwwmap.tuning, rng, self.compat.not_logged, region)
+        self.absences = Absences(lwwmap, members, self.gaps, seeded=seeded)
+        self.fetches = Fetches(lwwmap, members, self.links, self.ready, region)
+        self.recalls = DiskReads(lwwmap, self.links, self.fetches)
+        self.refetch = Refetch(lwwmap, self.fetches, self.recalls)
 
     def mend(self) -> None:
         """Repair a change that an exception has interrupted. If this is interrupted as well, the next call does it."""

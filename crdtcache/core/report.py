@@ -58,7 +58,7 @@ class Report:
     """The reporting face of one replica. No call changes an entry or sends anything."""
 
     def __init__(self, state: ReplicaState, parts: Exchange) -> None:
-        self._state, self._held, self._members, self._links = state, state.map, state.members, state.links
+        self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
         self._memory, self._backlog = parts.memory, parts.backlog
 
     def peers(self, now_ns: int = 0) -> list[Peer]:
@@ -68,7 +68,7 @@ class Report:
         lags count only the versions that a member has written itself, which is cheaper.
         """
         in_use = {member.row.origin for member in self._members.in_use(now_ns)}
-        frontier, missed = self._held.context.frontier, self._held.large.missed() if now_ns else {}
+        frontier, missed = self._map.context.frontier, self._map.large.missed() if now_ns else {}
         peers = []
         for member in self._members.known.values():
             row, known = member.row, frontier.get(member.row.origin)
@@ -79,7 +79,7 @@ class Report:
                 own_lag = member.clock_ms - stamp_ms(min(known, missed.get(row.origin, known)))
                 lag = max(0, own_lag, self._relayed_lag_ms(link, member.clock_ms, missed, now_ns))
             if link is not None and link.is_ready and now_ns:
-                waited_ms = versions_ahead.lag_ms(self._held, link, sum(self._state.correction.state) + now_ns // MS)
+                waited_ms = versions_ahead.lag_ms(self._map, link, sum(self._state.correction.state) + now_ns // MS)
                 send_lag = max(0, min(waited_ms, (now_ns - link.start_ns) // MS))
             believed = Standing(member.claim.standing).name.lower() if member.row.origin in in_use else "left"
             said = (row.name, row.region, row.zone, row.origin, row.generation, row.advertise)
@@ -90,7 +90,7 @@ class Report:
         """The lag of the writes that a member of another region has of processes without a link, such as followers."""
         if link.hello.region == self._state.region:
             return 0
-        reach, known = self._held.context.reach, self._members.known
+        reach, known = self._map.context.reach, self._members.known
         values = [
             clock_ms - stamp_ms(at) for origin, at in missed.items() if origin not in known and origin in link.rows
         ]
@@ -127,7 +127,7 @@ class Report:
         links = self._links.values()
         filling = [link.session.size for link in links if link.session is not None and link.session.filling]
         if filling and coverage < 1.0:
-            return len(self._held.table.entries) >= coverage * max(filling)
+            return len(self._map.table.entries) >= coverage * max(filling)
         return self._backlog.caught_up()
 
     def expected(self, origin: int) -> int:
@@ -136,11 +136,11 @@ class Report:
 
     def has_seen(self, version: tuple[int, int]) -> bool:
         """Whether this replica has accounted for the version, and no value of its writer is on its way until then."""
-        large = self._held.large
+        large = self._map.large
         for key, (stamp, origin) in large.awaited.items():
             if origin == version[1] and stamp <= version[0] and large.is_awaited(key):
                 return False
-        return self._held.context.covers(*version)
+        return self._map.context.covers(*version)
 
     def bytes_here(self, key: Key) -> int | None:
         """How many bytes have come of a value that is on its way; None if it is not."""
@@ -148,41 +148,41 @@ class Report:
 
     def trace(self, key: Key) -> tuple[Entry | None, Version, int]:
         """The entry of `key`, even if it is dead; the version of the last clear; how many peers have seen the entry."""
-        entry = self._held.table.sums.get(key) or self._held.table.entries.get(key)
+        entry = self._map.table.sums.get(key) or self._map.table.entries.get(key)
         seen = 0
         if entry is not None:
             stamp, origin = entry[:2]
             seen = sum(link.rows.get(origin, 0) >= stamp for link in self._links.values())
-        return entry, Version(*self._held.clears.mark_of(key)), seen
+        return entry, Version(*self._map.clears.mark_of(key)), seen
 
     @recovering
     def digest(self) -> int:
         """A 64-bit hash over all visible entries. Equal maps have equal digests."""
-        return self._held.table.digest.root()
+        return self._map.table.digest.root()
 
     def stats(self) -> dict[str, int]:
         """Counters since the start, and current sizes."""
-        held, budget = self._held, self._held.table.budget
-        dead = len(held.tombstones)
+        lwwmap, budget = self._map, self._map.table.budget
+        dead = len(lwwmap.tombstones)
         return {
             **self._state.counts,
-            "overwritten": held.journal.overwritten,
-            "evicted": held.journal.evicted,
-            "expired": held.journal.expired,
-            "unsafe_gc": held.journal.unsafe_gc,
-            "forgotten": held.journal.shed,
-            "refused_late": held.horizon.refused,
-            "counters_dropped": held.journal.dropped_counters,
+            "overwritten": lwwmap.journal.overwritten,
+            "evicted": lwwmap.journal.evicted,
+            "expired": lwwmap.journal.expired,
+            "unsafe_gc": lwwmap.journal.unsafe_gc,
+            "forgotten": lwwmap.journal.shed,
+            "refused_late": lwwmap.horizon.refused,
+            "counters_dropped": lwwmap.journal.dropped_counters,
             "ghost_bytes": budget.sizes[GHOST],
             "dead_bytes": budget.sizes[DEAD],
             "counter_bytes": budget.sizes[COUNT],
             "live": budget.live,
-            "visible": len(held.table.entries) - dead,
+            "visible": len(lwwmap.table.entries) - dead,
             "dead": dead,
             "bytes": budget.bytes,
-            "origins": len(held.context.frontier),
-            "dots": held.context.dot_count(),
-            "log_records": held.log.count,
+            "origins": len(lwwmap.context.frontier),
+            "dots": lwwmap.context.dot_count(),
+            "log_records": lwwmap.log.count,
             "links_up": len(self._links),
             "members": len(self._members.known),
         }

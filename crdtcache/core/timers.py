@@ -23,14 +23,14 @@ from crdtcache.core.outcome import Dial
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.wire.frames import encode
 
-__all__ = ["Upkeep"]
+__all__ = ["Timers"]
 
 _LATE_NS = 250 * MS  # a deadline that passed so long ago shows that this process stood still
 _MOST_TURNS = 3
 _FILL_MS = 20_000
 
 
-class Upkeep:
+class Timers:
     """The timed work of one replica."""
 
     def __init__(
@@ -79,23 +79,23 @@ class Upkeep:
             self.state.detector.stalled(now_ns)
 
 
-def _clear(up: Upkeep, reading: Reading) -> None:
+def _clear(up: Timers, reading: Reading) -> None:
     clearing.clear_step(up.held, reading)
 
 
-def _keep_limits(up: Upkeep, reading: Reading) -> None:
+def _keep_limits(up: Timers, reading: Reading) -> None:
     up.sweeper.lead_ms = line_of(*reading)
     up.memory.keep(reading)
     if up.sweeper.refills():
-        up.state.refill.look(reading.mono_ns)
+        up.state.refetch.look(reading.mono_ns)
 
 
-def _detect(up: Upkeep, reading: Reading) -> None:
+def _detect(up: Timers, reading: Reading) -> None:
     up.state.detector.look(reading.mono_ns)
     up.links.judge(reading)
 
 
-def _gossip(up: Upkeep, reading: Reading) -> None:
+def _gossip(up: Timers, reading: Reading) -> None:
     """Send the context to a random peer."""
     state = up.state
     up.gossip_ns = reading.mono_ns + round(state.tuning.context_ms * state.rng.uniform(0.8, 1.2) * MS)
@@ -108,11 +108,11 @@ def _gossip(up: Upkeep, reading: Reading) -> None:
     state.ready[number] = None
 
 
-def _pull_ns(up: Upkeep) -> int:
+def _pull_ns(up: Timers) -> int:
     return up.state.gaps.due_ns() if up.state.gaps and not up.state.filling else NEVER
 
 
-def _pull(up: Upkeep, reading: Reading) -> None:
+def _pull(up: Timers, reading: Reading) -> None:
     state = up.state
     if not state.gaps or state.filling:
         return
@@ -122,7 +122,7 @@ def _pull(up: Upkeep, reading: Reading) -> None:
         state.counts["pulls"] += 1
 
 
-def _patience_ms(up: Upkeep, reading_ns: int, origin: int) -> int:
+def _patience_ms(up: Timers, reading_ns: int, origin: int) -> int:
     """X3: a ready replica waits for the members before it in the origin's order; a joiner for the older ones."""
     state = up.state
     turn_ms = state.gaps.turn_ms
@@ -139,19 +139,19 @@ def _patience_ms(up: Upkeep, reading_ns: int, origin: int) -> int:
     return turn_ms if older else turn_ms // 2 if near else turn_ms // 4  # pods of one deploy meet in that time
 
 
-def _end_waits(up: Upkeep, reading: Reading) -> None:
+def _end_waits(up: Timers, reading: Reading) -> None:
     up.held.end_waits(reading, values_follow=up.state.gaps.values_follow)
 
 
-def _dial(up: Upkeep, reading: Reading) -> None:
+def _dial(up: Timers, reading: Reading) -> None:
     up.state.events.extend(map(Dial, up.state.directory.book.calls(reading.mono_ns)))
 
 
 class _Chore(NamedTuple):
     """`run` is due at `due_ns`. If `eager`, every `advance` calls `run`, which checks for itself what is to do."""
 
-    due_ns: Callable[[Upkeep], int]
-    run: Callable[[Upkeep, Reading], object]
+    due_ns: Callable[[Timers], int]
+    run: Callable[[Timers, Reading], object]
     eager: bool = False
 
 

@@ -27,7 +27,7 @@ from crdtcache.network.transport import ends
 from crdtcache.process.clocks import TimeSource
 from crdtcache.tuning import LARGEST_FRAME, Tuning
 
-__all__ = ["Admission", "Greeted", "knock"]
+__all__ = ["Admission", "Admitted", "knock"]
 
 # A greeting may take this many times `silent_ms`. If forty workers start on two cores, giving up only adds work.
 _PATIENCE = 3
@@ -35,7 +35,7 @@ _PATIENCE = 3
 _log = logging.getLogger("crdtcache")
 
 
-class Greeted(NamedTuple):
+class Admitted(NamedTuple):
     """A link that may carry the protocol, its name for logs, and both HELLOs."""
 
     link: FrameStream
@@ -89,11 +89,11 @@ class Admission:
         with self._lock:
             return self._replica.links.directory.book.timeout_ms(address) / 1_000
 
-    def _greeting_s(self, address: str, usual_ms: int) -> float:
+    def _handshake_s(self, address: str, usual_ms: int) -> float:
         """How long a greeting at `address` may take. It has two round trips, so it grows twice as fast as a dial."""
         return (usual_ms - 2 * self._tuning.dial_timeout_ms) / 1_000 + 2 * self.dial_s(address)
 
-    async def call(self, stream: trio.abc.Stream, address: str, advice: Callable[[], str]) -> Greeted | str:
+    async def call(self, stream: trio.abc.Stream, address: str, advice: Callable[[], str]) -> Admitted | str:
         """Greet the node at `address`, which was dialled. Returns why if there is no link. `advice` ends a refusal."""
 
         def introduce(connection: trio.abc.Stream) -> Hello:
@@ -101,8 +101,8 @@ class Admission:
             self._check_use(address)
             return self._hello(connection, address)
 
-        limit_s = self._greeting_s(address, _PATIENCE * self._tuning.silent_ms)
-        greeted: Greeted | str = f"no greeting within {limit_s:g} s"
+        limit_s = self._handshake_s(address, _PATIENCE * self._tuning.silent_ms)
+        admitted: Admitted | str = f"no greeting within {limit_s:g} s"
         try:
             self._check_use(address)
             with self._lock:
@@ -111,31 +111,31 @@ class Admission:
             with trio.move_on_after(limit_s):
                 link, own, hello = await self._knock(stream, address, introduce, excuses)
                 # The core compares texts, and one address has many.
-                greeted = _checked(link, own, hello._replace(at=address) if hello.at == there else hello, address)
+                admitted = _checked(link, own, hello._replace(at=address) if hello.at == there else hello, address)
         except Refused as refused:
             who = "this node refused" if refused.here else "this node was refused by"
-            greeted = self.refused[address] = f"{who} {address}: {refused.reason}{advice()}"
+            admitted = self.refused[address] = f"{who} {address}: {refused.reason}{advice()}"
             with self._lock:
                 self._replica.links.directory.book.refused(
                     address, self._clock.reading().mono_ns, foreign=refused.code in FOREIGN
                 )
             self.review()
             if address in self.refused:
-                self._conditions.begin(f"refused {address}", greeted)
+                self._conditions.begin(f"refused {address}", admitted)
         except (NotAPeer, LinkLost) as error:
-            greeted = str(error)
+            admitted = str(error)
         except Exception as error:  # noqa: BLE001 - a bug here must not end other connections
-            greeted = self._contain(error)
+            admitted = self._contain(error)
         finally:
-            if isinstance(greeted, str):
+            if isinstance(admitted, str):
                 await _close(stream)
-        if isinstance(greeted, str):
-            _log.debug("calling %s: %s", address, greeted)
-        elif address in (greeted.hello.at, greeted.hello.advertise):
+        if isinstance(admitted, str):
+            _log.debug("calling %s: %s", address, admitted)
+        elif address in (admitted.hello.at, admitted.hello.advertise):
             self.agrees(address)
         else:
             self.review()  # other nodes behind this address may still refuse
-        return greeted
+        return admitted
 
     def agrees(self, address: str, text: str = "agrees now") -> None:
         """No node at `address` refuses this one any more."""
@@ -172,7 +172,7 @@ class Admission:
             return self._hello(connection)._replace(origin=0)
 
         # The node may be busy for seconds, with forty workers on two cores.
-        limit_s = self._greeting_s(address, self._tuning.silent_ms)
+        limit_s = self._handshake_s(address, self._tuning.silent_ms)
         with trio.move_on_after(limit_s), suppress(NotAPeer, LinkLost, Refused):
             link, _, hello = await self._knock(stream, address, introduce, FOREIGN if quietly else [])
             await link.close()
@@ -193,9 +193,9 @@ class Admission:
         self.streams.add(stream)
         return await knock(stream, self._own(), note, self._connect, address, excuses)
 
-    async def answer(self, stream: trio.abc.Stream, stranger: Stranger) -> Greeted | None:
+    async def answer(self, stream: trio.abc.Stream, stranger: Stranger) -> Admitted | None:
         """Greet the caller of an accepted connection; None if it is no member, and is closed."""
-        greeted, failure = None, ""
+        admitted, failure = None, ""
         self.streams.add(stream)
         try:
             stranger.scope.deadline = trio.current_time() + self._tuning.silent_ms / 1_000
@@ -204,7 +204,7 @@ class Admission:
                     credentials = await check_opening(stream, self._own())
                     stranger.spoke = True
                     stranger.scope.deadline = trio.current_time() + _PATIENCE * self._tuning.silent_ms / 1_000
-                    greeted = await self._welcome(stream, stranger.source, credentials)
+                    admitted = await self._welcome(stream, stranger.source, credentials)
                 except Refused as refused:
                     failure = "" if refused.excused else refused.reason
                 except NotAPeer as error:
@@ -215,29 +215,29 @@ class Admission:
                     failure = self._contain(error)
                 if failure:
                     self._note_failure(stranger.source, failure)
-                if greeted is None:
+                if admitted is None:
                     stranger.failed = True
                     await self.strangers.hold()
         finally:
             self.strangers.leave(stranger)
-            if greeted is None:
+            if admitted is None:
                 await _close(stream)
-        if greeted is not None:
-            self.strangers.greeted(stranger.source)
-        return greeted
+        if admitted is not None:
+            self.strangers.admitted(stranger.source)
+        return admitted
 
-    async def _welcome(self, stream: trio.abc.Stream, where: str, credentials: Credentials) -> Greeted:
+    async def _welcome(self, stream: trio.abc.Stream, where: str, credentials: Credentials) -> Admitted:
         def introduce() -> Hello:
             self._met(stream)
             return self._hello(stream)
 
         tune(stream)
-        greeted = _checked(*await greet(stream, introduce, credentials, caller=False), where)
+        admitted = _checked(*await greet(stream, introduce, credentials, caller=False), where)
         # On a busy machine the caller may have given up before the answer. This node may have dialled it meanwhile.
         # A dead link would replace that new one, again and again.
         if await hung_up(stream):
             raise LinkLost("closed before the answer")
-        return greeted
+        return admitted
 
     def _check_use(self, address: str) -> None:
         """Raises `LinkLost` if the member at `address` is connected by now.
@@ -287,13 +287,13 @@ async def knock(
         stream = again
 
 
-def _checked(link: FrameStream, own: Hello, hello: Hello, where: str) -> Greeted:
+def _checked(link: FrameStream, own: Hello, hello: Hello, where: str) -> Admitted:
     if not (hello.origin or hello.follows):
         raise LinkLost("it only asked whether a node is here")
     link.raise_limit(LARGEST_FRAME)
     if own.compresses and hello.compresses and own.region != hello.region:
         link.compression = Compression()
-    return Greeted(link, f"{hello.name} at {where}", own, hello)
+    return Admitted(link, f"{hello.name} at {where}", own, hello)
 
 
 async def _close(stream: trio.abc.Stream) -> None:

@@ -72,7 +72,7 @@ class Reach:
             failures += not reached
             if reached or failures == 2:
                 with self._lock:
-                    self._replica.links.tell_reached(link, reached=reached)
+                    self._replica.links.notify_reached(link, reached=reached)
             if reached:
                 return
             wait_ms = min(tuning.redial_ms << min(failures - 1, 16), tuning.redial_slow_ms)

@@ -63,11 +63,11 @@ def from_secrets(secrets: tuple[bytes, ...], cluster: str) -> Credentials:
         derived = [_derived(secret, cluster) for secret in ordered]
         authorities = [Ed25519PrivateKey.from_private_bytes(each[:_KEY_BYTES]) for each in derived]
         accepted = b"".join(_signed(a, _name(a), a, ca=True).public_bytes(Encoding.DER) for a in authorities)
-        choices = [_showing(a, each[_KEY_BYTES:], accepted) for a, each in zip(authorities, derived, strict=True)]
+        choices = [_barriers(a, each[_KEY_BYTES:], accepted) for a, each in zip(authorities, derived, strict=True)]
     return choices[0]._replace(choices=tuple(choices))
 
 
-def _showing(authority: Ed25519PrivateKey, tag: bytes, accepted: bytes) -> Credentials:
+def _barriers(authority: Ed25519PrivateKey, tag: bytes, accepted: bytes) -> Credentials:
     own = Ed25519PrivateKey.generate()
     shown = _signed(own, x509.Name([]), authority, ca=False).public_bytes(Encoding.PEM)
     key = own.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())

@@ -28,7 +28,7 @@ import trio
 from crdtcache.core.clock import Reading
 from crdtcache.core.replica import Replica
 from crdtcache.native import compiled, extension
-from crdtcache.network.link import Wire
+from crdtcache.network.link import PeerConnection
 from crdtcache.process.clocks import TimeSource
 
 __all__ = ["DirectSender", "Wakeup"]
@@ -80,7 +80,9 @@ class DirectSender:
         self._clock = clock
         self._sent_ns = 0
 
-    def send(self, parked: dict[int, Wire], soon: Callable[[Callable[[], object]], None], *, urgent: bool) -> bool:
+    def send(
+        self, parked: dict[int, PeerConnection], soon: Callable[[Callable[[], object]], None], *, urgent: bool
+    ) -> bool:
         """Send what there is to send on the `parked` links. False if the network thread must do it.
 
         If a link has more to send than one `set` should, `soon` wakes its writer. `urgent`: the caller waits.
@@ -90,25 +92,25 @@ class DirectSender:
             return False
         self._sent_ns = now_ns
         with self._lock:
-            wires = [*parked.values()]
-            if not 0 < len(wires) <= _MOST_LINKS or not all(map(_is_direct, wires)):
+            connections = [*parked.values()]
+            if not 0 < len(connections) <= _MOST_LINKS or not all(map(_is_direct, connections)):
                 return False
             reading = self._clock.reading()
-            for wire in wires:
-                if not self.drain(wire, reading, _MOST_BYTES):
-                    parked.pop(wire.number, None)
-                    soon(wire.bell.unpark)
+            for connection in connections:
+                if not self.drain(connection, reading, _MOST_BYTES):
+                    parked.pop(connection.number, None)
+                    soon(connection.parked_writer.unpark)
         return True
 
-    def drain(self, wire: Wire, reading: Reading, most: int) -> bool:
+    def drain(self, connection: PeerConnection, reading: Reading, most: int) -> bool:
         """Send up to about `most` bytes for a sleeping writer, under the lock. False if that writer must be woken."""
-        link = wire.link
+        link = connection.link
         while most > 0 and not link.unsent:
-            frame = self._replica.poll(wire.number, reading)
+            frame = self._replica.poll(connection.number, reading)
             if frame is None:
                 return True
             if not (link.direct and link.send_now(frame)):
-                wire.made.append(frame)
+                connection.made.append(frame)
                 break
             most -= len(frame)
         return False

@@ -28,15 +28,15 @@ from crdtcache.core.outcome import Change, Dial, Event, LinkBroken
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
-from crdtcache.network.admission import Greeted
+from crdtcache.network.admission import Admitted
 from crdtcache.network.advertise import Reach
 from crdtcache.network.client_port import ClientPorts
 from crdtcache.network.conditions import PASSING_S
 from crdtcache.network.control import Control
 from crdtcache.network.direct import DirectSender, Wakeup
 from crdtcache.network.leaving import STOP_S, hand_over, warn_if_last
-from crdtcache.network.link import HEADER, SEND_BYTES, LinkLost, Traffic, Wire
-from crdtcache.network.listener import Doors
+from crdtcache.network.link import HEADER, SEND_BYTES, LinkLost, PeerConnection, Traffic
+from crdtcache.network.listener import Listener
 from crdtcache.network.local_nodes import nodes
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Waiters
@@ -56,7 +56,8 @@ class Driver:
 
     `lock` guards the replica. `deliver` gets every event, outside the lock, in the thread of `run`. `control` and
     `clients`: the ports for the `crdtcache` command and for other programs. `tick`: called often. `take_follower`: gets
-    the connection of each follower. `waiters`: callers that wait for answers of peers. `doors`: arguments of `Doors`.
+    the connection of each follower. `waiters`: callers that wait for answers of peers. `listener`: arguments of
+    `Listener`.
     """
 
     def __init__(
@@ -70,10 +71,10 @@ class Driver:
         control: Control | None = None,
         clients: ClientPorts | None = None,
         tick: Callable[[], object] = lambda: None,
-        take_follower: Callable[[Greeted], None] = lambda _: None,
+        take_follower: Callable[[Admitted], None] = lambda _: None,
         waiters: Waiters | None = None,
         has_disk: bool = False,
-        **doors: Any,
+        **listener: Any,
     ) -> None:
         self._replica = replica
         self._lock = lock
@@ -82,10 +83,10 @@ class Driver:
         self._tuning = tuning if tuning is not None else replica.tuning
         self._waiters = waiters if waiters is not None else Waiters()
         self._direct = DirectSender(replica, lock, clock)
-        self._doors = Doors(replica, lock, clock, tuning=self._tuning, **doors)
+        self._listener = Listener(replica, lock, clock, tuning=self._tuning, **listener)
         self._control, self._tick, self._take_follower = control, tick, take_follower
         self.clients = clients if clients is not None else ClientPorts()
-        self.conditions = self._doors.conditions  # of this node, also those of the supervisor
+        self.conditions = self._listener.conditions  # of this node, also those of the supervisor
         self._has_disk = has_disk
         self._numbers = itertools.count(1)
         self.stopping = False  # `stop` was called
@@ -99,8 +100,8 @@ class Driver:
         self._token: trio.lowlevel.TrioToken | None = None
         self._thread = 0
         self._wakeup: Wakeup | None = None
-        self._wires: dict[int, Wire] = {}
-        self._parked: dict[int, Wire] = {}  # links with a sleeping writer
+        self._connections: dict[int, PeerConnection] = {}
+        self._parked: dict[int, PeerConnection] = {}  # links with a sleeping writer
         self._alarm_ns = 0  # when the timer wakes up; 0: it does not sleep
         self._timer = trio.lowlevel.ParkingLot()
         self._leaving = False
@@ -110,7 +111,7 @@ class Driver:
     @property
     def address(self) -> str:
         """The "host:port" where this node listens, once running; "" if it does not listen."""
-        return self._doors.address
+        return self._listener.address
 
     @property
     def running(self) -> bool:
@@ -120,12 +121,12 @@ class Driver:
     @property
     def refusal(self) -> str:
         """The reason why a peer refuses this node; "" if none does."""
-        return self._doors.refusal
+        return self._listener.refusal
 
     @property
     def names_only_itself(self) -> bool:
         """Whether every address of every peer that was given is this node, and no other node of this host may call."""
-        return self._doors.only_itself
+        return self._listener.only_itself
 
     def wake(self) -> None:
         """Wake the writers after a write. Any thread may call it. It is cheap. Call it if `asleep`."""
@@ -143,11 +144,11 @@ class Driver:
         # there, so the writers are never woken at once.
         inside = threading.get_ident() == self._thread
         self._waiters.unsent = False
-        may_send = not inside and (urgent or len(self._wires) == 1)
+        may_send = not inside and (urgent or len(self._connections) == 1)
         if self.asleep and not (may_send and self._direct.send(self._parked, self.soon, urgent=urgent)):
             self.asleep = False
             if inside or (wakeup := self._wakeup) is None:
-                self.soon(self._ring)
+                self.soon(self._wake_all)
             else:
                 wakeup.signal()
 
@@ -168,11 +169,11 @@ class Driver:
         Raises `ConfigError` if it cannot listen. After any other exception it can run again (`Supervisor`).
         """
         self._rest()  # the last run may have failed before it could do this
-        await self._doors.open()
+        await self._listener.open()
         try:
             await self._open_clients()
         except BaseException:
-            self._doors.abandon()
+            self._listener.abandon()
             raise
         nursery = None
         try:
@@ -180,12 +181,12 @@ class Driver:
                 self._nursery = nursery
                 self._token = trio.lowlevel.current_trio_token()
                 self._thread = threading.get_ident()
-                nursery.start_soon(self._doors.stand, self._take_link, self._retime)
+                nursery.start_soon(self._listener.stand, self._take_link, self._retime)
                 nursery.start_soon(self._keep_time)
                 if Wakeup.IS_AVAILABLE:
                     nursery.start_soon(self._await_writes)
-                self._reach = Reach(self._replica, self._lock, self.conditions, self._doors.ask)
-                if not self._doors.shared:  # a firewall may allow only the port of the first worker
+                self._reach = Reach(self._replica, self._lock, self.conditions, self._listener.ask)
+                if not self._listener.shared:  # a firewall may allow only the port of the first worker
                     nursery.start_soon(self._reach.watch)
                 if self._control is not None and self._control.open(self.conditions):
                     nursery.start_soon(self._control.serve, self.conditions)
@@ -199,7 +200,7 @@ class Driver:
     async def _open_clients(self) -> None:
         """Open the ports for other programs. If one is taken, another worker of this service may have it."""
         try:
-            self.clients.open(shared=self._doors.shared)
+            self.clients.open(shared=self._listener.shared)
         except ConfigError:
             others: list[object] = []
             with suppress(OSError, RuntimeError):  # their folder may belong to another user; no more threads
@@ -214,16 +215,16 @@ class Driver:
             return
         end = trio.current_time() + seconds
         await self.clients.stop()  # or they would be told of writes that no peer gets
-        await hand_over(self._replica, self._lock, self._clock, self._rouse, seconds)
+        await hand_over(self._replica, self._lock, self._clock, self._wake_ready, seconds)
         if not self._has_disk:
             warn_if_last(self._replica, self._lock)
         self._leaving = True
-        self._doors.close()
+        self._listener.close()
         with self._lock:
             self._replica.links.leave()
-        self._ring()
+        self._wake_all()
         with trio.move_on_at(end):
-            while self._wires:  # noqa: ASYNC110 - several tasks may stop it at once
+            while self._connections:  # noqa: ASYNC110 - several tasks may stop it at once
                 await trio.sleep(0.001)
         nursery.cancel_scope.cancel()
 
@@ -234,110 +235,112 @@ class Driver:
             self._parked.clear()
         if self._wakeup is not None:
             self._wakeup.close()
-        self._doors.abandon()
+        self._listener.abandon()
         self.clients.abandon()
         if self._control is not None:
             self._control.abandon()
-        self._doors = self._doors.renewed()
+        self._listener = self._listener.renewed()
 
     # ---- links ----------------------------------------------------------------------------------------------------
 
-    def _take_link(self, greeted: Greeted, dialed: str | None) -> None:
+    def _take_link(self, admitted: Admitted, dialed: str | None) -> None:
         assert self._nursery is not None, "doors are open only while the driver runs"
-        if greeted.hello.follows:
-            self._take_follower(greeted)
-            self._nursery.start_soon(greeted.link.close)  # it does nothing if the socket was taken
+        if admitted.hello.follows:
+            self._take_follower(admitted)
+            self._nursery.start_soon(admitted.link.close)  # it does nothing if the socket was taken
             return
-        self._nursery.start_soon(self._serve, Wire(next(self._numbers), *greeted[:2]), *greeted[2:], dialed)
+        self._nursery.start_soon(self._serve, PeerConnection(next(self._numbers), *admitted[:2]), *admitted[2:], dialed)
 
     @trio.lowlevel.enable_ki_protection
-    async def _serve(self, wire: Wire, own: Hello, hello: Hello, dialed: str | None) -> None:
+    async def _serve(self, connection: PeerConnection, own: Hello, hello: Hello, dialed: str | None) -> None:
         try:
-            await self._serve_link(wire, own, hello, dialed)
+            await self._serve_link(connection, own, hello, dialed)
         except* Exception as error:  # noqa: BLE001 - a bug here must not end other links
-            text = f"the link to {wire.name} ended by an error of this package or of the system"
-            self.conditions.begin(f"failed {wire.name}", text, lasts_s=PASSING_S, error=error)
+            text = f"the link to {connection.name} ended by an error of this package or of the system"
+            self.conditions.begin(f"failed {connection.name}", text, lasts_s=PASSING_S, error=error)
 
-    async def _serve_link(self, wire: Wire, own: Hello, hello: Hello, dialed: str | None) -> None:
+    async def _serve_link(self, connection: PeerConnection, own: Hello, hello: Hello, dialed: str | None) -> None:
         try:
             with self._lock:
                 reading = self._clock.reading()
                 reason = self._replica.links.connected(
-                    wire.number, hello, reading, dialed=dialed, greeted_as=own.origin
+                    connection.number, hello, reading, dialed=dialed, greeted_as=own.origin
                 )
                 events = self._replica.take_events()
             if reason is None:
-                self._wires[wire.number] = wire
-                wire.link.traffic = self.traffic.setdefault(hello.region, wire.link.traffic)
-                self._doors.count(len(self._wires))
+                self._connections[connection.number] = connection
+                connection.link.traffic = self.traffic.setdefault(hello.region, connection.link.traffic)
+                self._listener.count(len(self._connections))
             self._act(events)
             self._retime()
             if reason is None:
-                with wire.scope:
+                with connection.scope:
                     async with trio.open_nursery() as nursery:
-                        nursery.start_soon(self._write, wire)
-                        nursery.start_soon(self._read, wire)
-                        nursery.start_soon(self._reach.check, wire.number, hello, dialed)
+                        nursery.start_soon(self._write, connection)
+                        nursery.start_soon(self._read, connection)
+                        nursery.start_soon(self._reach.check, connection.number, hello, dialed)
             else:
-                _log.debug("link to %s not needed: %s", wire.name, reason)
+                _log.debug("link to %s not needed: %s", connection.name, reason)
         finally:
             with self._lock:  # no other thread sends on this socket from here on
-                self._parked.pop(wire.number, None)
-            await wire.link.close()
+                self._parked.pop(connection.number, None)
+            await connection.link.close()
             with self._lock:  # also if `connected` failed in the middle
-                self._replica.links.disconnected(wire.number, self._clock.reading(), wire.reason or "stopped")
+                self._replica.links.disconnected(
+                    connection.number, self._clock.reading(), connection.reason or "stopped"
+                )
                 events = self._replica.take_events()
-            if self._wires.pop(wire.number, None) is not None:
-                self._doors.count(len(self._wires))
+            if self._connections.pop(connection.number, None) is not None:
+                self._listener.count(len(self._connections))
             self._act(events)
             self._retime()
 
     @trio.lowlevel.enable_ki_protection
-    async def _write(self, wire: Wire) -> None:
+    async def _write(self, connection: PeerConnection) -> None:
         try:
             while True:
-                frames = self._gather(wire)
-                if frames or wire.link.unsent:
-                    await wire.link.send(frames)
+                frames = self._gather(connection)
+                if frames or connection.link.unsent:
+                    await connection.link.send(frames)
                 elif self._leaving:
-                    await wire.link.finish()
+                    await connection.link.finish()
                     return
-                while wire.number in self._parked:  # unless it was woken while `_gather` delivered events
-                    await wire.bell.park()
+                while connection.number in self._parked:  # unless it was woken while `_gather` delivered events
+                    await connection.parked_writer.park()
         except LinkLost as lost:
-            wire.end(str(lost))
+            connection.end(str(lost))
 
-    def _gather(self, wire: Wire) -> list[bytes]:
+    def _gather(self, connection: PeerConnection) -> list[bytes]:
         """Frames for one send. If there are none, note that the writer sleeps, under the lock that a `put` takes."""
-        frames, wire.made = wire.made, []
+        frames, connection.made = connection.made, []
         size = sum(map(len, frames))
         with self._lock:
             reading = self._clock.reading()
             while size < SEND_BYTES:
-                frame = self._replica.poll(wire.number, reading)
+                frame = self._replica.poll(connection.number, reading)
                 if frame is None:
                     break
                 frames.append(frame)
                 size += HEADER + len(frame)
-            if not frames and not wire.link.unsent:
-                self._parked[wire.number] = wire
+            if not frames and not connection.link.unsent:
+                self._parked[connection.number] = connection
                 self.asleep = True
             events = self._replica.take_events()
         self._act(events)
         return frames
 
     @trio.lowlevel.enable_ki_protection
-    async def _read(self, wire: Wire) -> None:
+    async def _read(self, connection: PeerConnection) -> None:
         """Give the frames of one link to the replica. If they change nothing, the link rests as long as they took."""
         held = self._replica.map
         try:
             while True:
                 began, futile_ns, plain = 0, 0, True
-                for frame in await wire.link.receive_some():
+                for frame in await connection.link.receive_some():
                     with self._lock:
                         reading = self._clock.reading()
                         changes = held.journal.replaced
-                        plain = self._replica.receive(wire.number, frame, reading) and plain
+                        plain = self._replica.receive(connection.number, frame, reading) and plain
                         if held.journal.replaced == changes:
                             futile_ns += self._clock.reading().mono_ns - reading.mono_ns
                         events = self._replica.take_events()
@@ -346,18 +349,18 @@ class Driver:
                     began = began or reading.mono_ns
                     if reading.mono_ns - began > _TURN_NS:
                         began = 0
-                        self._rouse()
+                        self._wake_ready()
                         await trio.lowlevel.checkpoint()
-                self._rouse()
+                self._wake_ready()
                 if not plain:  # plain writes leave the timer asleep, as own ones do
                     self._retime()
                 self._waiters.ring()
                 if futile_ns > _FUTILE_NS:
                     await trio.sleep(futile_ns / 1e9)
         except LinkLost as lost:
-            wire.end(str(lost))
+            connection.end(str(lost))
 
-    def _rouse(self) -> None:
+    def _wake_ready(self) -> None:
         """Wake the sleeping writers that have something to send. Most messages need no answer.
 
         A short answer, such as a receipt, is sent at once. Waking its writer would take three turns of the loop.
@@ -366,10 +369,10 @@ class Driver:
             ready = self._replica.ready()
         for number in ready:
             with self._lock:
-                wire = self._parked.get(number)  # None: its writer is awake, and sleeps only when nothing is left
-                if wire is not None and not self._direct.drain(wire, self._clock.reading(), _SHORT_BYTES):
+                connection = self._parked.get(number)  # None: its writer is awake, and sleeps only when nothing is left
+                if connection is not None and not self._direct.drain(connection, self._clock.reading(), _SHORT_BYTES):
                     del self._parked[number]
-                    wire.bell.unpark()
+                    connection.parked_writer.unpark()
                 events = self._replica.take_events()
             self._act(events)
 
@@ -377,15 +380,15 @@ class Driver:
         """Wake the writers after each write of another thread."""
         with closing(Wakeup()) as wakeup:
             self._wakeup = wakeup
-            await wakeup.serve(self._ring)
+            await wakeup.serve(self._wake_all)
 
-    def _ring(self) -> None:
+    def _wake_all(self) -> None:
         """Wake all sleeping writers after a write, because each has something to send."""
         self.asleep = False
         parked = list(self._parked.values())
         self._parked.clear()  # the same dict: a thread that waits for the lock may send on no link that is in use again
-        for wire in parked:
-            wire.bell.unpark()
+        for connection in parked:
+            connection.parked_writer.unpark()
 
     # ---- time and effects -----------------------------------------------------------------------------------------
 
@@ -402,10 +405,10 @@ class Driver:
                 events = self._replica.take_events()
             self._act(events)
             self.conditions.note_clock(self._replica.correction.reason)
-            self._doors.look_for_neighbours()
+            self._listener.look_for_neighbours()
             self._tick()
             if late:
-                self._rouse()
+                self._wake_ready()
                 await trio.lowlevel.checkpoint()
                 continue
             # A write in another thread may move the deadline without waking this task, so no sleep is longer than this.
@@ -429,11 +432,11 @@ class Driver:
             if event.__class__ is Change:
                 continue
             if isinstance(event, LinkBroken):
-                wire = self._wires.get(event.link)
-                if wire is not None:
-                    wire.end(event.reason)
+                connection = self._connections.get(event.link)
+                if connection is not None:
+                    connection.end(event.reason)
             elif isinstance(event, Dial):
-                self._doors.call(event.address)
+                self._listener.call(event.address)
             else:
                 self.conditions.note(event, self._replica.name)
         if events:

@@ -33,7 +33,7 @@ from crdtcache.network.tls import TAG_BYTES, Credentials, TlsStream
 
 __all__ = [
     "FOREIGN",
-    "GREETING_BYTES",
+    "HANDSHAKE_BYTES",
     "MAGIC",
     "OPENING_BYTES",
     "WRONG_SECRET",
@@ -46,7 +46,7 @@ __all__ = [
     "unpack",
 ]
 
-GREETING_BYTES = 4_096  # the greatest frame before trust
+HANDSHAKE_BYTES = 4_096  # the greatest frame before trust
 MAGIC = b"crdtcache"
 OPENING_BYTES = len(MAGIC) + 1 + TAG_BYTES
 WRONG_SECRET = b"KEY!"
@@ -141,7 +141,7 @@ async def _call(
     else:
         stream = TlsStream(stream, credentials.client, server=False, session=credentials.session, opening=opening)
         await _encrypt(stream, credentials)
-    link, own = FrameStream(stream, GREETING_BYTES), introduce()
+    link, own = FrameStream(stream, HANDSHAKE_BYTES), introduce()
     await link.send([pack(own)])
     try:
         hello = unpack(await link.receive())
@@ -190,7 +190,7 @@ async def _answer(
     if credentials.server is not None:
         stream = TlsStream(stream, credentials.server, server=True)
         await _encrypt(stream, credentials)
-    link = FrameStream(stream, GREETING_BYTES)
+    link = FrameStream(stream, HANDSHAKE_BYTES)
     hello = unpack(await link.receive())
     own = introduce()
     code, reason = _mismatch(hello, own)
@@ -225,7 +225,7 @@ async def _refuse(stream: trio.abc.Stream, code: bytes, reason: str = "") -> NoR
     with limit, suppress(*_NETWORK):
         await stream.send_all(code)
         for _ in range(_REFUSING_READS):
-            data = await stream.receive_some(GREETING_BYTES)
+            data = await stream.receive_some(HANDSHAKE_BYTES)
             if not data:
                 break
             last = bytes(data)

@@ -34,7 +34,7 @@ __all__ = [
     "Layer",
     "Splitter",
     "Traffic",
-    "Wire",
+    "PeerConnection",
     "hung_up",
     "joined",
     "read_some",
@@ -228,17 +228,17 @@ def tune(stream: trio.abc.Stream) -> None:
             stream.setsockopt(socket.IPPROTO_TCP, lowat, _UNSENT_BYTES)
 
 
-class Wire:
+class PeerConnection:
     """A link that is up, and the bell that wakes its writer."""
 
-    __slots__ = ("bell", "link", "made", "name", "number", "reason", "scope")
+    __slots__ = ("link", "made", "name", "number", "parked_writer", "reason", "scope")
 
     def __init__(self, number: int, link: FrameStream, name: str) -> None:
         self.number = number
         self.link = link
         self.name = name
         self.scope = trio.CancelScope()
-        self.bell = trio.lowlevel.ParkingLot()
+        self.parked_writer = trio.lowlevel.ParkingLot()
         self.made: list[bytes] = []  # frames that were made for the writer while it slept
         self.reason = ""
 

@@ -29,7 +29,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
 from crdtcache.network import transport
-from crdtcache.network.admission import Admission, Greeted
+from crdtcache.network.admission import Admission, Admitted
 from crdtcache.network.advertise import learn_own_address
 from crdtcache.network.conditions import Conditions
 from crdtcache.network.handshake import check_hello
@@ -42,9 +42,9 @@ from crdtcache.process.forks import rng
 from crdtcache.process.system import close_here
 from crdtcache.tuning import Tuning
 
-__all__ = ["Doors", "OnLink"]
+__all__ = ["Listener", "OnLink"]
 
-OnLink: TypeAlias = Callable[[Greeted, str | None], None]
+OnLink: TypeAlias = Callable[[Admitted, str | None], None]
 """Takes a greeted link, and the address that was called; None if the link was accepted."""
 
 _MOST_RESOLVERS = 4  # threads, including those that wait for a dead name server
@@ -54,7 +54,7 @@ _ENDING_S = 0.5  # a node that ends does not answer any more, and frees its port
 _log = logging.getLogger("crdtcache")
 
 
-class Doors:
+class Listener:
     """The listeners, the calls and the resolved names of one node. Belongs to the thread of the driver.
 
     `listen`, `peers` and `compress` are as in `Node`, `exposed` as in `transport.bind`. `parent`: in a forked child,
@@ -259,7 +259,7 @@ class Doors:
             if isinstance(each, trio.SocketListener | trio.SocketStream):
                 close_here(each.socket)
 
-    def renewed(self) -> Doors:
+    def renewed(self) -> Listener:
         """A copy for a new run. Tasks of an abandoned run cannot reach it."""
         new = copy.copy(self)
         new.reset()
@@ -323,36 +323,36 @@ class Doors:
 
     @trio.lowlevel.enable_ki_protection
     async def _answer(self, stream: trio.abc.Stream, stranger: Stranger) -> None:
-        greeted = await self._admission.answer(stream, stranger)
-        if greeted is not None:
-            self._on_link(greeted, None)
+        admitted = await self._admission.answer(stream, stranger)
+        if admitted is not None:
+            self._on_link(admitted, None)
 
     @trio.lowlevel.enable_ki_protection
     async def _call(self, address: str) -> None:
-        greeted: Greeted | str = "failed"
+        admitted: Admitted | str = "failed"
         try:
             stream = await self._connect(address)
             if isinstance(stream, str):
                 _log.debug("calling %s: %s", address, stream)
-                greeted = stream
+                admitted = stream
                 self._admission.agrees(address, "does not answer any more")
             else:
-                greeted = await self._admission.call(
+                admitted = await self._admission.call(
                     stream, address, lambda: transport.advice(self._listening, address)
                 )
         finally:
-            if isinstance(greeted, str):
+            if isinstance(admitted, str):
                 with self._lock:
-                    self._replica.links.dial_failed(address, self._clock.reading(), vacant=greeted == VACANT)
+                    self._replica.links.dial_failed(address, self._clock.reading(), vacant=admitted == VACANT)
                 self._on_change()
-        if isinstance(greeted, str):
-            self._note_alone(address, greeted)
+        if isinstance(admitted, str):
+            self._note_alone(address, admitted)
             return
         with self._lock:
             others = {*self._replica.links.directory.book.seeds()} - {address}
-        if greeted.hello.origin == self._replica.origin and not others:
+        if admitted.hello.origin == self._replica.origin and not others:
             self.conditions.end("alone", "peers= names only this node now")
-        self._on_link(greeted, address)
+        self._on_link(admitted, address)
 
     def _note_alone(self, address: str, why: str) -> None:
         # The nodes of a service start together. So an unreachable peer in the first moments is no reason to warn.

@@ -74,7 +74,7 @@ class Strangers:
             if not self._of[stranger.source]:
                 del self._of[stranger.source]
 
-    def greeted(self, source: str) -> None:
+    def admitted(self, source: str) -> None:
         """A member has come from this address."""
         self._known.pop(source, None)
         self._known[source] = None

@@ -13,10 +13,10 @@ from crdtcache.process.wait import Waiters
 if TYPE_CHECKING:  # this imports trio
     from crdtcache.network.client_port import ClientPorts
 
-__all__ = ["Parts"]
+__all__ = ["Components"]
 
 
-class Parts(NamedTuple):
+class Components(NamedTuple):
     """None of these starts or stops anything."""
 
     state: State

@@ -14,10 +14,10 @@ from crdtcache.followers.driver import FollowerDriver
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.role import RoleMachine
 from crdtcache.followers.sources import HostSource, Source
-from crdtcache.runtime.components import Parts
+from crdtcache.runtime.components import Components
 
 if TYPE_CHECKING:  # these import trio
-    from crdtcache.network.admission import Greeted
+    from crdtcache.network.admission import Admitted
     from crdtcache.network.driver import Driver
     from crdtcache.network.tls import CredentialSource
 
@@ -38,10 +38,10 @@ def credentials_of(settings: Settings) -> CredentialSource | None:
 def replica_driver(
     replica: Replica,
     settings: Settings,
-    parts: Parts,
+    parts: Components,
     parent: str,
     tick: Callable[[], None],
-    take_follower: Callable[[Greeted], None],
+    take_follower: Callable[[Admitted], None],
 ) -> Driver:
     """The driver of a replica. Raises `ConfigError` for errors that show without the network."""
     from crdtcache.network.driver import Driver
@@ -72,14 +72,14 @@ def replica_driver(
     )
 
 
-def wake_handlers(parts: Parts) -> None:
+def wake_handlers(parts: Components) -> None:
     """Events may have come."""
     if (thread := parts.state.subscriptions.thread).asleep:
         thread.wake()
 
 
 def follower_driver(
-    connection: Connection, settings: Settings, parts: Parts, role: RoleMachine, host_lock: HostLock | None
+    connection: Connection, settings: Settings, parts: Components, role: RoleMachine, host_lock: HostLock | None
 ) -> FollowerDriver:
     """The driver of a follower: of the replica with `host_lock`, else of the nearest. Raises as `replica_driver`."""
     if host_lock is None:

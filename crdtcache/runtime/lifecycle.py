@@ -513,7 +513,7 @@ _with_peers: weakref.WeakSet[Lifecycle] = weakref.WeakSet()
 
 @atexit.register
 def _warn_of_unsent() -> None:
-    if any(life.never_sent() for life in list(_with_peers)):
+    if any(lifecycle.never_sent() for lifecycle in list(_with_peers)):
         _log.warning(
             "a node with peers= was written to, but never started, so no other process has these writes: "
             "put `with cache:` around them, or call cache.start()"

@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from crdtcache.cache.backend import Backend
-from crdtcache.cluster.follower_view import Followed
+from crdtcache.cluster.follower_view import FollowerView
 from crdtcache.cluster.readiness import Readiness
-from crdtcache.cluster.replica_view import Local
+from crdtcache.cluster.replica_view import ReplicaView
 from crdtcache.cluster.view import Cluster
 from crdtcache.config.settings import Settings, digest_seed
 from crdtcache.core.outcome import Event
@@ -46,10 +46,10 @@ from crdtcache.process.host import is_green
 from crdtcache.process.wait import now
 from crdtcache.runtime import drivers
 from crdtcache.runtime.backends import identity_of, new_follower, new_origin, new_replica
-from crdtcache.runtime.components import Parts
+from crdtcache.runtime.components import Components
 
 if TYPE_CHECKING:
-    from crdtcache.network.admission import Greeted
+    from crdtcache.network.admission import Admitted
     from crdtcache.network.driver import Driver
     from crdtcache.storage.saver import Saver
 
@@ -61,7 +61,7 @@ _log = logging.getLogger("crdtcache")
 class Roles:
     """Either `replica` or `line`, the connection of a follower, is None. `cluster` is the view of the other one."""
 
-    def __init__(self, settings: Settings, parts: Parts, backend: Replica | Follower) -> None:
+    def __init__(self, settings: Settings, parts: Components, backend: Replica | Follower) -> None:
         self.settings, self._parts, self._state = settings, parts, parts.state
         self.replica: Replica | None = None
         self.line: Connection | None = None
@@ -78,7 +78,7 @@ class Roles:
         #: Whether a framework's adapter uses the node. Under gevent it then chooses the set-up that works.
         self.adapted = False
         self._correction = backend.correction
-        self._local: Local | None = None
+        self._local: ReplicaView | None = None
         self._server: Server | None = None
         self._host_lock: HostLock | None = None
         self._services: Mapping[str, Service] = {}  # in a replica process: further calls of its followers
@@ -143,7 +143,7 @@ class Roles:
 
     # ---- backends, under the lock ---------------------------------------------------------------------------------
 
-    def _use_replica(self, replica: Replica, killed: str = "", *, was_ready: bool = False) -> Local:
+    def _use_replica(self, replica: Replica, killed: str = "", *, was_ready: bool = False) -> ReplicaView:
         """After a takeover, the other arguments are those of `Readiness.take_over`."""
         state, run, settings, saver = self._state, self._parts.run, self.settings, None
         if settings.path is not None:
@@ -154,7 +154,7 @@ class Roles:
         readiness = Readiness(replica, state.lock, run, state.clock, has_seeds=bool(settings.peers))
         readiness.take_over(killed, was_ready=was_ready)  # first: lookups ask `cluster` without the lock
         commit = saver.commit if saver else None
-        self._local = Local(replica, state.lock, state.clock, readiness, lambda: run.driver, state.change, commit)
+        self._local = ReplicaView(replica, state.lock, state.clock, readiness, lambda: run.driver, state.change, commit)
         self._local.is_process = bool(self._services)
         self.cluster, self.replica, self.line = self._local, replica, None
         self._adopt(replica.operations, saver)
@@ -166,7 +166,7 @@ class Roles:
         def arrived() -> None:
             if line.missed and line.attachment.welcomed:
                 line.missed = False
-                state.subscriptions.tell_gap()
+                state.subscriptions.notify_gap()
             followed.note_frames()
             parts.waiters.ring()
             drivers.wake_handlers(parts)
@@ -174,7 +174,7 @@ class Roles:
         follower.inherit(writes)
         identity = identity_of(self.settings, state.clock.reading())
         self.line = line = Connection(follower, identity, state.lock, state.clock, arrived)
-        self.cluster = followed = Followed(line, parts.run, state.change)
+        self.cluster = followed = FollowerView(line, parts.run, state.change)
         self.replica, self._local = None, None
         self._adopt(follower, None)
 
@@ -195,7 +195,7 @@ class Roles:
         """Become a replica that has the entries and the writes of this follower."""
         state, line, followed = self._state, self.line, self.cluster
         assert line is not None
-        assert isinstance(followed, Followed)
+        assert isinstance(followed, FollowerView)
         killed = host_lock.former if host_lock is not None else ""
         with state.lock:
             line.running = False
@@ -204,7 +204,7 @@ class Roles:
             replica = new_replica(self.settings, self._correction, reading)
             replica.map.clock.accept(line.follower.clock.last)
             self._meet(replica, attachment.peers, killed, attachment.siblings())
-            replica.relay.take(attachment.bequest(reading), reading)
+            replica.relay.take(attachment.handoff_state(reading), reading)
             local = self._use_replica(replica, killed, was_ready=attachment.was_ready)
             self.parent = self.parent if host_lock is not None else ""
             upstream = self._serve(host_lock) or Upstream(replica, random.Random(), {}, lambda: None)
@@ -213,7 +213,7 @@ class Roles:
             state.listen()
             followed.successor = local
             if line.missed:
-                state.subscriptions.tell_gap()
+                state.subscriptions.notify_gap()
 
     def _meet(self, replica: Replica, peers: list[Peer], killed: str, siblings: list[Identity]) -> None:
         """Let a new replica know what a follower knew of the former one. `killed`: its name, if it has crashed."""
@@ -246,7 +246,7 @@ class Roles:
         self._server, local.upstream, replica.operations.tell = server, upstream, tell
         local.readiness.siblings = upstream.siblings
         expected, self._expected = self._expected, ()
-        upstream.showing.expect(expected, state.clock.reading())
+        upstream.barriers.expect(expected, state.clock.reading())
         return upstream
 
     def _keep_apart(self, error: Exception) -> None:
@@ -268,12 +268,12 @@ class Roles:
                     self._local.readiness.siblings = list
                 self._state.listen()
 
-    def _take_follower(self, greeted: Greeted) -> None:
+    def _take_follower(self, admitted: Admitted) -> None:
         with self._state.lock:
             if self._server is None:
                 self._serve(None)
             if self._server is not None:
-                self._server.take(Channel.after_greeting(greeted.link.stream, self._server.limit))
+                self._server.take(Channel.after_greeting(admitted.link.stream, self._server.limit))
 
     # ---- the steps of `Lifecycle` ---------------------------------------------------------------------------------
 
@@ -290,7 +290,7 @@ class Roles:
             self.settings = replace(self.settings, one_copy_per_host=sharing)
         if sharing:
             self._compete(self.host_lock, follows=sharing == "process")
-        if isinstance(self.cluster, Followed):
+        if isinstance(self.cluster, FollowerView):
             self.cluster.follows_process = sharing == "process"
         if self.disk is not None:
             self.disk.start()
@@ -388,7 +388,7 @@ class Roles:
         self._stop_serving(in_child=True)
         if self.replica is not None and not (served and self._host_lock is not None):
             reading = self._state.clock.reading()
-            self.replica.renamed(new_origin(), settings.name, reading.wall_ms, reading, shaken=half_changed)
+            self.replica.renamed(new_origin(), settings.name, reading.wall_ms, reading, dirty=half_changed)
             self.parent = parent or self.parent
             return
         abandon((self.replica, line))

@@ -21,7 +21,7 @@ from typing import TypeAlias
 
 import trio
 
-from crdtcache.network.handshake import GREETING_BYTES, MAGIC, OPENING_BYTES, NotAPeer, unpack
+from crdtcache.network.handshake import HANDSHAKE_BYTES, MAGIC, OPENING_BYTES, NotAPeer, unpack
 from crdtcache.network.link import HEADER
 from crdtcache.process.system import RESET_ON_CLOSE
 
@@ -217,7 +217,7 @@ async def _read_greeting(stream: trio.SocketStream) -> bytes:
                 return b""
             if len(taken) == size == head:
                 size += int.from_bytes(taken[OPENING_BYTES:], "big")
-                if size > head + GREETING_BYTES:
+                if size > head + HANDSHAKE_BYTES:
                     return b""
         return bytes(taken)
     return b""

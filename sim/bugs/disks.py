@@ -6,7 +6,7 @@ from typing import Any
 
 from crdtcache.core.entry import VALUE
 from crdtcache.core.map import checkpoint, eviction
-from crdtcache.core.map.expired import Lapses
+from crdtcache.core.map.expired import ExpiredEntries
 from crdtcache.core.map.lwwmap import LWWMap
 from sim.bugs import Patch, bug
 
@@ -26,10 +26,10 @@ def context_without_its_entries() -> list[Patch]:
 def d2_an_old_disk_ends_touched_entries() -> list[Patch]:
     """D2: expired entries of a disk die as soon as a member is heard, although others have touched them since."""
 
-    def broken(self: Lapses, reading: Any) -> int:  # noqa: ARG001
+    def broken(self: ExpiredEntries, reading: Any) -> int:  # noqa: ARG001
         return 0
 
-    return [Patch(Lapses, "doubted_until_ms", broken)]
+    return [Patch(ExpiredEntries, "doubted_until_ms", broken)]
 
 
 @bug("evicted-to-disk")

@@ -9,9 +9,9 @@ from crdtcache.core.map.log import Log
 from crdtcache.core.repair.handover import Handover
 from crdtcache.core.spread.gaps import Gaps
 from crdtcache.followers.protocol.attachment import Attachment
-from crdtcache.followers.protocol.barrier import Showing
+from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.follower import Follower
-from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.holders import Holders
 from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import LISTEN, USED
@@ -96,7 +96,7 @@ def all_values_count_as_late() -> list[Patch]:
 def applied_counts_as_safe() -> list[Patch]:
     """N4: a follower lets go of a write that only its upstream has."""
 
-    def broken(_: Intake, served: Served, _now_ns: int) -> None:
+    def broken(_: Intake, served: FollowerState, _now_ns: int) -> None:
         served.unsafe.clear()
         served.safe = served.applied
 
@@ -122,13 +122,13 @@ def leases_never_end() -> list[Patch]:
 @bug("followers")
 def followers_are_not_waited_for() -> list[Patch]:
     """N7: a replica confirms a write before its followers have acknowledged it."""
-    return [Patch(Served, "owes", _nothing)]
+    return [Patch(FollowerState, "owes", _nothing)]
 
 
 @bug("frozen-at-a-takeover")
 def former_followers_are_not_waited_for() -> list[Patch]:
     """N7: after taking over a host, a replica confirms writes while frozen followers of the former one have a lease."""
-    return [Patch(Showing, "expect", _nothing)]
+    return [Patch(Barriers, "expect", _nothing)]
 
 
 @bug("followers")
@@ -162,7 +162,7 @@ def hits_of_followers_are_no_use() -> list[Patch]:
     """I20: the upstream is not told which values a follower reads, and evicts them."""
     take = vars(Upstream)["_take"]
 
-    def broken(self: Upstream, served: Served, request: Any, reading: Any) -> None:
+    def broken(self: Upstream, served: FollowerState, request: Any, reading: Any) -> None:
         if request[0] != USED:
             take(self, served, request, reading)
 
@@ -174,7 +174,7 @@ def dropped_keys_stay_noted() -> list[Patch]:
     """I21: an upstream notes each key that a follower has ever held."""
     drop = Holders.drop
 
-    def broken(self: Holders, served: Served, keys: Any) -> None:
+    def broken(self: Holders, served: FollowerState, keys: Any) -> None:
         if isinstance(keys, list):  # the follower has gone
             drop(self, served, keys)
 
@@ -184,4 +184,4 @@ def dropped_keys_stay_noted() -> list[Patch]:
 @bug("outgrown-nodes")
 def heirs_are_not_waited_for() -> list[Patch]:
     """F10: the last large replica leaves before its follower has become one, and takes the cache with it."""
-    return [Patch(Handover, "await_heir", _nothing)]
+    return [Patch(Handover, "await_successor", _nothing)]

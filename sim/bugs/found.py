@@ -16,7 +16,7 @@ from crdtcache.core.map.loads import LoadOrder
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.gaps import Gaps
-from crdtcache.core.values.refetch import Refill
+from crdtcache.core.values.refetch import Refetch
 from crdtcache.core.wire.messages import Item
 from sim.bugs import Patch, bug
 
@@ -140,7 +140,7 @@ def spaces_that_miss_what_comes_later() -> list[Patch]:
 def values_not_refilled() -> list[Patch]:
     """E9: a node has room, and never asks for a value that did not come with its write."""
 
-    def broken(self: Refill, now_ns: int) -> None:  # noqa: ARG001
-        self._held.journal.lacking.clear()
+    def broken(self: Refetch, now_ns: int) -> None:  # noqa: ARG001
+        self._map.journal.lacking.clear()
 
-    return [Patch(Refill, "look", broken)]
+    return [Patch(Refetch, "look", broken)]

@@ -63,7 +63,7 @@ def rounds_never_stop() -> list[Patch]:
     is_full = vars(Rounds)["_is_full"]
 
     def broken(self: Rounds) -> bool:
-        return bool(is_full(self)) or (self._latest != (0, 0) and not any(map(is_note, self._held.table.entries)))
+        return bool(is_full(self)) or (self._latest != (0, 0) and not any(map(is_note, self._map.table.entries)))
 
     return [Patch(Rounds, "_is_full", broken)]
 

@@ -24,7 +24,7 @@ from crdtcache.core.outbox import Outbox
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.replica import Replica
 from crdtcache.core.replica_state import ReplicaState
-from crdtcache.core.timers import Upkeep
+from crdtcache.core.timers import Timers
 from crdtcache.core.wire.messages import Item, Ready, Row
 from sim.bugs import Patch, bug
 
@@ -111,7 +111,7 @@ def c3_log_not_cut() -> list[Patch]:
     settle = Sessions.settle
 
     def broken(self: Any, link: Any, reading: Reading) -> None:
-        log = self._held.log
+        log = self._map.log
         cut = log.cut
         type(log).cut = lambda *_: None
         try:
@@ -314,7 +314,7 @@ def receipt_when_sent() -> list[Patch]:
 @bug("stalled-link")
 def stall_rule_off() -> list[Patch]:
     """Links: a process that stood still closes links although it has not read their frames yet."""
-    return [Patch(Upkeep, "_expected_ns", property(lambda _: 0, lambda *_: None))]
+    return [Patch(Timers, "_expected_ns", property(lambda _: 0, lambda *_: None))]
 
 
 @bug("stalled-link")
@@ -354,7 +354,7 @@ def d4_ghost_read_as_an_older_value() -> list[Patch]:
 
     def broken(self: Operations, key: Key, reading: Reading) -> Entry | None:
         found = entry(self, key, reading)
-        aside: dict[Key, Entry] = vars(self._held).get("aside", {})
+        aside: dict[Key, Entry] = vars(self._map).get("aside", {})
         return aside.get(key, found) if found is not None and found[STATE] == GHOST else found
 
     return [Patch(LWWMap, "evict", keeps), Patch(Operations, "entry", broken)]
@@ -367,8 +367,8 @@ def last_write_sent_again() -> list[Patch]:
 
     def broken(self: Outbox, link: Link, reading: Reading) -> None:
         tell(self, link, reading)
-        own, cursors = self._held.origin, link.feed.cursors
-        if own in cursors and (last := self._held.context.last.get(own, 0)):
+        own, cursors = self._map.origin, link.feed.cursors
+        if own in cursors and (last := self._map.context.last.get(own, 0)):
             cursors[own] = min(cursors[own], last - 1)
 
     return [Patch(Outbox, "tell", broken)]
@@ -391,8 +391,8 @@ def prune_mark_adopted_at_once() -> list[Patch]:
 
     def broken(self: Any, link: Any, message: Any, reading: Reading) -> None:
         receive(self, link, message, reading)
-        if isinstance(message, Ready) and message.prune_mark > self._held.context.prune_mark:
-            origins.prune(self._held, [], message.prune_mark, [])
+        if isinstance(message, Ready) and message.prune_mark > self._map.context.prune_mark:
+            origins.prune(self._map, [], message.prune_mark, [])
 
     return [Patch(Sessions, "receive", broken)]
 
@@ -420,9 +420,9 @@ def busy_off() -> list[Patch]:
     on_open = Sessions.on_open
 
     def broken(self: Any, link: Any, message: Any, reading: Reading) -> None:
-        clearing, self._held.clears.pending = self._held.clears.pending, []
+        clearing, self._map.clears.pending = self._map.clears.pending, []
         on_open(self, link, message, reading)
-        self._held.clears.pending = clearing
+        self._map.clears.pending = clearing
 
     def goes_on(self: Any) -> None:  # noqa: ARG001
         return None

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from crdtcache.core.clock import Reading
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.forwarding import Forwarding
-from crdtcache.core.spread.topology import Role, Tell
+from crdtcache.core.spread.topology import Delivery, Role
 from crdtcache.core.spread.window import Window
 from crdtcache.core.wire.messages import Mark
 from sim.bugs import Patch, bug
@@ -18,8 +18,8 @@ def second_member_gets_a_copy() -> list[Patch]:
     """W2: the second member of another region is sent each write, where a row would do."""
     targets = Forwarding._targets  # noqa: SLF001 - a planted bug reaches inside
 
-    def broken(self: Forwarding, origin: int, role: Role) -> dict[int, Tell]:
-        return {to: Tell.COPY if tell is Tell.ROW else tell for to, tell in targets(self, origin, role).items()}
+    def broken(self: Forwarding, origin: int, role: Role) -> dict[int, Delivery]:
+        return {to: Delivery.COPY if tell is Delivery.ROW else tell for to, tell in targets(self, origin, role).items()}
 
     return [Patch(Forwarding, "_targets", broken)]
 

@@ -107,16 +107,16 @@ class KeptLease(Check):
 
     def __init__(self, world: Watched) -> None:
         super().__init__(world)
-        self._held: dict[tuple[int, Key], Entry] = {}
+        self._map: dict[tuple[int, Key], Entry] = {}
 
     def sample(self) -> None:
         """Compare each register of each process with the last sample."""
-        before, self._held = self._held, {}
+        before, self._map = self._map, {}
         for node in self.world.nodes:
             if node.full is None or self.world.oracle.set_back:
                 continue
             for key in [key for registers in node.full.map.counters.registers.values() for key in registers]:
-                entry = self._held[node.full.origin, key] = node.full.table.entries[key]
+                entry = self._map[node.full.origin, key] = node.full.table.entries[key]
                 was = before.get((node.full.origin, key), entry)
                 if was[STATE] == entry[STATE] == COUNT and was[AS_OF] == entry[AS_OF] and entry[TOUCH] < was[TOUCH]:
                     raise self.fail("a register has lost the lease of a touch", node=node.index, key=key)

@@ -12,7 +12,7 @@ from sim.checks.losses import is_unrecorded
 from sim.engine.timeline import MS, SECOND
 
 if TYPE_CHECKING:
-    from crdtcache.followers.protocol.follower_state import Served
+    from crdtcache.followers.protocol.follower_state import FollowerState
     from sim.checks.oracle import Write
     from sim.engine.adapter import SimNode
     from sim.engine.followers.process import Process
@@ -38,7 +38,7 @@ class FollowerCheck(Check):
     def applied(self, server: UpstreamProcess, made: Made, *, buried: bool) -> None:
         """An upstream has applied a write."""
 
-    def counted(self, server: UpstreamProcess, served: Served, stamp: int, registers: list[Write]) -> None:
+    def counted(self, server: UpstreamProcess, served: FollowerState, stamp: int, registers: list[Write]) -> None:
         """An upstream has made an increment."""
 
     def heard(self, process: Process, frame: bytes | None) -> None:
@@ -47,7 +47,7 @@ class FollowerCheck(Check):
     def looked_up(self, process: Process, key: Key, entry: Entry | None, *, used: bool) -> None:
         """A lookup of a follower."""
 
-    def confirmed(self, server: UpstreamProcess, key: Key, order: Order, caller: Served | None) -> None:
+    def confirmed(self, server: UpstreamProcess, key: Key, order: Order, caller: FollowerState | None) -> None:
         """A replica has confirmed a write to a waiting writer."""
 
     def broken(self, node: SimNode, error: Broken) -> None:
@@ -184,7 +184,7 @@ class CountedOnce(FollowerCheck):
         super().__init__(world)
         self._made: set[tuple[int, int]] = set()
 
-    def counted(self, server: UpstreamProcess, served: Served, stamp: int, registers: list[Write]) -> None:
+    def counted(self, server: UpstreamProcess, served: FollowerState, stamp: int, registers: list[Write]) -> None:
         """Check the increment against all earlier ones of its follower."""
         assert served.identity is not None
         who = served.identity.number
@@ -224,7 +224,7 @@ class Shown(FollowerCheck):
 
     name = "N7"
 
-    def confirmed(self, server: UpstreamProcess, key: Key, order: Order, caller: Served | None) -> None:
+    def confirmed(self, server: UpstreamProcess, key: Key, order: Order, caller: FollowerState | None) -> None:
         """Look at all followers of the replica, also those that it has given up, or that it has inherited."""
         there = server.replica.operations.entry(key, server.node.reading())
         if there is not None and order_of(there) > order and server.replica.map.large.is_awaited(key):

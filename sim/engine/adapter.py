@@ -554,7 +554,7 @@ class SimNode:
         expires = reading.wall_ms + ttl_ms if ttl_ms else 0
         self.record(self.process, kind, key, value, ttl_ms, replica.operations.entry(key, reading))
         if kind == "put":
-            seen = _held(replica, key)
+            seen = _map(replica, key)
             self._observer.wrote(self, kind, key, replica.operations.put(key, value, expires, reading), expires, seen)
         elif kind == "begin":
             self._loads[key] = replica.origin, replica.operations.began(key, reading), self.engine.now
@@ -605,7 +605,7 @@ class SimNode:
         )
 
     def _delete(self, replica: Replica, key: Key, reading: Reading, *, waits: bool) -> None:
-        seen, (version, _) = _held(replica, key), replica.operations.delete(key, reading)
+        seen, (version, _) = _map(replica, key), replica.operations.delete(key, reading)
         self._observer.wrote(self, "delete", key, version, 0, seen)
         if waits and self.followers is not None:
             self.followers.confirm(self, key, (version.stamp, *version))
@@ -628,7 +628,7 @@ class SimNode:
         origin, as_of, began = self._loads.pop(key, (0, 0, 0))
         if origin != replica.origin:
             return  # the load began in an earlier process
-        seen, operations = _held(replica, key), replica.operations
+        seen, operations = _map(replica, key), replica.operations
         expires = reading.wall_ms + ms if ms else 0
         if is_lagged:
             lag = SourceLag(ms, reading.wall_ms - (self.engine.now - began) // MS)
@@ -653,7 +653,7 @@ class SimNode:
 
     def _claim(self, replica: Replica, key: Key, until_ms: int, reading: Reading) -> None:
         """Tell the other nodes that this one loads `key`; a time that is over ends it."""
-        seen = _held(replica, key)
+        seen = _map(replica, key)
         if replica.operations.announce(key, until_ms, reading):
             entry = replica.table.entries[key]
             self._observer.wrote(self, "claim", key, Version(entry[STAMP], entry[ORIGIN]), until_ms, seen)
@@ -666,5 +666,5 @@ class SimNode:
                 self._observer.touched(self, key, base, entry)
 
 
-def _held(replica: Replica, key: Key) -> Entry | None:
+def _map(replica: Replica, key: Key) -> Entry | None:
     return replica.table.entries.get(key)

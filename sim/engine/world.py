@@ -352,7 +352,7 @@ class PlannedWorld:
     def _post(self, op: Op) -> None:
         node = self.nodes[op.node]
         if self.crowd is not None and op.kind == "retire":
-            self.crowd.shifts.retire(node)
+            self.crowd.roles.retire(node)
         elif self.crowd is not None and (op.by or (op.node, 0) in self.crowd.processes):
             self.crowd.operate(op)
         elif not op.by:

@@ -157,7 +157,7 @@ class _Recorder(Check):
         behind, oldest = [0] * len(replicas), self.world.now
         for key, writes in self.world.oracle.writes.items():
             history = self.histories.setdefault(key, History(key, "crdtcache", self.world.plan, 0, []))
-            history.note(self.world.now, tuple(_held(replica, key) for replica in replicas))
+            history.note(self.world.now, tuple(_map(replica, key) for replica in replicas))
             for write in reversed(writes):
                 stamp, origin = write.version
                 missing = []
@@ -177,7 +177,7 @@ class _Recorder(Check):
         self.samples.append(LagSample(self.world.now, tuple(shown), oldest))
 
 
-def _held(replica: Replica | None, key: str) -> Held:
+def _map(replica: Replica | None, key: str) -> Held:
     if replica is None:
         return DOWN
     entry = replica.table.entries.get(key)

@@ -94,16 +94,16 @@ def _bare(count: int) -> float:
 
 def _idle_bytes() -> int:
     """The memory of a node without peers."""
-    return _held(steady(20, 1, 0), alone=True) // 20
+    return _map(steady(20, 1, 0), alone=True) // 20
 
 
 def _link_bytes() -> int:
     nodes = 40
-    apart, together = (_held(steady(nodes, 3, 0), alone=alone) for alone in (True, False))
+    apart, together = (_map(steady(nodes, 3, 0), alone=alone) for alone in (True, False))
     return (together - apart) // (nodes * (nodes - 1) // 2)
 
 
-def _held(plan: Plan, *, alone: bool) -> int:
+def _map(plan: Plan, *, alone: bool) -> int:
     tracemalloc.start()
     try:
         world = PlannedWorld(

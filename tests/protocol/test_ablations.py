@@ -20,13 +20,13 @@ from crdtcache.core.gc import tombstones
 from crdtcache.core.link_state import FrameTimes, Link
 from crdtcache.core.map import rewind as rewind_room
 from crdtcache.core.map.context import Context
-from crdtcache.core.map.expired import Lapses
+from crdtcache.core.map.expired import ExpiredEntries
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.members.correction import Correction, line_of
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.repair.session import Session
-from crdtcache.core.timers import Upkeep
+from crdtcache.core.timers import Timers
 from crdtcache.core.wire.messages import Row, Slice
 from tests.protocol import promises
 from tests.protocol import test_clear as clear
@@ -179,9 +179,9 @@ def never_busy(patch: Patch) -> None:
     on_open = Sessions.on_open
 
     def opened(self: Sessions, *rest: Any) -> None:
-        clearing, self._held.clears.pending = self._held.clears.pending, []
+        clearing, self._map.clears.pending = self._map.clears.pending, []
         on_open(self, *rest)
-        self._held.clears.pending = clearing
+        self._map.clears.pending = clearing
 
     patch.setattr(Sessions, "on_open", opened)
 
@@ -194,8 +194,10 @@ def clears_do_not_end_sessions(patch: Patch) -> None:
 
 
 def own_clock_only(patch: Patch) -> None:
-    lapsed = Lapses.has_lapsed
-    patch.setattr(Lapses, "has_lapsed", lambda self, entry, reading, _: lapsed(self, entry, reading, reading.wall_ms))
+    lapsed = ExpiredEntries.has_lapsed
+    patch.setattr(
+        ExpiredEntries, "has_lapsed", lambda self, entry, reading, _: lapsed(self, entry, reading, reading.wall_ms)
+    )
 
 
 def touch_as_a_write(patch: Patch) -> None:
@@ -228,7 +230,7 @@ def no_frame_age(patch: Patch) -> None:
 
 
 def no_stall_rule(patch: Patch) -> None:
-    patch.setattr(Upkeep, "_expected_ns", property(lambda self: 0, lambda self, value: None), raising=False)
+    patch.setattr(Timers, "_expected_ns", property(lambda self: 0, lambda self, value: None), raising=False)
 
 
 def jumps_believed(patch: Patch) -> None:

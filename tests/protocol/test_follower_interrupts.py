@@ -38,7 +38,7 @@ class Job:
 
         def profile(frame, event, _):
             path = frame.f_code.co_filename.replace("\\", "/")
-            if event in ("call", "c_return") and ("/follow/" in path or "/roles/" in path):
+            if event in ("call", "c_return") and ("/followers/" in path or "/runtime/" in path):
                 self.left -= 1
                 if self.left == -1:
                     raise Interrupt

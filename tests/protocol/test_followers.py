@@ -11,7 +11,7 @@ from crdtcache.core.report import STATS
 from crdtcache.followers.protocol.from_replica import confirmed_until, unsent_writes
 from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, HOUR_MS
-from tests.protocol.following import Followed, cluster
+from tests.protocol.following import FollowerView, cluster
 
 
 class TestWrites:
@@ -511,7 +511,7 @@ class TestValues:
     ids=["small trees", "a region above 24", "a cluster above 64"],
 )
 def test_the_writes_of_followers_reach_all_regions_without_a_pull(sizes, tuning):
-    world = Followed("", tuning=Tuning(**tuning))
+    world = FollowerView("", tuning=Tuning(**tuning))
     for region, size in enumerate(sizes):
         for number in range(size):
             world.add(f"{region}-{number}", region=f"r{region}")

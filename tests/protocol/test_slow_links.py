@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtcache.core.entry import LIVE, STATE, VALUE
-from crdtcache.core.spread.topology import Tell
+from crdtcache.core.spread.topology import Delivery
 from sim.checks.base import Check
 from sim.engine import network
 from sim.engine.machines import Machine
@@ -278,7 +278,7 @@ def test_a_gateway_stays_one_until_its_backlog_ends():
 
     def gateways():
         links = [link for index in writers for link in ocean[index]._state.links.values()]
-        return {link.hello.name for link in links if link.feed.carries is Tell.GATEWAY}
+        return {link.hello.name for link in links if link.feed.carries is Delivery.GATEWAY}
 
     for writer in writers:
         ocean.burst(writer, 250, 3_000, f"{writer}:")

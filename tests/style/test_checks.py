@@ -23,7 +23,9 @@ def test_pure_calls(source):
     assert not checks.impure_calls(source)
 
 
-@pytest.mark.parametrize(("folder", "banned"), [("core/map", True), ("follow", True), ("network", False)])
+@pytest.mark.parametrize(
+    ("folder", "banned"), [("core/map", True), ("followers/protocol", True), ("followers", False), ("network", False)]
+)
 def test_ruff_bans_clocks_in_the_pure_folders_only(folder, banned):
     command = [sys.executable, "-m", "ruff", "check", "--no-cache", "--stdin-filename", f"crdtcache/{folder}/new.py"]
     done = subprocess.run(command, input="import time\n", cwd=TOP, capture_output=True, text=True, check=False)

@@ -69,7 +69,7 @@ class Rounds:
 
     def __init__(self, state: ReplicaState) -> None:
         self._state = state
-        self._held = state.map
+        self._map = state.map
         self._patience_ms = state.tuning.session_idle_ms
         self._round: _Round | None = None
         self._latest = (0, 0)  # the version of the last round that was heard of
@@ -84,30 +84,30 @@ class Rounds:
 
     def due_ns(self) -> int:
         """When `step` is due."""
-        if self._held.journal.notes or self._held.horizon.forgetting:
+        if self._map.journal.notes or self._map.horizon.forgetting:
             return 0
         return self._look_ns if self._round is not None or self._is_full() else NEVER
 
     def drop(self) -> None:
         """The replica goes on under another origin, perhaps with another time."""
-        self._round, self._held.horizon.forgetting = None, False
+        self._round, self._map.horizon.forgetting = None, False
         self._unanswered.clear()
         self._spared = self._look_ns = 0
 
     def step(self, reading: Reading) -> None:
         """Do the next bounded piece of work, if any is due."""
-        held = self._held
+        lwwmap = self._map
         if self.due_ns() > reading.mono_ns:
             return
-        self._look_ns = reading.mono_ns + held.tuning.sweep_ms * MS
-        if not held.horizon.forgetting:
+        self._look_ns = reading.mono_ns + lwwmap.tuning.sweep_ms * MS
+        if not lwwmap.horizon.forgetting:
             self._read(reading)
         current = self._round
-        if current is not None and held.horizon.forgetting:
+        if current is not None and lwwmap.horizon.forgetting:
             self._forget(current, reading)
         elif current is not None and reading.wall_ms - stamp_ms(current.version[0]) > 2 * self._patience_ms:
             self._round = None
-        elif current is not None and held.origin not in current.done:
+        elif current is not None and lwwmap.origin not in current.done:
             self._name(current, reading)
         elif not self._state.filling:
             if current is not None:
@@ -119,17 +119,17 @@ class Rounds:
 
     def _is_full(self) -> bool:
         """Whether the ghosts have filled their room. Each replica has a threshold of its own, so few begin at once."""
-        budget = self._held.table.budget
+        budget = self._map.table.budget
         if budget.max_bytes is None or not self.may_begin or 10 * budget.sizes[GHOST] < budget.max_bytes:
             return False
-        return 512 * budget.sizes[GHOST] > (512 - self._held.origin % 64) * room_of(budget)
+        return 512 * budget.sizes[GHOST] > (512 - self._map.origin % 64) * room_of(budget)
 
     def _begin(self, reading: Reading) -> None:
         """Write a round, unless too few of the ghosts could go."""
-        held, table = self._held, self._held.table
-        entries = map(table.entries.__getitem__, held.table.digest.keys_from(0, _SAMPLE)[0])
+        lwwmap, table = self._map, self._map.table
+        entries = map(table.entries.__getitem__, lwwmap.table.digest.keys_from(0, _SAMPLE)[0])
         stamps = sorted([entry[TOUCH] for entry in entries if entry[STATE] == GHOST])
-        if not stamps or held.clears.pending:
+        if not stamps or lwwmap.clears.pending:
             return
         room, ghosts = room_of(table.budget), table.budget.sizes[GHOST]
         low = self._own_low = self._low(stamps, ghosts // len(stamps), room, reading)
@@ -146,18 +146,18 @@ class Rounds:
         It follows the member that left last, as long as the older ghosts fit. Otherwise members that come and go would
         let the index grow without end.
         """
-        held = self._held
+        lwwmap = self._map
         departures = [since for member in self._members(reading) if (since := self._absent_since(member, reading))]
-        unheard = self._state.seeded or reading.wall_ms - stamp_ms(held.horizon.born) < held.tuning.min_dead_age_ms
-        if not self._state.members.known and not held.isolated and unheard:
-            departures.append(held.horizon.born)  # members that it has not met may hold the entries of its disk
+        unheard = self._state.seeded or reading.wall_ms - stamp_ms(lwwmap.horizon.born) < lwwmap.tuning.min_dead_age_ms
+        if not self._state.members.known and not lwwmap.isolated and unheard:
+            departures.append(lwwmap.horizon.born)  # members that it has not met may hold the entries of its disk
         if not departures:
             return 0
         left = max(departures)
         moved = stamp_ms(left) - stamp_ms(self._spared) > 1  # the two clocks are rounded to ms
         if not self._spared or (moved and 4 * each * bisect_right(stamps, left) <= 5 * room):
             self._spared = left
-        elif reading.wall_ms - stamp_ms(self._spared) > held.tuning.gc_hold_ms and (
+        elif reading.wall_ms - stamp_ms(self._spared) > lwwmap.tuning.gc_hold_ms and (
             (moved and self._state.links) or each * bisect_right(stamps, self._spared) > 2 * room
         ):
             return _UNSPARED
@@ -175,8 +175,8 @@ class Rounds:
         origin, now = member.row.origin, reading.mono_ns
         if member.link is None:
             lost_ms = max(1, reading.wall_ms - (now - member.down_ns) // MS)
-            heard = self._held.context.frontier.get(origin, 0)  # others may forward its writes
-            if member.claim.gone or stamp_ms(heard) <= lost_ms + self._held.tuning.max_drift_ms:
+            heard = self._map.context.frontier.get(origin, 0)  # others may forward its writes
+            if member.claim.gone or stamp_ms(heard) <= lost_ms + self._map.tuning.max_drift_ms:
                 return max(lost_ms << COUNTER_BITS, heard)
         stamp, asked_ns = self._unanswered.get(origin, (0, now))
         return stamp if now - asked_ns >= self._patience_ms * MS else 0
@@ -184,28 +184,28 @@ class Rounds:
     # ---- F2: the names ----------------------------------------------------------------------------------------------
 
     def _write(self, key: Key, content: bytes, reading: Reading) -> None:
-        held = self._held
-        stamp, expires = held.clock.issue(reading.wall_ms), reading.wall_ms + 2 * self._patience_ms
-        entry = (stamp, held.origin, stamp, held.origin, expires, stamp, LOADING, content)
-        held.write(key, entry, held.table.entries.get(key), reading)
+        lwwmap = self._map
+        stamp, expires = lwwmap.clock.issue(reading.wall_ms), reading.wall_ms + 2 * self._patience_ms
+        entry = (stamp, lwwmap.origin, stamp, lwwmap.origin, expires, stamp, LOADING, content)
+        lwwmap.write(key, entry, lwwmap.table.entries.get(key), reading)
 
     def _content(self, key: Key) -> bytes:
-        entry = self._held.table.entries.get(key)
+        entry = self._map.table.entries.get(key)
         content = entry[VALUE] if entry is not None and entry[STATE] == LOADING else None
         return content if content.__class__ is bytes else b""
 
     def _read(self, reading: Reading) -> None:
         """Take in the rounds and names that have come."""
-        held = self._held
-        fresh, held.journal.notes = held.journal.notes, {}
+        lwwmap = self._map
+        fresh, lwwmap.journal.notes = lwwmap.journal.notes, {}
         self._read_names(fresh)
         content = self._content(_ROUND) if _ROUND in fresh else b""
-        if len(content) < _SPAN.size or (version := held.table.entries[_ROUND][:2]) == self._latest:
+        if len(content) < _SPAN.size or (version := lwwmap.table.entries[_ROUND][:2]) == self._latest:
             return
-        if self._round is not None and held.origin in self._round.done and not self._state.filling:
+        if self._round is not None and lwwmap.origin in self._round.done and not self._state.filling:
             self._judge(self._round, reading)  # the last member to be done may have begun the next round at once
-        if held.horizon.forgetting:
-            held.journal.notes[_ROUND] = None
+        if lwwmap.horizon.forgetting:
+            lwwmap.journal.notes[_ROUND] = None
             return
         low, high = _SPAN.unpack_from(content)
         late = reading.wall_ms - stamp_ms(version[0]) > self._patience_ms  # no member waits for the answer any more
@@ -214,12 +214,12 @@ class Rounds:
         self._read_names(early)
 
     def _read_names(self, fresh: dict[Key, None]) -> None:
-        held = self._held
+        lwwmap = self._map
         for key in fresh:
             content = self._content(key)
             if not begins_with(key, _NAMES) or len(content) < _HEAD.size:
                 continue
-            entry, (stamp, origin, done) = held.table.entries[key], _HEAD.unpack_from(content)
+            entry, (stamp, origin, done) = lwwmap.table.entries[key], _HEAD.unpack_from(content)
             self._unanswered.pop(entry[ORIGIN], None)
             if self._round is not None and self._round.version == (stamp, origin):
                 names = struct.unpack_from(f">{(len(content) - _HEAD.size) // 4}I", content, _HEAD.size)
@@ -231,7 +231,7 @@ class Rounds:
 
     def _name(self, current: _Round, reading: Reading) -> None:
         """Look at the next values here. After the last one, write the names that no other member has written."""
-        table, tuning, now = self._held.table, self._held.tuning, reading.mono_ns
+        table, tuning, now = self._map.table, self._map.tuning, reading.mono_ns
         if current.keys is None:
             current.keys = table.recent()
             current.keys.reverse()
@@ -245,7 +245,7 @@ class Rounds:
         count = len(self._members(reading)) + 1
         ghost_bytes = table.budget.index_bytes + _KEY_BYTES
         most = room_of(table.budget) // (2 * ghost_bytes) if table.budget.max_bytes is not None else 1 << 63
-        if not current.speak_ns and count * len(new) > most and current.version[1] != self._held.origin:
+        if not current.speak_ns and count * len(new) > most and current.version[1] != self._map.origin:
             # Members that use the same keys would all name them. So each waits for a moment of its own.
             longest_ms = min(count * tuning.graft_delay_ms, self._patience_ms // 2)
             current.speak_ns = now + round(self._state.rng.uniform(0, longest_ms) * MS)
@@ -259,12 +259,12 @@ class Rounds:
         for number, start in enumerate(range(0, max(1, len(new)), size)):
             part = new[start : start + size]
             head = _HEAD.pack(*current.version, start + size >= len(new))
-            key = (_NAMES, self._held.origin, 2 * number + self._odd)
+            key = (_NAMES, self._map.origin, 2 * number + self._odd)
             self._write(key, head + struct.pack(f">{len(part)}I", *part), reading)
 
     def _is_at_stake(self, current: _Round, key: Key) -> bool:
         """Whether a member may find `key` in the span. It may not have heard of a touch since the round began."""
-        entry = self._held.table.entries.get(key)
+        entry = self._map.table.entries.get(key)
         if entry is None or entry[STAMP] > current.high:
             return False
         return current.low < entry[TOUCH] <= current.high or entry[TOUCH] > current.version[0]
@@ -273,11 +273,11 @@ class Rounds:
 
     def _judge(self, current: _Round, reading: Reading) -> None:
         """Begin to forget if each member is done, or was absent from the beginning and is spared."""
-        held, unanswered = self._held, {}
+        lwwmap, unanswered = self._map, {}
         waits = current.blocked = False
         for member in self._members(reading):
             origin = member.row.origin
-            if held.context.reach(origin) >= current.done.get(origin, NEVER):
+            if lwwmap.context.reach(origin) >= current.done.get(origin, NEVER):
                 continue
             since = self._absent_since(member, reading)
             if not since or member.link is not None:
@@ -287,7 +287,7 @@ class Rounds:
                 current.blocked = True
         self._unanswered = unanswered
         if not waits and not current.blocked:
-            current.waiting, held.horizon.forgetting = held.table.all_keys(), True
+            current.waiting, lwwmap.horizon.forgetting = lwwmap.table.all_keys(), True
             current.waiting.reverse()
             current.listed = len(current.waiting)
 
@@ -297,21 +297,21 @@ class Rounds:
         Decision: a list of all keys, which takes less time than one resize of their dict. Refused: the groups of the
         digest, which need no list. In their random order, each entry misses the CPU's caches several times.
         """
-        held, count = self._held, 2 * self._held.tuning.step_entries
+        lwwmap, count = self._map, 2 * self._map.tuning.step_entries
         keys, span = current.waiting[: -count - 1 : -1], (current.low, current.high)
         del current.waiting[-count:]
-        current.kept += forget_unnamed(held, keys, span, current.named, current.version[0], reading)
+        current.kept += forget_unnamed(lwwmap, keys, span, current.named, current.version[0], reading)
         if not current.waiting:
             end = min(current.group + 1 + 4 * count * GROUPS // (current.listed + 1), GROUPS)
-            held.table.digest.tidy(range(current.group, end))
+            lwwmap.table.digest.tidy(range(current.group, end))
             current.group = end
         if current.group < GROUPS:
             return
         if self._own_low in (None, current.low):
             self._kept = current.low, current.kept
         else:  # members that lost an absent one at different times would otherwise answer each other's rounds for ever
-            self._kept = self._kept[0], min(self._kept[1], held.table.budget.sizes[GHOST])
+            self._kept = self._kept[0], min(self._kept[1], lwwmap.table.budget.sizes[GHOST])
         if current.low <= _UNSPARED:
             self._spared = 0
-        self._round, held.horizon.forgetting, self._look_ns = None, False, 0
+        self._round, lwwmap.horizon.forgetting, self._look_ns = None, False, 0
         self._state.counts["rounds"] += 1

@@ -17,29 +17,29 @@ class MemoryLimits:
     """The memory of one replica. `due_ns`: when `compare_limits` must look whether a larger member is still there."""
 
     def __init__(self, state: ReplicaState, rounds: Rounds, zone: str) -> None:
-        self._state, self._held, self._members, self._links = state, state.map, state.members, state.links
+        self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
         self._rounds, self._zone = rounds, zone
         self.due_ns = NEVER
 
     def keep(self, reading: Reading) -> None:
         """Make room if a limit is exceeded."""
-        if self._held.table.budget.over():
+        if self._map.table.budget.over():
             self.make(reading)
 
     def make(self, reading: Reading) -> None:
         """Free a bounded amount of memory. A limit is exceeded."""
-        held, table, step = self._held, self._held.table, self._held.tuning.step_entries
+        lwwmap, table, step = self._map, self._map.table, self._map.tuning.step_entries
         crowded = table.budget.crowded()
-        most = max(step, held.tuning.frame_bytes // 32)  # more than come in one frame
-        if held.lapses.overdue and crowded:
-            expiry.free_overdue(held, reading, step, unmet=self._state.absences.unmet)
+        most = max(step, lwwmap.tuning.frame_bytes // 32)  # more than come in one frame
+        if lwwmap.lapses.overdue and crowded:
+            expiry.free_overdue(lwwmap, reading, step, unmet=self._state.absences.unmet)
         sheds = self._rounds.may_begin
         if crowded and sheds:
-            shedding.drop_dead(held, reading, most)
-        sent = held.sent if self._links else held.clock.last  # without a peer, none is spared
-        eviction.make_room(held, reading, most, sent, alone=self.is_alone())
+            shedding.drop_dead(lwwmap, reading, most)
+        sent = lwwmap.sent if self._links else lwwmap.clock.last  # without a peer, none is spared
+        eviction.make_room(lwwmap, reading, most, sent, alone=self.is_alone())
         if crowded and sheds:
-            shedding.drop_counters(held, reading, most)
+            shedding.drop_counters(lwwmap, reading, most)
         if crowded or 2 * table.budget.sizes[GHOST] > (table.budget.max_bytes or NEVER):
             self._rounds.step(reading)  # writers must not outrun a round
 
@@ -49,15 +49,15 @@ class MemoryLimits:
 
     def met(self, member: Member, reading: Reading) -> None:
         """A link to `member` is up. F8: beside a much larger one, this replica forgets no keys."""
-        if is_larger(member, self._held.table):
+        if is_larger(member, self._map.table):
             self.due_ns, self._rounds.may_begin = reading.mono_ns, False
 
     def compare_limits(self, reading: Reading) -> None:
         """F8: look whether a much larger member is still there. Without one, this replica makes room again."""
-        now, tuning = reading.mono_ns, self._held.tuning
+        now, tuning = reading.mono_ns, self._map.tuning
         since = now - 10 * tuning.silent_ms * MS
         near = [member for member in self._members.in_use(now) if member.link is not None or member.down_ns > since]
-        if any(is_larger(member, self._held.table) for member in near):
+        if any(is_larger(member, self._map.table) for member in near):
             self.due_ns = now + tuning.keepalive_ms * MS
             return
         self.due_ns, self._rounds.may_begin = NEVER, True
@@ -72,7 +72,7 @@ class MemoryLimits:
             return None
         staying = [link for link in self._links.values() if link.is_ready and not link.peer.leaves]
         members = [self._members.known[link.hello.origin] for link in staying]
-        larger = [member for member in members if is_larger(member, self._held.table)]
+        larger = [member for member in members if is_larger(member, self._map.table)]
         nearest = min(larger, key=self._distance, default=None)
         return nearest.row.advertise if nearest is not None else None
 
@@ -81,13 +81,13 @@ class MemoryLimits:
 
     def _has_too_many_keys(self) -> bool:
         """F8: whether the index does not fit, and a round would make a much larger member forget keys, too."""
-        held, table = self._held, self._held.table
-        if self._rounds.may_begin or held.clears.pending:
+        lwwmap, table = self._map, self._map.table
+        if self._rounds.may_begin or lwwmap.clears.pending:
             return False
-        passing = len(held.lapses.overdue) + len(held.tombstones)
+        passing = len(lwwmap.lapses.overdue) + len(lwwmap.tombstones)
         # Expired entries make room by themselves.
-        stuck = table.budget.crowded() and not table.budget.evicts() and not held.lapses.overdue
-        return stuck or eviction.has_many_ghosts(held, passing)
+        stuck = table.budget.crowded() and not table.budget.evicts() and not lwwmap.lapses.overdue
+        return stuck or eviction.has_many_ghosts(lwwmap, passing)
 
 
 def is_larger(member: Member, table: Table) -> bool:

@@ -13,7 +13,7 @@ __all__ = ["adopt", "lasts", "prune", "to_prune", "youngest"]
 
 
 def to_prune(
-    held: LWWMap, used: Container[int], links: Collection[Link], wall_ms: int, *, only: bool = False
+    lwwmap: LWWMap, used: Container[int], links: Collection[Link], wall_ms: int, *, only: bool = False
 ) -> list[int]:
     """The origins with rows that may go: their processes ended long ago, and all connected peers agree on the rows.
 
@@ -24,8 +24,8 @@ def to_prune(
     `only`: all other replicas that it knows have left. Then it needs no peer that agrees. Otherwise the rows of a
     service on one host would grow with each worker that ends.
     """
-    frontier, ends, tuning = held.context.frontier, held.context.ends, held.tuning
-    least, mark = youngest(held, wall_ms), held.context.prune_mark
+    frontier, ends, tuning = lwwmap.context.frontier, lwwmap.context.ends, lwwmap.tuning
+    least, mark = youngest(lwwmap, wall_ms), lwwmap.context.prune_mark
     full = full_links(links)
     if not (full or only) or any(mark < link.prune_mark <= least for link in full):
         return []
@@ -34,8 +34,10 @@ def to_prune(
         for origin, now in frontier.items()
         if ends(origin) < least
         and origin not in used
-        and origin != held.origin
-        and all(_agrees(link, origin, now if origin in held.context.last else 0, ends(origin) <= mark) for link in full)
+        and origin != lwwmap.origin
+        and all(
+            _agrees(link, origin, now if origin in lwwmap.context.last else 0, ends(origin) <= mark) for link in full
+        )
     )
     excess = len(frontier) - tuning.origins
     most = excess + tuning.origins // 16 if excess > 0 else 0  # not one by one
@@ -43,23 +45,23 @@ def to_prune(
     return [origin for number, (end, origin) in enumerate(gone) if number < most or end < old]
 
 
-def youngest(held: LWWMap, wall_ms: int) -> int:
+def youngest(lwwmap: LWWMap, wall_ms: int) -> int:
     """The greatest stamp that a node may have pruned when its clock says `wall_ms`."""
-    return (wall_ms - held.tuning.least_prune_ms()) << COUNTER_BITS
+    return (wall_ms - lwwmap.tuning.least_prune_ms()) << COUNTER_BITS
 
 
-def lasts(held: LWWMap, wall_ms: int) -> int:
+def lasts(lwwmap: LWWMap, wall_ms: int) -> int:
     """A hash of the rows that no node may have pruned at `wall_ms`: two replicas compare it at a time that both know.
 
     Other rows may be gone on one side only. Two equal replicas would compare their whole maps until both had pruned.
     """
-    return held.context.lasts(youngest(held, wall_ms))
+    return lwwmap.context.lasts(youngest(lwwmap, wall_ms))
 
 
-def adopt(held: LWWMap, mark: int, reading: Reading) -> None:
+def adopt(lwwmap: LWWMap, mark: int, reading: Reading) -> None:
     """Raise the prune mark to that of a peer, after a session in which all its entries were taken over."""
-    if held.context.prune_mark < mark <= youngest(held, reading.wall_ms):
-        prune(held, [], mark, ())
+    if lwwmap.context.prune_mark < mark <= youngest(lwwmap, reading.wall_ms):
+        prune(lwwmap, [], mark, ())
 
 
 def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
@@ -73,7 +75,7 @@ def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
     return bool(link.rows) and (told == now or (pruned and not told))
 
 
-def prune(held: LWWMap, origins: list[int], mark: int, links: Collection[Link]) -> None:
+def prune(lwwmap: LWWMap, origins: list[int], mark: int, links: Collection[Link]) -> None:
     """Forget these origins: from now on, a process without a row here is accounted for up to `mark`.
 
     The cost: a process may be away until its row is pruned. Then its writes up to the mark are lost if no other node
@@ -82,8 +84,8 @@ def prune(held: LWWMap, origins: list[int], mark: int, links: Collection[Link]) 
     process begin anew with an empty context. Values that it had deleted and forgotten would come back, and a miss does
     less harm.
     """
-    held.context.prune(origins, mark)
-    held.log.prune(origins, mark)
+    lwwmap.context.prune(origins, mark)
+    lwwmap.log.prune(origins, mark)
     for link in links:
         feed = link.feed
         notes = feed.cursors, feed.runs, feed.doubted, feed.pulled, feed.ahead, feed.deletes

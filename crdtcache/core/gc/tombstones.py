@@ -24,26 +24,26 @@ def collect(state: ReplicaState, reading: Reading) -> int:
     A delete waits until its stamp is at or below both the `watermark` and `_heard_out`. The second can take months, so
     only `dead_share` of the index waits for it.
     """
-    held, count = state.map, state.tuning.step_entries
+    lwwmap, count = state.map, state.tuning.step_entries
     mark, least = watermark(state, reading.mono_ns), watermark(state, 0)
-    entries, dead, held_ns = held.table.entries, held.tombstones, held.tuning.min_dead_age_ms * MS
+    entries, dead, held_ns = lwwmap.table.entries, lwwmap.tombstones, lwwmap.tuning.min_dead_age_ms * MS
     collected = 0
     for queue in dead.queues:
-        budget = len(dead.aged) + len(dead.deleted) - held.tuning.dead_share * max(len(entries), 1_000)
+        budget = len(dead.aged) + len(dead.deleted) - lwwmap.tuning.dead_share * max(len(entries), 1_000)
         for key, since in list(islice(queue.items(), max(count - collected, 0))):
             entry = entries[key]
             young = reading.mono_ns - since < held_ns
             above = entry[STAMP] > mark and not entry[EXPIRES]
             waits = above or (entry[STAMP] > _heard_out(state, entry[ORIGIN], least) and not entry[EXPIRES])
-            waits = waits or (entry[TOUCH] > mark and held.counters.ends_others(key, entry))
+            waits = waits or (entry[TOUCH] > mark and lwwmap.counters.ends_others(key, entry))
             forced = waits and not above and budget > 0 and not young
             if queue is not dead.aged and (young or above):
                 break  # so are all that died after it
             forget = forget_early if forced else LWWMap.forget
-            if (waits and not forced) or not forget(held, key, entry, reading):
+            if (waits and not forced) or not forget(lwwmap, key, entry, reading):
                 dead.aged[key] = queue.pop(key)  # not yet, or no room for its dots: looked at again
                 continue
-            held.journal.unsafe_gc += forced
+            lwwmap.journal.unsafe_gc += forced
             budget -= 1
             collected += 1
     return collected

@@ -19,12 +19,12 @@ __all__ = ["take_new", "take_slice"]
 
 
 def take_new(
-    held: LWWMap, offered: Iterable[tuple[Key, Entry]], reading: Reading
+    lwwmap: LWWMap, offered: Iterable[tuple[Key, Entry]], reading: Reading
 ) -> tuple[list[Key], list[tuple[Key, Entry]]]:
     """Store the plain live entries of new keys (O4). Returns their keys, and the others, which are to be offered."""
-    context, here, registers, own = held.context, held.table.entries, held.counters.registers, held.origin
-    mark, now_ms = max(context.clear_mark[0], held.clears.latest, held.horizon.latest), reading.wall_ms
-    limit = held.clock.limit(now_ms)
+    context, here, registers, own = lwwmap.context, lwwmap.table.entries, lwwmap.counters.registers, lwwmap.origin
+    mark, now_ms = max(context.clear_mark[0], lwwmap.clears.latest, lwwmap.horizon.latest), reading.wall_ms
+    limit = lwwmap.clock.limit(now_ms)
     new: list[tuple[Key, Entry]] = []
     others: list[tuple[Key, Entry]] = []
     writer, reach = 0, 0
@@ -39,26 +39,26 @@ def take_new(
         else:
             others.append(pair)
     if new:
-        held.clock.accept(max([entry[STAMP] for _, entry in new]))  # first, so that an exception leaves it right
-        _add(held, new)
+        lwwmap.clock.accept(max([entry[STAMP] for _, entry in new]))  # first, so that an exception leaves it right
+        _add(lwwmap, new)
     return [key for key, _ in new], others
 
 
-def take_slice(held: LWWMap, part: Slice, reading: Reading) -> list[Key] | None:
+def take_slice(lwwmap: LWWMap, part: Slice, reading: Reading) -> list[Key] | None:
     """As `apply_slice`, if the slice is contiguous and all its items are plain. Returns their keys, the new ones first.
 
     For any other slice it changes nothing, and returns None.
     """
-    context, origin, items = held.context, part.origin, ItemColumns.of(part.items)
-    keys, frontier, registers = items.keys, context.frontier.get(origin, -1), held.counters.registers
-    if not keys or items.odd or part.clears or held.clears.pending or held.large.awaited:
+    context, origin, items = lwwmap.context, part.origin, ItemColumns.of(part.items)
+    keys, frontier, registers = items.keys, context.frontier.get(origin, -1), lwwmap.counters.registers
+    if not keys or items.odd or part.clears or lwwmap.clears.pending or lwwmap.large.awaited:
         return None
     stamps, origins, touches, _, expires, begins, states, _ = zip(*items.entries, strict=True)
     first = stamps[0]
     if not (
         part.lo <= frontier < first > context.clear_mark[0]
-        and held.clears.latest < first
-        and held.horizon.latest < first <= stamps[-1] <= part.hi <= held.clock.limit(reading.wall_ms)
+        and lwwmap.clears.latest < first
+        and lwwmap.horizon.latest < first <= stamps[-1] <= part.hi <= lwwmap.clock.limit(reading.wall_ms)
         and stamps == touches == begins
         and origins.count(origin) == states.count(LIVE) == len(keys)
         and (len(keys) == 1 or list(stamps) == sorted({*stamps}))
@@ -69,26 +69,26 @@ def take_slice(held: LWWMap, part: Slice, reading: Reading) -> list[Key] | None:
         return None
     new: list[tuple[Key, Entry]] = []
     replaced: list[tuple[Key, Entry, Entry]] = []
-    for key, entry, old in zip(keys, items.entries, map(held.table.entries.get, keys), strict=True):
+    for key, entry, old in zip(keys, items.entries, map(lwwmap.table.entries.get, keys), strict=True):
         if old is None:
             new.append((key, entry))
-        elif entry[STAMP] > old[STAMP] <= (held.sent if old[ORIGIN] == held.origin else context.reach(old[ORIGIN])):
+        elif entry[STAMP] > old[STAMP] <= (lwwmap.sent if old[ORIGIN] == lwwmap.origin else context.reach(old[ORIGIN])):
             replaced.append((key, entry, old))
         else:  # it needs a dot, is a conflict, or loses
             return None
-    held.clock.accept(part.hi)
+    lwwmap.clock.accept(part.hi)
     if new:
-        _add(held, new)
+        _add(lwwmap, new)
     for key, entry, old in replaced:
-        held.replace(key, entry, old, reading, remote=True)
-    held.log.extend_plain(origin, stamps, keys)
+        lwwmap.replace(key, entry, old, reading, remote=True)
+    lwwmap.log.extend_plain(origin, stamps, keys)
     context.frontier[origin] = part.hi
     context.note_last(origin, max(part.last, stamps[-1]))
     return [key for key, _ in new] + [key for key, _, _ in replaced] if new and replaced else keys
 
 
-def _add(held: LWWMap, new: list[tuple[Key, Entry]]) -> None:
-    held.journal.note_all(new)
-    held.table.add(new)
-    if held.journal.listening:
-        held.journal.changes += [Change("set", key, entry, None, remote=True) for key, entry in new]
+def _add(lwwmap: LWWMap, new: list[tuple[Key, Entry]]) -> None:
+    lwwmap.journal.note_all(new)
+    lwwmap.table.add(new)
+    if lwwmap.journal.listening:
+        lwwmap.journal.changes += [Change("set", key, entry, None, remote=True) for key, entry in new]

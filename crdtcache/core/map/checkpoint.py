@@ -42,63 +42,63 @@ class Checkpoint(NamedTuple):
     accounted: Accounted
 
 
-def take(held: LWWMap) -> Checkpoint:
+def take(lwwmap: LWWMap) -> Checkpoint:
     """The checkpoint of this moment. It copies no entries, so it takes microseconds."""
-    changed, held.journal.unsaved = held.journal.unsaved or {}, {}
-    context = held.context
+    changed, lwwmap.journal.unsaved = lwwmap.journal.unsaved or {}, {}
+    context = lwwmap.context
     known = context.prune_mark, context.rows(), context.dots()
-    return Checkpoint(changed, Accounted(held.clock.last, context.clear_mark, *known, held.isolated))
+    return Checkpoint(changed, Accounted(lwwmap.clock.last, context.clear_mark, *known, lwwmap.isolated))
 
 
 def restore(
-    held: LWWMap, entries: Collection[tuple[Key, Entry]], mark: tuple[int, int], stamp: int, now: Reading
+    lwwmap: LWWMap, entries: Collection[tuple[Key, Entry]], mark: tuple[int, int], stamp: int, now: Reading
 ) -> None:
     """Offer saved entries. Call it for all of them, in steps.
 
     `mark` and `stamp` are those of the checkpoint, or zero. The clock may have been set back since then. The entries
     are accepted all the same, as a running replica would go on holding them. Peers then correct the clock (`rewind`).
     """
-    if mark > held.context.clear_mark:
-        held.raise_clear_mark(mark)
-    if not held.isolated:
-        held.lapses.begin(now.mono_ns, met=False)
+    if mark > lwwmap.context.clear_mark:
+        lwwmap.raise_clear_mark(mark)
+    if not lwwmap.isolated:
+        lwwmap.lapses.begin(now.mono_ns, met=False)
     reading = Reading(max(now.wall_ms, stamp_ms(stamp)), now.mono_ns)
-    journal = held.journal
+    journal = lwwmap.journal
     unsaved, listening = journal.unsaved, journal.listening
     journal.unsaved, journal.listening = None, False  # the disk has them, and for the application nothing changes
     try:
-        for key, entry in take_new(held, entries, reading)[1]:
-            held.offer(key, entry, reading, None)
-        coming, held.large.news = held.large.news, []
+        for key, entry in take_new(lwwmap, entries, reading)[1]:
+            lwwmap.offer(key, entry, reading, None)
+        coming, lwwmap.large.news = lwwmap.large.news, []
         for key in coming:  # no peer is about to send these evicted values, so `refill` looks for them
-            held.end_wait(key, held.table.entries[key], reading)
-            held.journal.lack(key)
+            lwwmap.end_wait(key, lwwmap.table.entries[key], reading)
+            lwwmap.journal.lack(key)
     finally:
         journal.unsaved, journal.listening = unsaved, listening
         if unsaved is not None:  # the disk may have had newer entries than those that were noted
-            here = held.table.entries
+            here = lwwmap.table.entries
             unsaved |= {key: here.get(key) for key, entry in entries if key in unsaved or here.get(key) != entry}
 
 
-def account(held: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:
+def account(lwwmap: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:
     """Adopt a saved context, after all its entries were offered. Returns whether it was adopted.
 
     `whole`: every entry of the checkpoint was there, unchanged. Otherwise the context is dropped. It is also dropped if
     some of these entries had to make room meanwhile (D2), and if this replica has accounted for writes of others,
     because they may know of removals that the disk does not.
     """
-    context = held.context
-    others = any(now for origin, now in context.frontier.items() if origin != held.origin)
+    context = lwwmap.context
+    others = any(now for origin, now in context.frontier.items() if origin != lwwmap.origin)
     if saved is None or not whole or others or context.prune_mark or context.uncovered:
         return False
     for origin, last, now in saved.rows:
         context.know(origin)
         context.advance(origin, now)
         context.note_last(origin, last)
-        held.log.cut(origin, now)
+        lwwmap.log.cut(origin, now)
     context.prune([], saved.prune_mark)
-    held.log.prune([], saved.prune_mark)
+    lwwmap.log.prune([], saved.prune_mark)
     for version in saved.dots:
         context.leave_dot(*version)
-    held.clock.accept(saved.stamp)
+    lwwmap.clock.accept(saved.stamp)
     return True

@@ -20,36 +20,36 @@ from crdtcache.core.map.lwwmap import LWWMap
 __all__ = ["clear_step"]
 
 
-def clear_step(held: LWWMap, reading: Reading) -> None:
+def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
     """Forget the next `step_entries` entries that a clear covers, and show those that survive it.
 
     A lookup may have missed the latter meanwhile, so they are told as set again.
     """
-    entries, count = held.table.entries, held.tuning.step_entries
-    held.hide_cleared()
+    entries, count = lwwmap.table.entries, lwwmap.tuning.step_entries
+    lwwmap.hide_cleared()
     # The number that was set goes before the registers that count on: a counter is told once.
-    for key in [each for one in held.clears.upcoming(count) for each in dict.fromkeys((named(one), one))]:
+    for key in [each for one in lwwmap.clears.upcoming(count) for each in dict.fromkeys((named(one), one))]:
         entry = entries.get(key)
         if entry is None:
             continue
-        mark = held.clears.mark_of(key)
-        if held.removes(key, entry):
-            held.context.leave_dot(*entry[:2])  # if the clear mark does not cover it
-            theirs = mark[1] != held.origin
-            begun = key in held.table.sums  # anew since the clear, and told
-            tells = entry[STATE] not in (DEAD, LOADING, COUNT) and key not in held.counters.veiled and not begun
-            if tells and not held.lapses.told_expired(key, entry, reading):
-                held.journal.tell("deleted", key, entry, remote=theirs)
-            held.replace(key, None, entry, reading, remote=theirs, silent=True)
-        elif named(key) in held.counters.registers and held.counters.refresh(named(key), None, reading):
+        mark = lwwmap.clears.mark_of(key)
+        if lwwmap.removes(key, entry):
+            lwwmap.context.leave_dot(*entry[:2])  # if the clear mark does not cover it
+            theirs = mark[1] != lwwmap.origin
+            begun = key in lwwmap.table.sums  # anew since the clear, and told
+            tells = entry[STATE] not in (DEAD, LOADING, COUNT) and key not in lwwmap.counters.veiled and not begun
+            if tells and not lwwmap.lapses.told_expired(key, entry, reading):
+                lwwmap.journal.tell("deleted", key, entry, remote=theirs)
+            lwwmap.replace(key, None, entry, reading, remote=theirs, silent=True)
+        elif named(key) in lwwmap.counters.registers and lwwmap.counters.refresh(named(key), None, reading):
             continue
-        elif _is_hidden(held, key, entry, reading):
-            held.table.show(key, entry)
-            held.journal.tell("set", key, entry, remote=entry[ORIGIN] != held.origin)
-    del held.clears.pending[-count:]  # last: a step that an exception ended is taken again
+        elif _is_hidden(lwwmap, key, entry, reading):
+            lwwmap.table.show(key, entry)
+            lwwmap.journal.tell("set", key, entry, remote=entry[ORIGIN] != lwwmap.origin)
+    del lwwmap.clears.pending[-count:]  # last: a step that an exception ended is taken again
 
 
-def _is_hidden(held: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
+def _is_hidden(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
     """Whether a lookup should find `entry`, and does not."""
     lives = entry[STATE] == LIVE and not 0 < entry[EXPIRES] <= reading.wall_ms
-    return lives and held.table.shown(key) is None
+    return lives and lwwmap.table.shown(key) is None

@@ -36,7 +36,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.author import Author
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counter_value import Tally, amount, fits, number_of, sum_of, with_later_lease
-from crdtcache.core.map.expired import Lapses
+from crdtcache.core.map.expired import ExpiredEntries
 from crdtcache.core.map.journal import Journal
 from crdtcache.core.map.keys import FOLDED, counter_of, named, register_key
 from crdtcache.core.table.digest import GROUPS
@@ -51,7 +51,7 @@ _MASK: Final = (1 << 64) - 1
 class Counters:
     """The counters of one map."""
 
-    def __init__(self, author: Author, table: Table, clears: Clears, lapses: Lapses, journal: Journal) -> None:
+    def __init__(self, author: Author, table: Table, clears: Clears, lapses: ExpiredEntries, journal: Journal) -> None:
         self._author, self._table, self._clears, self._lapses, self._journal = author, table, clears, lapses, journal
         self.registers: dict[Key, dict[Key, Entry]] = {}  # of each counter, dead ones included
         self.counting: dict[Key, Key] = {}  # the register of each counter to which this process adds

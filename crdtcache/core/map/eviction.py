@@ -28,86 +28,86 @@ from crdtcache.core.table.budget import weight
 __all__ = ["Evicted", "drop", "drop_ghosts", "has_many_ghosts", "make_room", "only_here", "take_back"]
 
 
-def make_room(held: LWWMap, reading: Reading, count: int, sent: int, *, alone: bool) -> None:
+def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone: bool) -> None:
     """Evict until the limits hold, at most `count`. Entries that may be nowhere else go last (E2).
 
     These are own ones above the stamp `sent`, and large values that no other node has fetched yet.
     """
-    table, spill = held.table, held.journal.spill
+    table, spill = lwwmap.table, lwwmap.journal.spill
     spared = 0
     while count and table.budget.evicts():
         count -= 1
         key = table.oldest()
         entry = table.entries[key]
-        unsent = entry[ORIGIN] == held.origin and sent < entry[STAMP]
-        if spared < 8 and (unsent or held.large.is_alone(key, entry)):
+        unsent = entry[ORIGIN] == lwwmap.origin and sent < entry[STAMP]
+        if spared < 8 and (unsent or lwwmap.large.is_alone(key, entry)):
             spared += 1
             table.promote(key)
             continue
-        on_disk = spill is not None and not (alone and has_many_ghosts(held)) and spill(key, entry)
-        if alone and only_here(held, entry) and not on_disk:
-            drop(held, key, entry, reading)
+        on_disk = spill is not None and not (alone and has_many_ghosts(lwwmap)) and spill(key, entry)
+        if alone and only_here(lwwmap, entry) and not on_disk:
+            drop(lwwmap, key, entry, reading)
         else:
-            held.evict(key, reading)
+            lwwmap.evict(key, reading)
 
 
-def has_many_ghosts(held: LWWMap, passing: int = 0) -> bool:
+def has_many_ghosts(lwwmap: LWWMap, passing: int = 0) -> bool:
     """Whether the index of evicted entries takes half of the memory, and so the room of values.
 
     `passing`: so many entries without a value are not counted.
     """
-    table = held.table
+    table = lwwmap.table
     ghosts = len(table.entries) - table.budget.live - passing
     return table.budget.max_bytes is not None and 2 * table.budget.index_bytes * ghosts > table.budget.max_bytes
 
 
-def drop_ghosts(held: LWWMap, keys: Iterable[Key], reading: Reading) -> int:
+def drop_ghosts(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> int:
     """The disk has dropped the evicted values of `keys`. Forget the entries that no other node was ever told of.
 
     Returns how many.
     """
-    count = len(held.table.entries)
+    count = len(lwwmap.table.entries)
     for key in keys:
-        entry = held.table.entries.get(key)
+        entry = lwwmap.table.entries.get(key)
         # The ghost of a number still counts, together with what was added to it.
         if (
             entry is not None
             and entry[STATE] == GHOST
-            and only_here(held, entry)
-            and key not in held.counters.registers
+            and only_here(lwwmap, entry)
+            and key not in lwwmap.counters.registers
         ):
-            drop(held, key, entry, reading)
-    return count - len(held.table.entries)
+            drop(lwwmap, key, entry, reading)
+    return count - len(lwwmap.table.entries)
 
 
-def only_here(held: LWWMap, entry: Entry) -> bool:
+def only_here(lwwmap: LWWMap, entry: Entry) -> bool:
     """Whether only this process can hold `entry`, if it has met no peer: written here since the last fork.
 
     In a map that was always isolated, entries of earlier processes count, too.
     """
-    return entry[STAMP] > held.shared if entry[ORIGIN] == held.origin else held.isolated
+    return entry[STAMP] > lwwmap.shared if entry[ORIGIN] == lwwmap.origin else lwwmap.isolated
 
 
-def drop(held: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
+def drop(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
     """Evict without a ghost: no other node was ever told of the entry, so none can offer it or ask for it.
 
     A later joiner is answered TOO_OLD and gets the entries that are left. Entries that a fork shares with its parent
     are not dropped: the context covers them, so the other process would be answered with GONE, and lose them.
     """
-    for register in list(held.counters.registers.get(key, ())):
-        part = held.table.entries[register]
-        if held.removes(register, part):  # it would count again
-            held.context.leave_dot(*part[:2])
-            held.replace(register, None, part, reading, remote=False, silent=True)
-    own = [stamp for stamp, writer in (entry[:TOUCH], entry[TOUCH:EXPIRES]) if writer == held.origin]
+    for register in list(lwwmap.counters.registers.get(key, ())):
+        part = lwwmap.table.entries[register]
+        if lwwmap.removes(register, part):  # it would count again
+            lwwmap.context.leave_dot(*part[:2])
+            lwwmap.replace(register, None, part, reading, remote=False, silent=True)
+    own = [stamp for stamp, writer in (entry[:TOUCH], entry[TOUCH:EXPIRES]) if writer == lwwmap.origin]
     if own:
-        held.log.cut(held.origin, max(own))
-    held.loads.forgot(key, entry[AS_OF])  # a load that began before it must not be stored
-    shown = held.table.shown(key) is not None
-    held.journal.evicted += shown
-    held.replace(key, None, entry, reading, remote=False, silent=True)
+        lwwmap.log.cut(lwwmap.origin, max(own))
+    lwwmap.loads.forgot(key, entry[AS_OF])  # a load that began before it must not be stored
+    shown = lwwmap.table.shown(key) is not None
+    lwwmap.journal.evicted += shown
+    lwwmap.replace(key, None, entry, reading, remote=False, silent=True)
     if shown:
-        held.journal.tell("evicted", key, entry)
+        lwwmap.journal.tell("evicted", key, entry)
 
 
 class Evicted:
@@ -149,10 +149,10 @@ class Evicted:
         return values
 
 
-def take_back(held: LWWMap, key: Key, saved: Entry, reading: Reading) -> bool:
+def take_back(lwwmap: LWWMap, key: Key, saved: Entry, reading: Reading) -> bool:
     """Hold the value of `saved` in memory again. False if the key was written, deleted or cleared since then."""
-    entry = held.visible(key, reading)
+    entry = lwwmap.visible(key, reading)
     if entry is None or entry[:2] != saved[:2] or entry[STATE] != GHOST:
         return False
-    held.fill(key, saved[VALUE], reading)
+    lwwmap.fill(key, saved[VALUE], reading)
     return True

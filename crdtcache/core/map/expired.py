@@ -9,7 +9,7 @@ from crdtcache.core.clock import MS, Reading
 from crdtcache.core.entry import EXPIRES, STAMP, TOUCH, Entry, Key
 from crdtcache.tuning import Tuning
 
-__all__ = ["Cutoff", "Lapses"]
+__all__ = ["Cutoff", "ExpiredEntries"]
 
 
 class Cutoff(NamedTuple):
@@ -34,7 +34,7 @@ class Cutoff(NamedTuple):
         return min(self.usual_ms, self.present_ms if entry[STAMP] > self.unseen else self.proven_ms)
 
 
-class Lapses:
+class ExpiredEntries:
     """The entries that have expired and not died. `restored`: entries that others may hold have come from a disk."""
 
     def __init__(self, tuning: Tuning) -> None:

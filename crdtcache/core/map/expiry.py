@@ -32,12 +32,12 @@ __all__ = ["expire", "free_overdue"]
 _MOST_WAITING: Final = 8  # entries that one write or sweep looks at in vain
 
 
-def expire(held: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> tuple[list[Key], bool]:
+def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> tuple[list[Key], bool]:
     """Hide the entries that are due by the own clock, and let those die that `cutoff` allows.
 
     At most about `count` of each. Returns the keys that were hidden, and whether more may be due.
     """
-    table, entries, lapses, overdue = held.table, held.table.entries, held.lapses, held.lapses.overdue
+    table, entries, lapses, overdue = lwwmap.table, lwwmap.table.entries, lwwmap.lapses, lwwmap.lapses.overdue
     hidden: list[Key] = []
     due = table.due(reading.wall_ms, count)
     for key in due:
@@ -45,48 +45,48 @@ def expire(held: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) ->
         lapses.recent[key] = None
         lapses.recent.move_to_end(key)
         whole = named(key)
-        if whole in held.counters.registers and held.counters.refresh(whole, None, reading):
+        if whole in lwwmap.counters.registers and lwwmap.counters.refresh(whole, None, reading):
             if table.shown(whole) is None:  # the whole counter expires with one of its parts
                 hidden.append(whole)
-                held.journal.expired += 1
+                lwwmap.journal.expired += 1
             continue
         # A clear may have hidden the key a moment ago, and has told nothing yet.
         if table.hide(key) or (entries[key][STATE] == LIVE and entries[key][TOUCH] != told):
             hidden.append(key)
-            held.journal.expired += 1
-            held.journal.tell("expired", key, entries[key])
+            lwwmap.journal.expired += 1
+            lwwmap.journal.tell("expired", key, entries[key])
     lapses.valued += due
     if len(lapses.valued) > 2 * len(overdue) + 1_000:  # most of them are dead
         lapses.valued = list(overdue)
-    more = _settle_recent(held, reading, cutoff, 2 * count)
+    more = _settle_recent(lwwmap, reading, cutoff, 2 * count)
     if len(overdue) > len(lapses.recent):
-        more = _settle_waiting(held, reading, cutoff, count) or more
+        more = _settle_waiting(lwwmap, reading, cutoff, count) or more
     if table.budget.crowded():
-        free_overdue(held, reading, count, unmet=cutoff is None)
+        free_overdue(lwwmap, reading, count, unmet=cutoff is None)
     return hidden, more or len(due) >= count
 
 
-def _settle_recent(held: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
+def _settle_recent(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
     """Look at entries in the order in which they were hidden, up to the usual cutoff. Returns whether more are due."""
-    overdue, recent = held.lapses.overdue, held.lapses.recent
+    overdue, recent = lwwmap.lapses.overdue, lwwmap.lapses.recent
     usual_ms = cutoff.usual_ms if cutoff is not None else reading.wall_ms
     for _ in range(min(count, len(recent))):
         key = next(iter(recent))
-        if key in overdue and _settles(held, key, reading, cutoff):
+        if key in overdue and _settles(lwwmap, key, reading, cutoff):
             del overdue[key]
-        elif key in overdue and held.table.entries[key][EXPIRES] > usual_ms:
+        elif key in overdue and lwwmap.table.entries[key][EXPIRES] > usual_ms:
             return False
         del recent[key]
     return bool(recent)
 
 
-def _settle_waiting(held: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
+def _settle_waiting(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
     """Look in turn at the entries that wait for a member, perhaps for an hour. Returns whether many of them settled."""
-    overdue, settled = held.lapses.overdue, 0
+    overdue, settled = lwwmap.lapses.overdue, 0
     for number, key in enumerate(list(islice(overdue, count))):
         if number == _MOST_WAITING + 8 * settled:
             return False
-        if _settles(held, key, reading, cutoff):
+        if _settles(lwwmap, key, reading, cutoff):
             del overdue[key]
             settled += 1
         else:
@@ -94,24 +94,24 @@ def _settle_waiting(held: LWWMap, reading: Reading, cutoff: Cutoff | None, count
     return 2 * settled > count
 
 
-def free_overdue(held: LWWMap, reading: Reading, count: int, *, unmet: bool) -> None:
+def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -> None:
     """Make room where entries have expired and may not die yet (D2): look at most at `count` of them.
 
     The entries stay, and their values go. `unmet`: no member was heard yet, so there is no end to their number.
     """
     if unmet:
-        _drop_overdue(held, reading, count)
+        _drop_overdue(lwwmap, reading, count)
         return
-    while held.table.budget.crowded() and count and held.lapses.valued:
+    while lwwmap.table.budget.crowded() and count and lwwmap.lapses.valued:
         count -= 1
-        key = held.lapses.valued.pop()
-        waits = key in held.lapses.overdue and key not in held.counters.registers
-        entry = held.table.entries.get(key) if waits else None
+        key = lwwmap.lapses.valued.pop()
+        waits = key in lwwmap.lapses.overdue and key not in lwwmap.counters.registers
+        entry = lwwmap.table.entries.get(key) if waits else None
         if entry is not None and entry[STATE] == LIVE and 0 < entry[EXPIRES] <= reading.wall_ms:
-            held.replace(key, held.large.ghost_of(entry), entry, reading, remote=False, silent=True)
+            lwwmap.replace(key, lwwmap.large.ghost_of(entry), entry, reading, remote=False, silent=True)
 
 
-def _drop_overdue(held: LWWMap, reading: Reading, count: int) -> None:
+def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """Drop entries that expired before any member was heard, if they take room from values: at most `count`.
 
     They may not die (D2), so they are forgotten without a trace. If others may hold them too, their origin is not
@@ -119,45 +119,45 @@ def _drop_overdue(held: LWWMap, reading: Reading, count: int) -> None:
     end the step, because each write takes one while the memory is full.
     """
     waiting = 0
-    for _ in range(min(count, len(held.lapses.overdue))):
-        if not held.table.budget.crowded() or not reading.wall_ms or waiting == _MOST_WAITING:
+    for _ in range(min(count, len(lwwmap.lapses.overdue))):
+        if not lwwmap.table.budget.crowded() or not reading.wall_ms or waiting == _MOST_WAITING:
             return
-        key, told = held.lapses.overdue.popitem(last=False)
-        if _settles(held, key, reading, None):
+        key, told = lwwmap.lapses.overdue.popitem(last=False)
+        if _settles(lwwmap, key, reading, None):
             continue  # written anew or touched meanwhile: the new value must not be dropped
-        entry = held.table.entries[key]
-        nowhere_else = eviction.only_here(held, entry)
-        if not nowhere_else and entry[ORIGIN] == held.origin:
-            held.lapses.overdue[key] = told
+        entry = lwwmap.table.entries[key]
+        nowhere_else = eviction.only_here(lwwmap, entry)
+        if not nowhere_else and entry[ORIGIN] == lwwmap.origin:
+            lwwmap.lapses.overdue[key] = told
             waiting += 1
             continue
-        eviction.drop(held, key, entry, reading)
+        eviction.drop(lwwmap, key, entry, reading)
         if not nowhere_else:
-            held.context.uncover(entry[ORIGIN])
-            held.log.prune([entry[ORIGIN]], 0)
+            lwwmap.context.uncover(entry[ORIGIN])
+            lwwmap.log.prune([entry[ORIGIN]], 0)
 
 
-def _settles(held: LWWMap, key: Key, reading: Reading, cutoff: Cutoff | None) -> bool:
-    entry = held.table.entries.get(key)
+def _settles(lwwmap: LWWMap, key: Key, reading: Reading, cutoff: Cutoff | None) -> bool:
+    entry = lwwmap.table.entries.get(key)
     if entry is None or entry[STATE] == DEAD:
         return True
     if not 0 < entry[EXPIRES] <= reading.wall_ms:
-        _come_back(held, key, entry, reading)
+        _come_back(lwwmap, key, entry, reading)
         return True
-    if cutoff is None or not held.lapses.has_lapsed(entry, reading, cutoff.of(entry)):
+    if cutoff is None or not lwwmap.lapses.has_lapsed(entry, reading, cutoff.of(entry)):
         return False
-    held.replace(key, expired_entry(entry), entry, reading, remote=False, silent=True)
+    lwwmap.replace(key, expired_entry(entry), entry, reading, remote=False, silent=True)
     return True
 
 
-def _come_back(held: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
+def _come_back(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
     """Show an entry that is no longer due: it was written again or touched, or the clock was set back."""
-    table = held.table
+    table = lwwmap.table
     table.schedule(key)
-    if named(key) in held.counters.registers and held.counters.refresh(named(key), None, reading):
+    if named(key) in lwwmap.counters.registers and lwwmap.counters.refresh(named(key), None, reading):
         return
-    if entry[STATE] == LIVE and table.shown(key) is None and not cleared(entry, held.clears.mark_of(key)):
+    if entry[STATE] == LIVE and table.shown(key) is None and not cleared(entry, lwwmap.clears.mark_of(key)):
         table.show(key, entry)
-        held.journal.tell("set", key, entry)
+        lwwmap.journal.tell("set", key, entry)
     elif entry[STATE] == GHOST:  # its value may have made room meanwhile
-        held.journal.lack(key)
+        lwwmap.journal.lack(key)

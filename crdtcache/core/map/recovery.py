@@ -18,29 +18,29 @@ from crdtcache.core.map.lwwmap import LWWMap
 __all__ = ["recover"]
 
 
-def recover(held: LWWMap, mono_ns: int) -> None:
-    """Compute everything else from the entries of `held`. A tombstone that was not queued yet died at `mono_ns`."""
-    _log(held)
-    table, journal, mark_of, overdue = held.table, held.journal, held.clears.mark_of, held.lapses.overdue
+def recover(lwwmap: LWWMap, mono_ns: int) -> None:
+    """Compute everything else from the entries of `lwwmap`. A tombstone that was not queued yet died at `mono_ns`."""
+    _log(lwwmap)
+    table, journal, mark_of, overdue = lwwmap.table, lwwmap.journal, lwwmap.clears.mark_of, lwwmap.lapses.overdue
     sums = dict(table.sums)
-    held.clears.rebuild()
+    lwwmap.clears.rebuild()
     table.rebuild(lambda key, entry: not cleared(entry, mark_of(key)) and key not in overdue)
-    table.budget.reserve(held.horizon.bytes)
+    table.budget.reserve(lwwmap.horizon.bytes)
     # At the time of the latest stamp: a part that ended before others began does not count.
-    held.counters.rebuild(sums, Reading(stamp_ms(held.clock.last), mono_ns))
-    held.tombstones.rebuild(table.entries, mono_ns)
+    lwwmap.counters.rebuild(sums, Reading(stamp_ms(lwwmap.clock.last), mono_ns))
+    lwwmap.tombstones.rebuild(table.entries, mono_ns)
     journal.replaced += 1
     if journal.unsaved is not None:
         journal.unsaved = {key: table.entries.get(key) for key in journal.unsaved}
-    held.clock.last = max(held.clock.last, held.context.frontier[held.origin])
+    lwwmap.clock.last = max(lwwmap.clock.last, lwwmap.context.frontier[lwwmap.origin])
 
 
-def _log(held: LWWMap) -> None:
+def _log(lwwmap: LWWMap) -> None:
     """Log the own writes and touches that were not logged yet, in order. Then apply C1."""
-    origin, log = held.origin, held.log
-    known = max(log.mend(origin, held.context.frontier), held.context.frontier[origin])
+    origin, log = lwwmap.origin, lwwmap.log
+    known = max(log.mend(origin, lwwmap.context.frontier), lwwmap.context.frontier[origin])
     own: list[tuple[int, Key, Order | None]] = []
-    for key, entry in held.table.entries.items():
+    for key, entry in lwwmap.table.entries.items():
         if entry[ORIGIN] == origin and entry[STAMP] > known:
             own.append((entry[STAMP], key, order_of(entry) if entry[AS_OF] != entry[STAMP] else None))
         if entry[TOUCHER] == origin and entry[TOUCH] > max(known, entry[STAMP]):
@@ -50,6 +50,6 @@ def _log(held: LWWMap) -> None:
         known = stamp
     clears = [stamp for stamp, key, _, _ in log.after(origin, log.floor(origin)) if key is None]
     if clears:
-        held.raise_clear_mark((clears[-1], origin))
-    if known > held.context.frontier[origin]:
-        held.context.frontier[origin] = held.context.last[origin] = known
+        lwwmap.raise_clear_mark((clears[-1], origin))
+    if known > lwwmap.context.frontier[origin]:
+        lwwmap.context.frontier[origin] = lwwmap.context.last[origin] = known

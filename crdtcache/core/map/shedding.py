@@ -45,33 +45,33 @@ def names_of(keys: Iterable[Key], seed: int) -> list[int]:
 
 
 def forget_unnamed(
-    held: LWWMap, keys: Sequence[Key], span: tuple[int, int], names: Collection[int], seed: int, reading: Reading
+    lwwmap: LWWMap, keys: Sequence[Key], span: tuple[int, int], names: Collection[int], seed: int, reading: Reading
 ) -> int:
     """F3: of `keys`, forget those last touched in `span`, unless they are named, pinned or part of a counter.
 
     Returns the bytes of the ghosts that stay although they were not touched after `span`.
     """
-    entries, (low, high) = held.table.entries, span
+    entries, (low, high) = lwwmap.table.entries, span
     old = [key for key in keys if (entry := entries.get(key)) and entry[TOUCH] <= high and entry[STATE] < DEAD]
     going = [key for key in old if (entry := entries[key])[TOUCH] > low and not is_pinned(entry)]
-    if held.counters.registers:
-        going = [key for key in going if key not in held.counters.registers]
+    if lwwmap.counters.registers:
+        going = [key for key in going if key not in lwwmap.counters.registers]
     if names:
         going = [key for key, name in zip(going, names_of(going, seed), strict=True) if name not in names]
     if not going:
-        return _ghost_bytes(held.table, old)
-    held.loads.forgot_many(high)
-    ghosts, others = _plain_ghosts(held, going)
-    _forget_ghosts(held, ghosts)
+        return _ghost_bytes(lwwmap.table, old)
+    lwwmap.loads.forgot_many(high)
+    ghosts, others = _plain_ghosts(lwwmap, going)
+    _forget_ghosts(lwwmap, ghosts)
     for key in others:
-        entry, shown = entries[key], held.table.shown(key)
-        if forget_early(held, key, entry, reading):
-            held.loads.forgot(key, entry[AS_OF])
-            held.journal.shed += 1
-            held.journal.evicted += shown is not None
+        entry, shown = entries[key], lwwmap.table.shown(key)
+        if forget_early(lwwmap, key, entry, reading):
+            lwwmap.loads.forgot(key, entry[AS_OF])
+            lwwmap.journal.shed += 1
+            lwwmap.journal.evicted += shown is not None
             if shown is not None:
-                held.journal.tell("evicted", key, shown)
-    return 0 if len(ghosts) == len(old) else _ghost_bytes(held.table, old)
+                lwwmap.journal.tell("evicted", key, shown)
+    return 0 if len(ghosts) == len(old) else _ghost_bytes(lwwmap.table, old)
 
 
 def _ghost_bytes(table: Table, keys: list[Key]) -> int:
@@ -79,52 +79,52 @@ def _ghost_bytes(table: Table, keys: list[Key]) -> int:
     return sum([size_of(key, entry) for key in keys if (entry := table.entries.get(key)) and entry[STATE] == GHOST])
 
 
-def _plain_ghosts(held: LWWMap, keys: list[Key]) -> tuple[list[Key], list[Key]]:
+def _plain_ghosts(lwwmap: LWWMap, keys: list[Key]) -> tuple[list[Key], list[Key]]:
     """Of `keys`, the ghosts that a frontier covers and nothing else refers to; and the others."""
-    entries, reach = held.table.entries, held.context.frontier.get
+    entries, reach = lwwmap.table.entries, lwwmap.context.frontier.get
     plain = [key for key in keys if (entry := entries[key])[STATE] == GHOST and entry[STAMP] <= reach(entry[ORIGIN], 0)]
-    for special in (held.table.former, held.large.awaited, held.loads.loaded):
+    for special in (lwwmap.table.former, lwwmap.large.awaited, lwwmap.loads.loaded):
         if special:
             plain = [key for key in plain if key not in special]
     taken = dict.fromkeys(plain) if len(plain) < len(keys) else None
     return plain, [key for key in keys if key not in taken] if taken is not None else []
 
 
-def _forget_ghosts(held: LWWMap, keys: list[Key]) -> None:
+def _forget_ghosts(lwwmap: LWWMap, keys: list[Key]) -> None:
     """As `forget_early` for many plain ghosts, in a third of the time."""
-    held.journal.note_all(dict.fromkeys(keys).items())
-    held.journal.shed += len(keys)
-    held.horizon.allocate()  # while the ghosts still count
-    held.horizon.note(*held.table.drop(keys))
+    lwwmap.journal.note_all(dict.fromkeys(keys).items())
+    lwwmap.journal.shed += len(keys)
+    lwwmap.horizon.allocate()  # while the ghosts still count
+    lwwmap.horizon.note(*lwwmap.table.drop(keys))
 
 
-def forget_early(held: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
+def forget_early(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
     """Forget an entry although an older write of its key may still arrive (F5). False if its dots have no room."""
-    if not held.forget(key, entry, reading, silent=True):
+    if not lwwmap.forget(key, entry, reading, silent=True):
         return False
-    held.horizon.note([held.table.digest.keyhash64(key)], [entry])
+    lwwmap.horizon.note([lwwmap.table.digest.keyhash64(key)], [entry])
     return True
 
 
-def drop_dead(held: LWWMap, reading: Reading, count: int) -> None:
+def drop_dead(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """F6: forget up to `count` tombstones, while they take more than an eighth of a memory that is full.
 
     Expired entries go before deletes, and the oldest first. The clear of a namespace stays: it concerns many keys.
     So does the delete of a counter, until its registers are gone.
     """
-    table = held.table
+    table = lwwmap.table
     share = (table.budget.max_bytes or 0) // 8
-    for queue in (held.tombstones.lapsed, held.tombstones.aged, held.tombstones.deleted):
+    for queue in (lwwmap.tombstones.lapsed, lwwmap.tombstones.aged, lwwmap.tombstones.deleted):
         left = len(queue)
         while left > 0 and count > 0 and table.budget.sizes[DEAD] > share and table.budget.crowded():
             for key in list(islice(queue, min(_BATCH, left))):
                 left, count = left - 1, count - 1
                 if key not in queue or table.budget.sizes[DEAD] <= share:
                     continue
-                needed = space_of(key) is not None or (held.clears.pending and key in held.counters.registers)
-                if not needed and forget_early(held, key, table.entries[key], reading):
-                    held.journal.unsafe_gc += 1
-                    held.journal.pressed["tombstones"] = reading.wall_ms
+                needed = space_of(key) is not None or (lwwmap.clears.pending and key in lwwmap.counters.registers)
+                if not needed and forget_early(lwwmap, key, table.entries[key], reading):
+                    lwwmap.journal.unsafe_gc += 1
+                    lwwmap.journal.pressed["tombstones"] = reading.wall_ms
                 else:
                     queue[key] = queue.pop(key)
 
@@ -134,19 +134,19 @@ def has_many_counters(budget: Budget) -> bool:
     return budget.crowded() and 2 * budget.sizes[COUNT] > (budget.max_bytes or 0)
 
 
-def drop_counters(held: LWWMap, reading: Reading, count: int) -> None:
+def drop_counters(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """F7: delete up to about `count` counters on all nodes, while the limit cannot be kept otherwise.
 
     Of each sample, the quarter goes that was written longest ago. Counters without a ttl go only if all in it are so.
     """
-    table = held.table
+    table = lwwmap.table
     while count > 0 and has_many_counters(table.budget) and not table.budget.evicts():
-        sample = held.counters.sample(_BATCH)
+        sample = lwwmap.counters.sample(_BATCH)
         fleeting = [key for key, whole in sample.items() if whole[EXPIRES]]
         going = sorted(fleeting or sample, key=lambda key: sample[key][STAMP])[: len(sample) // 4 + 1]
         for key in going:
-            held.drop_counter(key, reading)
+            lwwmap.drop_counter(key, reading)
         count -= _BATCH // 4
-        if held.clears.pending:  # the registers that were deleted
-            clearing.clear_step(held, reading)
-        drop_dead(held, reading, _BATCH)
+        if lwwmap.clears.pending:  # the registers that were deleted
+            clearing.clear_step(lwwmap, reading)
+        drop_dead(lwwmap, reading, _BATCH)

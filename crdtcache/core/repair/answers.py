@@ -48,23 +48,23 @@ class Answers:
         if window:
             self.say(Answered(session, window, complete))
 
-    def collected(self, keys: list[Key], known: dict[Key, tuple[int, int] | None], held: LWWMap) -> None:
+    def collected(self, keys: list[Key], known: dict[Key, tuple[int, int] | None], lwwmap: LWWMap) -> None:
         """Say GONE for what the peer holds of `keys`, if the deletes that were to be offered were collected since.
 
         The scenario `collected-amid-a-session` shows this. `known`: as in `offer_of`.
         """
-        theirs = {key: known.get(key) for key in keys if key not in held.table.entries} if known else {}
-        gone = [(key, *version) for key, version in theirs.items() if version and held.context.covers(*version)]
+        theirs = {key: known.get(key) for key in keys if key not in lwwmap.table.entries} if known else {}
+        gone = [(key, *version) for key, version in theirs.items() if version and lwwmap.context.covers(*version)]
         if gone:
             self.say(Gone(gone))
 
-    def take(self, session: int, held: LWWMap, budget: int) -> Message:
+    def take(self, session: int, lwwmap: LWWMap, budget: int) -> Message:
         """Take the first answer. There must be one. If it has greater entries, take as many as fit `budget`."""
         head, size = self._queue.popleft()
         self.waiting -= size
         if not isinstance(head, list):
             return head
-        offer, rest = offer_of(session, 0, head, held, budget, {})
+        offer, rest = offer_of(session, 0, head, lwwmap, budget, {})
         if rest:
             self._append(rest, rest, first=True)
         return offer
@@ -76,25 +76,25 @@ class Answers:
 
 
 def offer_of(
-    number: int, window: int, keys: list[Key], held: LWWMap, budget: int, known: dict[Key, tuple[int, int] | None]
+    number: int, window: int, keys: list[Key], lwwmap: LWWMap, budget: int, known: dict[Key, tuple[int, int] | None]
 ) -> tuple[Offer, list[Key]]:
     """Offers the current entries of `keys`, as many as fit, and returns the other keys.
 
     `known` has the versions that the peer holds. An entry with such a version is sent without its value.
     """
     entries: list[tuple[Key, Entry]] = []
-    get, inline, most = held.table.entries.get, held.tuning.inline_bytes, held.tuning.window_entries
-    clears = held.clears.marks or held.context.clear_mark > (0, 0)
+    get, inline, most = lwwmap.table.entries.get, lwwmap.tuning.inline_bytes, lwwmap.tuning.window_entries
+    clears = lwwmap.clears.marks or lwwmap.context.clear_mark > (0, 0)
     size = 0
     for i, key in enumerate(keys):
         entry = get(key)
-        if entry is None or (clears and cleared(entry, held.clears.mark_of(key))):
+        if entry is None or (clears and cleared(entry, lwwmap.clears.mark_of(key))):
             continue
         if known and entry[:2] == known.get(key) and entry[STATE] != DEAD:
             entry = (*entry[:STATE], GHOST, None)
         needed = wire_size(entry[VALUE])
         if needed > inline:
-            entry = held.large.as_sent(key, entry)
+            entry = lwwmap.large.as_sent(key, entry)
             needed = wire_size(entry[VALUE])
         size += 48 + wire_size(key) + needed
         if (size > budget or len(entries) >= most) and entries:

@@ -40,7 +40,7 @@ class Sessions:
 
     def __init__(self, state: ReplicaState, outbox: Outbox) -> None:
         self._state = state
-        self._held = state.map
+        self._map = state.map
         self._links = state.links
         self._gaps = state.gaps
         self._counts = state.counts
@@ -57,7 +57,7 @@ class Sessions:
     def joined(self, link: Link, reading: Reading) -> None:
         """A link is up: compare soon, after the first pushes and pulls."""
         remote, now = self._remote(link), reading.mono_ns
-        soon = now + round(self._held.tuning.compare_ms * self._rng.uniform(0.1, 0.2) * MS)
+        soon = now + round(self._map.tuning.compare_ms * self._rng.uniform(0.1, 0.2) * MS)
         if not now < self._due_ns[remote] < soon:
             self._due_ns[remote] = soon
 
@@ -79,12 +79,12 @@ class Sessions:
                 self._due_ns[remote] = 0
                 continue
             if self._gaps or (remote and any(self._outbox.lags(link, reading) for link in links)):
-                self._due_ns[remote] = now + self._held.tuning.context_ms * MS  # writes on their way are no difference
+                self._due_ns[remote] = now + self._map.tuning.context_ms * MS  # writes on their way are no difference
             else:
                 self.open(self._rng.choice(fresh or links), reading, differs=True)
 
     def _put_off(self, remote: bool, reading: Reading) -> None:
-        tuning = self._held.tuning
+        tuning = self._map.tuning
         interval_ms = tuning.compare_remote_ms if remote else tuning.compare_ms
         self._due_ns[remote] = reading.mono_ns + round(interval_ms * self._rng.uniform(1.0, 1.4) * MS)
         self._begun_ns[remote] = reading.mono_ns
@@ -101,13 +101,13 @@ class Sessions:
         """
         if link.session is not None or reading.mono_ns < link.repairs.retry_ns or self._is_removing():
             return
-        reach = self._held.context.reach
+        reach = self._map.context.reach
         for origin, floor in list(link.too_old.items()):
             if reach(origin) >= floor:
                 del link.too_old[origin]  # another peer had the log
         if link.hello.partial:
             return
-        if not link.too_old and not (differs and link.hello.digest_version == self._held.table.digest.version):
+        if not link.too_old and not (differs and link.hello.digest_version == self._map.table.digest.version):
             return
         if any(other.session is not None and other.session.opener for other in self._links.values()):
             return  # one outgoing at a time; housekeeping comes back to it
@@ -115,25 +115,25 @@ class Sessions:
             return
         # The number is odd or even by the side that asks: messages of one session are not taken for the other's.
         self._number += 1
-        number = 2 * self._number + (self._held.origin > link.hello.origin)
+        number = 2 * self._number + (self._map.origin > link.hello.origin)
         own = self._ready(number, reading)
         link.session = Session(
-            number, own, self._held, opener=True, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
+            number, own, self._map, opener=True, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
         )
         # A node that needs the rows of the peer changes this number, so that the answer is not EQUAL.
-        lasts = origins.lasts(self._held, own.slowest_ms) ^ bool(link.too_old or rows)
-        root = self._held.table.digest.root()
+        lasts = origins.lasts(self._map, own.slowest_ms) ^ bool(link.too_old or rows)
+        root = self._map.table.digest.root()
         link.say(encode(wire.Open(number, lasts, own.slowest_ms, own.clear_mark, root, own.size)))
 
     def _is_removing(self) -> bool:
         """Whether a clear or a round is removing entries. The digest is worth no comparison meanwhile."""
-        return bool(self._held.clears.pending) or self._held.horizon.forgetting
+        return bool(self._map.clears.pending) or self._map.horizon.forgetting
 
     def _ready(self, number: int, reading: Reading, their_ms: int = 0) -> wire.Ready:
         rows, _, mark = self._outbox.position(reading, {})
         cutoff = self._cutoff(reading, their_ms)
         slowest_ms = min(cutoff.all_ms, reading.wall_ms) if cutoff is not None else 0
-        size, prune_mark = len(self._held.table.entries), self._held.context.prune_mark
+        size, prune_mark = len(self._map.table.entries), self._map.context.prune_mark
         return wire.Ready(number, rows, slowest_ms, mark, size, (), prune_mark)
 
     def _cutoff(self, reading: Reading, their_ms: int) -> Cutoff | None:
@@ -142,44 +142,44 @@ class Sessions:
 
     def _swept(self, reading: Reading, their_ms: int = 0) -> bool:
         """Let expired entries die; False if there are more than one step may take."""
-        _, more = expiry.expire(self._held, reading, self._cutoff(reading, their_ms), self._held.tuning.step_entries)
+        _, more = expiry.expire(self._map, reading, self._cutoff(reading, their_ms), self._map.tuning.step_entries)
         return not more
 
     def on_open(self, link: Link, message: wire.Open, reading: Reading) -> None:
         """The peer asks for a session: EQUAL, BUSY, or READY and our turn."""
         session = link.session
         if session is not None and session.opener:
-            if session.phase is Phase.ASKED and self._held.origin < link.hello.origin:
+            if session.phase is Phase.ASKED and self._map.origin < link.hello.origin:
                 return  # both asked at once: the smaller origin's session is held
             link.session = None  # so that this one is not answered
-        held = self._held
+        lwwmap = self._map
         busy = self._is_removing() or self._too_many(link, reading) or self._taken(link, message, reading)
         if busy or not self._swept(reading, message.slowest_ms):
-            link.say(encode(wire.Busy(message.session, held.tuning.busy_ms)))
+            link.say(encode(wire.Busy(message.session, lwwmap.tuning.busy_ms)))
             return
         self._put_off(self._remote(link), reading)
-        same = message.root == held.table.digest.root() and message.lasts == origins.lasts(held, message.slowest_ms)
+        same = message.root == lwwmap.table.digest.root() and message.lasts == origins.lasts(lwwmap, message.slowest_ms)
         if same and not link.too_old:
             link.session = None
             link.repairs.compared += 1
             self._counts["sessions_equal"] += 1
-            origins.adopt(held, link.prune_mark, reading)
+            origins.adopt(lwwmap, link.prune_mark, reading)
             link.say(encode(wire.Equal(message.session)))
             return
         own = self._ready(message.session, reading, message.slowest_ms)
         session = link.session = Session(
-            message.session, own, self._held, opener=False, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
+            message.session, own, self._map, opener=False, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
         )
         session.size = message.size
         session.agree(tuple(link.too_old))
-        if link.hello.digest_version == held.table.digest.version:
+        if link.hello.digest_version == lwwmap.table.digest.version:
             session.comparison.look(ROOT, message.root, message.size)
         else:
             session.comparison.stream_all()
 
     def _too_many(self, link: Link, reading: Reading) -> bool:
         """Whether the peer asks more often than an honest one, which waits for an answer: each question costs time."""
-        if reading.mono_ns - link.repairs.opens_ns >= self._held.tuning.busy_ms * MS:
+        if reading.mono_ns - link.repairs.opens_ns >= self._map.tuning.busy_ms * MS:
             link.repairs.opens, link.repairs.opens_ns = 0, reading.mono_ns
         link.repairs.opens += 1
         return link.repairs.opens > _MOST_OPENS
@@ -187,12 +187,12 @@ class Sessions:
     def _taken(self, link: Link, message: wire.Open, reading: Reading) -> bool:
         """Whether enough sessions are running: one incoming, two to fill joiners, none while this node is filled."""
         incoming = sum(o.session is not None and not o.session.opener for o in self._links.values() if o is not link)
-        is_small = 4 * len(self._held.table.entries) < message.size
+        is_small = 4 * len(self._map.table.entries) < message.size
         pulls = self._gaps and (is_small or self._gaps.fills)  # perhaps from a neighbour (X3)
         waits = self._gaps.values_follow or self._outbox.lags(link, reading)
         if self._remote(link) and not link.needs_session and (pulls or waits):
             return True  # the session would send what slices are about to bring
-        joins = 16 * message.size < len(self._held.table.entries)
+        joins = 16 * message.size < len(self._map.table.entries)
         return incoming > joins or (self._state.filling and not (link.session is not None and link.session.filling))
 
     def interrupt(self) -> None:
@@ -202,21 +202,21 @@ class Sessions:
         """
         for link in self._links.values():
             if link.session is not None:
-                self._state.say(link, wire.Busy(link.session.number, self._held.tuning.busy_ms))
+                self._state.say(link, wire.Busy(link.session.number, self._map.tuning.busy_ms))
                 link.session = None
 
     def yield_to_slices(self) -> None:
         """End the sessions with other regions that neither side needs: they would repeat a backlog."""
         for link in self._links.values():
             if link.session is not None and self._remote(link) and not link.needs_session:
-                self._state.say(link, wire.Busy(link.session.number, self._held.tuning.busy_ms))
+                self._state.say(link, wire.Busy(link.session.number, self._map.tuning.busy_ms))
                 link.session = None
 
     # ---- its messages ---------------------------------------------------------------------------------------------
 
     def receive(self, link: Link, message: wire.Open | wire.InSession, reading: Reading) -> None:  # noqa: C901
         """Handle one message of a session. Messages that its phase does not expect belong to an earlier session."""
-        session, held = link.session, self._held
+        session, lwwmap = link.session, self._map
         if isinstance(message, wire.Open):
             self.on_open(link, message, reading)
             return
@@ -233,7 +233,7 @@ class Sessions:
             case wire.Busy():
                 # At random, so that a cluster does not ask as one. Not for long: this replica may lack entries.
                 link.session = None
-                wait = max(message.retry_ms, held.tuning.busy_ms) * self._rng.uniform(0.2, 2.0)
+                wait = max(message.retry_ms, lwwmap.tuning.busy_ms) * self._rng.uniform(0.2, 2.0)
                 link.repairs.retry_ns = reading.mono_ns + round(wait * MS)
             case wire.Ready():
                 self._on_ready(link, session, message, reading)
@@ -242,13 +242,13 @@ class Sessions:
             case wire.List():
                 self._on_list(session, message, reading)
             case wire.Want():
-                session.comparison.find([key for key in message.keys if key in held.table.entries])
+                session.comparison.find([key for key in message.keys if key in lwwmap.table.entries])
             case wire.Turn():
                 session.turn(message)
             case wire.Offer():
                 self._on_window(session, message, reading)
             case wire.Forgotten():
-                held.horizon.stage(session.inheritance, *message[1:])
+                lwwmap.horizon.stage(session.inheritance, *message[1:])
             case wire.Answered():
                 session.answered(message.window, message.complete)
             case wire.End():
@@ -260,19 +260,19 @@ class Sessions:
     def _on_stray(self, link: Link, message: wire.InSession) -> None:
         """READY shows that the peer has begun a session that was given up here. It would wait, and refuse others."""
         if isinstance(message, wire.Ready):
-            self._state.say(link, wire.Busy(message.session, self._held.tuning.busy_ms))
+            self._state.say(link, wire.Busy(message.session, self._map.tuning.busy_ms))
 
     def _on_equal(self, link: Link, session: Session, reading: Reading) -> None:
         link.session = None
         link.repairs.compared += 1
         if not session.comparison.found:  # nothing came from other peers meanwhile
-            origins.adopt(self._held, link.prune_mark, reading)
+            origins.adopt(self._map, link.prune_mark, reading)
 
     def _on_window(self, session: Session, offer: wire.Offer, reading: Reading) -> None:
         self._counts["entries_received"] += len(offer.entries)
         gone, better = self._offers(session, offer.entries, reading, self._state.slowest_ms(reading))
         if session.filling:
-            self._held.table.inherit([key for key, _ in offer.entries], used=offer.used)
+            self._map.table.inherit([key for key, _ in offer.entries], used=offer.used)
         session.moved += len(offer.entries)
         session.answers.window(session.number, gone, better, offer.window, session.complete)
 
@@ -281,7 +281,7 @@ class Sessions:
         session = link.session if link.session is not None and link.session.number == offer.session else None
         self._counts["entries_received"] += len(offer.entries)
         gone, _ = self._offers(session, offer.entries, reading, self._state.slowest_ms(reading))
-        inherit(link, self._held, (key for key, _ in offer.entries))
+        inherit(link, self._map, (key for key, _ in offer.entries))
         if gone:
             link.say(encode(wire.Gone(gone)))
 
@@ -294,30 +294,30 @@ class Sessions:
         session.begin(message)
         if message.adopts:
             session.horizon = self._horizon(reading)
-        reach, limit = self._held.context.reach, self._held.clock.limit(reading.wall_ms)
+        reach, limit = self._map.context.reach, self._map.clock.limit(reading.wall_ms)
         for row in message.rows:
             link.heard(row._replace(now=max(row.now, link.rows.get(row.origin, 0))))
-            if row.origin != self._held.origin and reach(row.origin) < row.last <= limit:
+            if row.origin != self._map.origin and reach(row.origin) < row.last <= limit:
                 self._gaps.want(row.origin, row.last, reading.mono_ns)
 
     def _horizon(self, reading: Reading) -> Iterator[tuple[int, tuple[int, ...], tuple[int, ...]]]:
         """F5: the times for a peer that adopts the rows; none unless a write that is older may still be on its way."""
-        horizon, tuning = self._held.horizon, self._held.tuning
+        horizon, tuning = self._map.horizon, self._map.tuning
         mark = tombstones.watermark(self._state, reading.mono_ns)
         if horizon.latest > mark + (tuning.load_ms() << COUNTER_BITS):
             yield from horizon.export(mark, tuning.frame_bytes // 32)
 
     def _on_list(self, session: Session, message: wire.List, reading: Reading) -> None:
         """Treat listed entries as offers without values. An entry that would be taken is asked for instead."""
-        held, slowest = self._held, self._state.slowest_ms(reading)  # once: it looks at all members
-        entries = held.table.entries
-        lately = range((slowest or reading.wall_ms) - held.tuning.max_drift_ms, reading.wall_ms + 1)
+        lwwmap, slowest = self._map, self._state.slowest_ms(reading)  # once: it looks at all members
+        entries = lwwmap.table.entries
+        lately = range((slowest or reading.wall_ms) - lwwmap.tuning.max_drift_ms, reading.wall_ms + 1)
         session.comparison.listed(message.nodes, dict(message.entries))
         for key, entry in message.entries:
             mine = entries.get(key)
             version = entry[:2]
             if entry[STATE] != DEAD:
-                if (mine is None or beats(entry, mine)) and not held.context.covers(*version):
+                if (mine is None or beats(entry, mine)) and not lwwmap.context.covers(*version):
                     session.comparison.want(key)
                     continue
                 entry = (*entry[:STATE], GHOST, None)
@@ -332,33 +332,33 @@ class Sessions:
         self, session: Session | None, entries: Iterable[tuple[Key, Entry]], reading: Reading, slowest: int | None
     ) -> tuple[list[tuple[Key, int, int]], list[Key]]:
         """Apply offers. Returns the versions to answer with GONE, and the keys of entries that have beaten others."""
-        held = self._held
+        lwwmap = self._map
         gone: list[tuple[Key, int, int]] = []
         better: dict[Key, None] = {}  # a set number, or the clear of a namespace, may beat several
         died: list[tuple[Key, int, int]] = []
-        taken, others = take_new(held, entries, reading)
+        taken, others = take_new(lwwmap, entries, reading)
         for key, entry in others:
-            before = held.table.entries.get(key) if entry[STATE] == DEAD else None
-            verdict = held.offer(key, entry, reading, slowest)
+            before = lwwmap.table.entries.get(key) if entry[STATE] == DEAD else None
+            verdict = lwwmap.offer(key, entry, reading, slowest)
             if verdict is Verdict.MERGED:
                 if before is not None and before[STATE] != DEAD:
                     died.append((key, entry[STAMP], entry[ORIGIN]))
             elif verdict is Verdict.TAKEN:
                 taken.append(key)
             elif verdict is Verdict.BEATEN:
-                better |= dict.fromkeys([key] if key in held.table.entries else held.clears.removers(key))
+                better |= dict.fromkeys([key] if key in lwwmap.table.entries else lwwmap.clears.removers(key))
             elif verdict is Verdict.GONE:
                 gone.append((key, entry[0], entry[1]))
-                if key in held.table.entries:
+                if key in lwwmap.table.entries:
                     better[key] = None
             elif verdict in UNSETTLED:
                 if session is not None:
                     session.complete = False
                 self._counts["rejected" if verdict is Verdict.REJECTED else "parked"] += 1
-        self._state.compat.tell_gone(died)
+        self._state.compat.notify_gone(died)
         self.brought(taken, session)
         if taken and not self._state.filling:  # else the rows of the peer are adopted at the end
-            found, reach = map(held.table.entries.get, taken), held.context.reach
+            found, reach = map(lwwmap.table.entries.get, taken), lwwmap.context.reach
             self._state.compat.not_logged([new[:2] for new in found if new and new[STAMP] > reach(new[ORIGIN])])
         return gone, list(better)
 
@@ -381,7 +381,7 @@ class Sessions:
             self._counts["sessions_incomplete"] += 1
             # Parked entries fall due within `reject_ms`, rejected ones perhaps never. Without a longer wait each time,
             # all members would send their whole maps again and again to one with a wrong clock.
-            tuning = self._held.tuning
+            tuning = self._map.tuning
             wait_ms = min(tuning.busy_ms << min(link.repairs.incomplete, 16), tuning.reject_ms)
             link.repairs.incomplete += 1
             link.repairs.retry_ns = reading.mono_ns + wait_ms * MS
@@ -399,21 +399,21 @@ class Sessions:
 
     def _adopt(self, link: Link, session: Session, rows: list[wire.Row], reading: Reading) -> None:
         """Adopt the rows of the peer's first message (C3), and prune the origins that the peer has pruned."""
-        own = self._held.context
-        limit = self._held.clock.limit(reading.wall_ms)
+        own = self._map.context
+        limit = self._map.clock.limit(reading.wall_ms)
         adopts = [origin for origin in session.own.adopts if link.too_old.pop(origin, None) is not None]
         for row in rows if adopts else ():
-            if row.origin == self._held.origin:
+            if row.origin == self._map.origin:
                 continue
             if not own.apply_row(row, limit):  # C4 is enough where nothing was missing
                 own.advance(row.origin, min(row.now, limit))
                 own.note_last(row.origin, row.last)
-                self._held.log.cut(row.origin, own.frontier[row.origin])
-            self._held.clock.accept(own.reach(row.origin))
+                self._map.log.cut(row.origin, own.frontier[row.origin])
+            self._map.clock.accept(own.reach(row.origin))
             self._gaps.reached(row.origin, own.reach(row.origin))
         if adopts:
-            self._held.horizon.inherit(session.inheritance, limit)
-        origins.adopt(self._held, session.prune_mark, reading)
+            self._map.horizon.inherit(session.inheritance, limit)
+        origins.adopt(self._map, session.prune_mark, reading)
         told = {row.origin: None for row in rows}
         for origin in adopts:
             if origin not in told:
@@ -421,7 +421,7 @@ class Sessions:
         kept = told | {other.hello.origin: None for other in self._links.values()}
         rowed = [origin for origin in adopts if origin in own.frontier]  # a peer may name an origin without a row here
         gone = [origin for origin in rowed if origin not in kept and own.ends(origin) <= own.prune_mark]
-        origins.prune(self._held, gone, 0, self._links.values())
+        origins.prune(self._map, gone, 0, self._links.values())
 
 
 def _is_news(mine: Entry, listed: Entry, lately: range) -> bool:

@@ -20,8 +20,8 @@ _WIDE = 256  # children in a message about a node with many entries below it: tw
 class Comparison:
     """One side of the comparison. Its result is `found`, and the `streams`: nodes below which everything is offered."""
 
-    def __init__(self, number: int, held: LWWMap, *, opener: bool) -> None:
-        self._number, self._table, self._tuning = number, held.table, held.tuning
+    def __init__(self, number: int, lwwmap: LWWMap, *, opener: bool) -> None:
+        self._number, self._table, self._tuning = number, lwwmap.table, lwwmap.tuning
         self.our_turn = not opener
         self.limited = False  # the session does not settle all: more differs than fits, or something came beside it
         self._below: deque[int] = deque()  # nodes of which the peer is to see the children

@@ -38,14 +38,14 @@ __all__ = ["Handover"]
 
 _PATIENCE_NS = 1_000_000_000  # for the next request of a part of a large value, and for a link that was lost
 _MOST_NAMED = 1_024
-_HEIR_NS = 4_000_000_000  # for a follower to look for other replicas, become one, and connect
+_SUCCESSOR_NS = 4_000_000_000  # for a follower to look for other replicas, become one, and connect
 
 
 class Handover:
     """The handover of one replica. Call `step` until it returns True."""
 
     def __init__(self, state: ReplicaState, sessions: Sessions) -> None:
-        self._state, self._held, self._links, self._book = state, state.map, state.links, state.directory.book
+        self._state, self._map, self._links, self._book = state, state.map, state.links, state.directory.book
         self._sessions = sessions
         self.reset()
 
@@ -58,11 +58,11 @@ class Handover:
         self._answers = -1  # of the requests for parts of large values
         self._answered_ns = 0
         self._named = False  # whether a larger member was told which values are here
-        self._heir_ns = 0  # until when a follower may connect as a replica
+        self._successor_ns = 0  # until when a follower may connect as a replica
 
-    def await_heir(self, reading: Reading) -> None:
+    def await_successor(self, reading: Reading) -> None:
         """F10: a follower becomes a replica unless it finds another one. Without a member that stays, wait for it."""
-        self._heir_ns = reading.mono_ns + _HEIR_NS
+        self._successor_ns = reading.mono_ns + _SUCCESSOR_NS
 
     def owes(self) -> bool:
         """Whether some own writes were not sent to any peer, and none is connected.
@@ -70,7 +70,7 @@ class Handover:
         A replica that is about to stop waits a little while it `expects` a peer. Writes that were never sent are lost
         with it.
         """
-        unsent = self._held.sent < self._held.context.last.get(self._held.origin, 0)
+        unsent = self._map.sent < self._map.context.last.get(self._map.origin, 0)
         return unsent and not self._links and (self._state.seeded or self._book.next_call_ns < NEVER)
 
     def expects(self, reading: Reading) -> bool:
@@ -92,7 +92,7 @@ class Handover:
         if answers != self._answers:
             self._answers, self._answered_ns = answers, reading.mono_ns
         waits = reading.mono_ns - self._answered_ns < _PATIENCE_NS
-        if waits and (self._named or self._held.large.unshared(self._held.origin)):
+        if waits and (self._named or self._map.large.unshared(self._map.origin)):
             return True
         # The other members that have a value may be leaving too, as the workers of one pod do.
         staying = [link for link in self._links.values() if not link.peer.leaves]
@@ -104,10 +104,10 @@ class Handover:
 
     def _others_know(self, reading: Reading) -> bool:
         """Whether a member has everything, or none is connected and none will soon be."""
-        held, now = self._held, reading.mono_ns
+        lwwmap, now = self._map, reading.mono_ns
         if self._unaccounted is None:
-            self._unaccounted = held.table.has_stamp_above(held.context.reach) and not all(
-                held.context.covers(*entry[:2]) for entry in held.table.entries.values()
+            self._unaccounted = lwwmap.table.has_stamp_above(lwwmap.context.reach) and not all(
+                lwwmap.context.covers(*entry[:2]) for entry in lwwmap.table.entries.values()
             )
         links = full_links(self._links.values())
         self._tell(links, now)
@@ -115,10 +115,10 @@ class Handover:
         if not staying and self._may_come(now):
             return False
         known = self._state.members.known
-        larger = [link for link in staying if link.is_ready and is_larger(known[link.hello.origin], held.table)]
+        larger = [link for link in staying if link.is_ready and is_larger(known[link.hello.origin], lwwmap.table)]
         links = larger or staying or links
-        if (heir := next((link for link in links if self._has_all(link, held.context.last, now)), None)) is not None:
-            if larger and held.journal.evicted and len(known) > 1 and not self._named:
+        if (heir := next((link for link in links if self._has_all(link, lwwmap.context.last, now)), None)) is not None:
+            if larger and lwwmap.journal.evicted and len(known) > 1 and not self._named:
                 self._named, self._answered_ns = True, now
                 self._state.say(heir, InUse(self._recent()))
             return True
@@ -131,10 +131,8 @@ class Handover:
 
     def _recent(self) -> list[Key]:
         """The keys of the most recently used values, as many as fit into a frame."""
-        keys = self._held.table.recent(_MOST_NAMED)
-        return keys[
-            : bisect_right(list(accumulate(len(key_bytes(key)) for key in keys)), self._held.tuning.frame_bytes)
-        ]
+        keys = self._map.table.recent(_MOST_NAMED)
+        return keys[: bisect_right(list(accumulate(len(key_bytes(key)) for key in keys)), self._map.tuning.frame_bytes)]
 
     def _tell(self, links: list[Link], now_ns: int) -> None:
         """Tell the peers on new links that this replica leaves."""
@@ -161,19 +159,19 @@ class Handover:
 
         A process that has just become the replica of its host connects anew. A link may also be cut for a moment.
         """
-        if now_ns < self._heir_ns:
+        if now_ns < self._successor_ns:
             return True
         alive = self._state.members.alive(now_ns)
         return any(member.link is None and now_ns - member.down_ns < _PATIENCE_NS for member in alive)
 
     def left_behind(self) -> int:
         """The number of values that no connected member accounts for, as far as is known."""
-        held, links = self._held, self._links.values()
-        reach = {o: max((_reach(link, o) for link in links), default=0) for o in held.context.frontier}
-        unshared = dict.fromkeys(held.large.unshared(held.origin))
+        lwwmap, links = self._map, self._links.values()
+        reach = {o: max((_reach(link, o) for link in links), default=0) for o in lwwmap.context.frontier}
+        unshared = dict.fromkeys(lwwmap.large.unshared(lwwmap.origin))
         return sum(
             entry[STATE] == LIVE and (entry[STAMP] > reach.get(entry[ORIGIN], 0) or key in unshared)
-            for key, entry in held.table.entries.items()
+            for key, entry in lwwmap.table.entries.items()
         )
 
 

@@ -81,10 +81,10 @@ class Session:
     """The state of one session on one side. `rows` are the peer's, as of its first message."""
 
     def __init__(
-        self, number: int, own: wire.Ready, held: LWWMap, *, opener: bool, now_ns: int, their_max_bytes: int = 0
+        self, number: int, own: wire.Ready, lwwmap: LWWMap, *, opener: bool, now_ns: int, their_max_bytes: int = 0
     ) -> None:
         self.number = number
-        self._held = held
+        self._map = lwwmap
         self.own = own  # our first message
         self.opener = opener
         self._their_max_bytes = their_max_bytes
@@ -100,7 +100,7 @@ class Session:
         self.moved = 0  # entries offered, here and there
         self.sent_bytes = 0
         self.their_end = False
-        self.comparison = Comparison(number, held, opener=opener)
+        self.comparison = Comparison(number, lwwmap, opener=opener)
         self.windows = Windows()
         self.answers = Answers()
         self.horizon: Iterator[tuple[int, tuple[int, ...], tuple[int, ...]]] = iter(())  # to be sent after the offers
@@ -132,7 +132,7 @@ class Session:
             self.comparison.found.update(dict.fromkeys(keys))  # judged as soon as the rows are here
         elif self.own.adopts or self.prune_mark > self.own.prune_mark:
             for key in keys:
-                entry = self._held.table.entries.get(key)
+                entry = self._map.table.entries.get(key)
                 if entry is None or entry[STATE] == DEAD or not self._knows(entry):
                     continue
                 if self.windows.source is None:
@@ -155,7 +155,7 @@ class Session:
     def _offering(self) -> None:
         self.phase = Phase.OFFERING
         wide = any(node < LEAF >> 4 for node in self.comparison.streams)
-        self.filling = wide and len(self._held.table.entries) < self.size
+        self.filling = wide and len(self._map.table.entries) < self.size
 
     def answered(self, window: int, complete: bool) -> None:
         """The peer has settled one of our windows."""
@@ -170,7 +170,7 @@ class Session:
     def next_message(self, budget: int) -> wire.Message | None:
         """The next message, of at most about `budget` bytes; None while waiting for the peer."""
         if self.answers:
-            return self.answers.take(self.number, self._held, budget)
+            return self.answers.take(self.number, self._map, budget)
         if self.phase is Phase.COMPARING and self.comparison.our_turn:
             message = self.comparison.say(budget)
             if isinstance(message, wire.Turn) and message.last:
@@ -181,8 +181,8 @@ class Session:
         return None
 
     def _window_of_offers(self, budget: int) -> wire.Message | None:
-        held, windows, found = self._held, self.windows, self.comparison.found
-        most = held.tuning.windows_in_flight * (_FILLING if ROOT in self.comparison.streams else 1)
+        lwwmap, windows, found = self._map, self.windows, self.comparison.found
+        most = lwwmap.tuning.windows_in_flight * (_FILLING if ROOT in self.comparison.streams else 1)
         if windows.ended or len(windows.unanswered) >= most:
             return None
         if windows.source is None:
@@ -195,17 +195,17 @@ class Session:
         if keys is None:
             windows.ended = True
             return wire.End(self.number, windows.last, self.comparison.limited)
-        self.answers.collected(keys, found, held)
-        offer, windows.rest = offer_of(self.number, windows.last, keys, held, budget, found)
+        self.answers.collected(keys, found, lwwmap)
+        offer, windows.rest = offer_of(self.number, windows.last, keys, lwwmap, budget, found)
         self.moved += len(offer.entries)
         return offer._replace(used=True) if windows.used else offer
 
     def _to_offer(self) -> Iterator[list[Key]]:
         """Groups of keys: entries found to differ, up to the limit; dead ones for a peer that adopts; streamed ones."""
-        found, most = iter(sorted(self.comparison.found, key=self._may_be_collected)), self._held.tuning.window_entries
+        found, most = iter(sorted(self.comparison.found, key=self._may_be_collected)), self._map.tuning.window_entries
         while batch := list(islice(found, most)):
             yield batch  # first, so that each session makes progress
-            if self.sent_bytes > self._held.tuning.session_bytes:
+            if self.sent_bytes > self._map.tuning.session_bytes:
                 self.comparison.limited = self.comparison.limited or next(found, None) is not None
                 break
         yield from self._dead()
@@ -214,7 +214,7 @@ class Session:
             yield from self._by_use(first)
         batch, scanned = [], 0
         for node in self.comparison.streams:
-            for keys in self._held.table.digest.keys_below(node):
+            for keys in self._map.table.digest.keys_below(node):
                 batch += filterfalse(first.__contains__, keys)
                 scanned += len(keys)
                 if (batch and len(batch) >= most // 2) or scanned >= _SCANNED:  # a full cache has sent all by use
@@ -225,12 +225,12 @@ class Session:
 
     def _may_be_collected(self, key: Key) -> bool:
         """Whether `key` has a tombstone here and nothing at the peer. It changes no digest there, so it goes last."""
-        entry = self._held.table.entries.get(key)
+        entry = self._map.table.entries.get(key)
         return entry is not None and entry[STATE] == DEAD and self.comparison.found[key] is None
 
     def _by_use(self, sent: dict[Key, None]) -> Iterator[list[Key]]:
         """The values that a joiner gets first, the most recently used first. Their keys are added to `sent`."""
-        table, most = self._held.table, self._held.tuning.window_entries
+        table, most = self._map.table, self._map.tuning.window_entries
         keys = table.recent(None if needs_order(table.budget, self._their_max_bytes) else len(table.entries) // _FIRST)
         for start in range(0, len(keys), most):
             batch = keys[start : start + most]
@@ -247,8 +247,8 @@ class Session:
         """The dead entries that the peer has not accounted for, of all origins, if it will adopt rows."""
         if not self._theirs or ROOT in self.comparison.streams:
             return
-        dead = iter(list(self._held.tombstones))
-        entries, most = self._held.table.entries, self._held.tuning.window_entries
+        dead = iter(list(self._map.tombstones))
+        entries, most = self._map.table.entries, self._map.tuning.window_entries
         while scanned := list(islice(dead, _SCANNED)):
             batch = []
             for key in scanned:

@@ -14,7 +14,7 @@ from crdtcache.core.spread.topology import Role
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import HasFollowers, Receipt, Slice
 
-__all__ = ["Owed", "ReceiptBook"]
+__all__ = ["Owed", "AckBook"]
 
 _MOST_ASKING = 256  # origins of followers whose receipts are kept
 
@@ -27,11 +27,11 @@ class Owed(NamedTuple):
     asker: int
 
 
-class ReceiptBook:
+class AckBook:
     """The receipts that one replica has got, owes and passes on. `followed`: it has followers."""
 
     def __init__(self, state: ReplicaState, forwarding: Forwarding) -> None:
-        self._state, self._held, self._members = state, state.map, state.members
+        self._state, self._map, self._members = state, state.map, state.members
         self._links, self._ready, self._forwarding = state.links, state.ready, forwarding
         # The own origin, or that of a follower -> member -> how far it has accounted for those writes, and shows them.
         self._receipts: dict[int, dict[int, int]] = {}
@@ -54,13 +54,13 @@ class ReceiptBook:
 
         `region`: only its members are asked for the own writes.
         """
-        own = self._held.origin
+        own = self._map.origin
         if origin not in (0, own):
             self._ask_for(origin)
             return
         # Each request has a greater stamp than the last one. Otherwise members that forward it would take it for the
         # same.
-        self._held.context.advance(own, self._held.clock.announce(reading.wall_ms))
+        self._map.context.advance(own, self._map.clock.announce(reading.wall_ms))
         for number, link in self._links.items():
             if own in link.feed.cursors and region in (None, link.hello.region):
                 link.feed.asks[own] = None
@@ -68,12 +68,12 @@ class ReceiptBook:
 
     def _ask_for(self, origin: int) -> None:
         """As `ask`, for a follower. Its next stamp is a multiple of `STEP`, so the numbers before it are free."""
-        context = self._held.context
+        context = self._map.context
         if origin not in context.frontier:
             return
         self._receipts[origin] = self._receipts.pop(origin, {})
         if len(self._receipts) > _MOST_ASKING:
-            del self._receipts[next(each for each in self._receipts if each != self._held.origin)]
+            del self._receipts[next(each for each in self._receipts if each != self._map.origin)]
         since = context.frontier[origin]
         context.advance(origin, min(since + 1, since | (STEP - 1)))
         self._forwarding.took(origin, since, Role.WRITER, ask=True)
@@ -92,7 +92,7 @@ class ReceiptBook:
 
     def known_of(self, origin: int) -> dict[int, int]:
         """The writes that a member has accounted for, as far as it has told: origin -> stamp."""
-        link, own = self._state.link_to(origin), self._held.origin
+        link, own = self._state.link_to(origin), self._map.origin
         return link.rows if link is not None else {own: self._receipts.get(own, {}).get(origin, 0)}
 
     # ---- the other members ----------------------------------------------------------------------------------------
@@ -100,11 +100,11 @@ class ReceiptBook:
     def is_new_request(self, part: Slice, link: Link) -> bool:
         """Whether a slice brings a request that was not passed on yet. If so, receipts go back through `link`."""
         # A writer whose row was pruned has ended long ago. It waits for no answer.
-        waits = part.ack and part.origin in self._held.context.frontier
+        waits = part.ack and part.origin in self._map.context.frontier
         if not waits or part.hi <= self._asked.get(part.origin, (0, 0))[0]:
             return False
         self._asked[part.origin] = part.hi, link.number
-        if len(self._asked) > self._held.tuning.origins:
+        if len(self._asked) > self._map.tuning.origins:
             del self._asked[next(iter(self._asked))]
         return True
 
@@ -122,7 +122,7 @@ class ReceiptBook:
 
     def _send_or_owe(self, origin: int, link: Link) -> None:
         if self.followed:
-            self.owed[origin] = Owed(origin, self._held.context.frontier.get(origin, 0), link.number)
+            self.owed[origin] = Owed(origin, self._map.context.frontier.get(origin, 0), link.number)
             self.on_owed()
         else:
             self._send_shown(origin, link)
@@ -131,7 +131,7 @@ class ReceiptBook:
         """The followers here show these writes."""
         link = self._forwarding.link_of.get(owed.origin) or self._links.get(owed.asker)
         if link is not None:
-            self._state.say(link, Receipt(self._held.origin, owed.origin, owed.upto))
+            self._state.say(link, Receipt(self._map.origin, owed.origin, owed.upto))
 
     def set_followed(self, *, followed: bool) -> None:
         """Tell the peers whether there are followers here. It reaches each one before any later row."""
@@ -148,7 +148,7 @@ class ReceiptBook:
     def parted(self, member: Member) -> None:
         """The link to `member` is lost. It may wait for this replica's row, so another member gets a receipt for it."""
         origin, links = member.row.origin, self._links.values()
-        if links and origin in self._held.context.last and not member.claim.gone:
+        if links and origin in self._map.context.last and not member.claim.gone:
             link = max(links, key=lambda link: link.rows.get(origin, 0))  # most likely, it still has a link to it
             self._send_or_owe(origin, link)
 
@@ -163,18 +163,18 @@ class ReceiptBook:
 
     def _send_shown(self, origin: int, link: Link) -> None:
         upto = self._shown_upto(origin)
-        self._state.say(link, Receipt(self._held.origin, origin, upto))
+        self._state.say(link, Receipt(self._map.origin, origin, upto))
         self._short.pop(origin, None)
-        if upto < self._held.context.frontier.get(origin, 0):
+        if upto < self._map.context.frontier.get(origin, 0):
             self._short[origin] = upto, link.number
-            if len(self._short) > self._held.tuning.origins:
+            if len(self._short) > self._map.tuning.origins:
                 del self._short[next(iter(self._short))]
 
     def _shown_upto(self, origin: int) -> int:
         """The frontier of `origin`, but before a large value that is still being fetched. The writer cannot know."""
-        large = self._held.large
+        large = self._map.large
         before = [at - 1 for key, (at, by) in large.awaited.items() if by == origin and large.is_awaited(key)]
-        return min([self._held.context.frontier.get(origin, 0), *before])
+        return min([self._map.context.frontier.get(origin, 0), *before])
 
     def take(self, receipt: Receipt) -> None:
         """A receipt for this replica, or for another member without a link to its sender. Then it is forwarded.
@@ -182,7 +182,7 @@ class ReceiptBook:
         It is forwarded once. Otherwise members that take each other for the asker would send it round for ever.
         """
         member, origin, upto = receipt
-        if origin == self._held.origin or origin in self._receipts:
+        if origin == self._map.origin or origin in self._receipts:
             if member in self._members.known:
                 told = self._receipts.setdefault(origin, {})
                 told[member] = max(upto, told.get(member, 0))
@@ -193,7 +193,7 @@ class ReceiptBook:
         news = upto > self._passed.get((member, origin), 0)
         if news and link is not None and link.hello.origin != member:
             self._passed[member, origin] = upto
-            if len(self._passed) > self._held.tuning.origins:
+            if len(self._passed) > self._map.tuning.origins:
                 del self._passed[next(iter(self._passed))]
             self._state.say(link, receipt)
 

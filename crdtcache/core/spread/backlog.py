@@ -15,7 +15,7 @@ class Backlog:
     """A view of the gaps, the sessions and the fetches of one replica. It has no state of its own."""
 
     def __init__(self, state: ReplicaState) -> None:
-        self._state, self._held, self._links = state, state.map, state.links
+        self._state, self._map, self._links = state, state.map, state.links
 
     def caught_up(self) -> bool:
         """Whether every connected member has told its rows, and none of its writes is missing here."""
@@ -26,7 +26,7 @@ class Backlog:
 
     def has_all(self, reading: Reading, late: bool) -> bool:
         """Whether all writes that the peers have named are here. Unless `late`, also their large values."""
-        context, full = self._held.context, compat.full_links(self._links.values())
+        context, full = self._map.context, compat.full_links(self._links.values())
         if not self.caught_up():
             return False
         if late:
@@ -36,21 +36,21 @@ class Backlog:
             return False
         earlier = [
             key
-            for key, (stamp, _) in self._held.large.awaited.items()
+            for key, (stamp, _) in self._map.large.awaited.items()
             if stamp_ms(stamp) <= self._state.detector.own.generation
         ]
         return not any(self._state.fetches.asks(key, reading.mono_ns) for key in earlier)
 
     def missing(self) -> Callable[[Reading], bool]:
         """A function that says whether the writes that are missing now have come, with their large values."""
-        gaps, held, links = self._state.gaps, self._held, self._links.values()
+        gaps, lwwmap, links = self._state.gaps, self._map, self._links.values()
         named = {origin: gaps.target(origin) for link in links for origin in link.rows if gaps.target(origin)}
 
         def has_come(reading: Reading) -> bool:
-            if any(gaps.target(origin) and held.context.reach(origin) < stamp for origin, stamp in named.items()):
+            if any(gaps.target(origin) and lwwmap.context.reach(origin) < stamp for origin, stamp in named.items()):
                 return False
-            earlier = [key for key, (stamp, _) in held.large.awaited.items() if stamp <= latest]
+            earlier = [key for key, (stamp, _) in lwwmap.large.awaited.items() if stamp <= latest]
             return not any(self._state.fetches.asks(key, reading.mono_ns) for key in earlier)
 
-        latest = max([held.clock.last, *named.values()])
+        latest = max([lwwmap.clock.last, *named.values()])
         return has_come

@@ -21,7 +21,7 @@ from crdtcache.core.members.members import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.detours import Detours
 from crdtcache.core.spread.regional_batches import Deferral
-from crdtcache.core.spread.topology import Receiver, Role, Tell, group_of
+from crdtcache.core.spread.topology import Delivery, Receiver, Role, group_of
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ahead
 
@@ -37,7 +37,7 @@ class Forwarding:
 
     def __init__(self, state: ReplicaState, deferral: Deferral) -> None:
         self._deferral = deferral
-        self._held = state.map
+        self._map = state.map
         self._members, self._directory = state.members, state.directory
         self._links = state.links
         self._ready = state.ready
@@ -46,13 +46,13 @@ class Forwarding:
         self._wait_ns = tuning.graft_delay_ms * MS
         self.detours = Detours(state)
         self.link_of: dict[int, Link] = {}  # by member, as of the last view
-        self._told: dict[tuple[int, Role], dict[int, Tell]] = {}
+        self._told: dict[tuple[int, Role], dict[int, Delivery]] = {}
         self._kept: dict[int, None] = {}  # members that stay gateways of own writes until their backlog ends
         self.due_ns = NEVER  # when the view is computed again, after a change
 
     def renamed(self) -> None:
         """The replica has become another member, without links."""
-        self._spread.origin = self._held.origin
+        self._spread.origin = self._map.origin
         self._look(0)
 
     def changed(self, reading: Reading) -> None:
@@ -83,22 +83,22 @@ class Forwarding:
         self._spread.see(_places(m for m in alive if m.link is not None or not self._members.worth(m.row.origin)))
         self._told.clear()
         self.detours.review(now_ns)
-        own, context = self._held.origin, self._held.context
+        own, context = self._map.origin, self._map.context
         wanted = self._targets(own, Role.WRITER)
         targets = self._keep_gateways(own, wanted)
         self._kept = {
-            member: None for member, tell in targets.items() if tell is Tell.GATEWAY is not wanted.get(member)
+            member: None for member, tell in targets.items() if tell is Delivery.GATEWAY is not wanted.get(member)
         }
         for member, link in self.link_of.items():
             tell = targets.get(member)
             if tell is link.feed.carries:
                 continue
             link.feed.carries = tell
-            link.feed.gateway[own] = tell is Tell.GATEWAY
+            link.feed.gateway[own] = tell is Delivery.GATEWAY
             if tell is not None and link.start_ns < now_ns:  # a new link begins with all rows anyway
                 link.feed.due_rows[own] = None
                 self._ready[link.number] = None
-            if tell in (Tell.COPY, Tell.GATEWAY):
+            if tell in (Delivery.COPY, Delivery.GATEWAY):
                 # It begins at the end of the log, with a row. The peer pulls the earlier writes that it lacks.
                 link.feed.cursors.setdefault(own, context.frontier[own])
             elif link.feed.cursors.get(own, 0) >= context.last.get(own, 0):
@@ -127,7 +127,7 @@ class Forwarding:
             mesh |= dict.fromkeys([member.row.origin for member in full])
         return mesh
 
-    def _targets(self, origin: int, role: Role) -> dict[int, Tell]:
+    def _targets(self, origin: int, role: Role) -> dict[int, Delivery]:
         targets = self._told.get((origin, role))
         if targets is None:
             targets = self._told[origin, role] = self._spread.targets(origin, role, self.link_of)
@@ -135,32 +135,32 @@ class Forwarding:
 
     def wrote(self) -> None:
         """This replica has written."""
-        last = self._held.context.last.get(self._held.origin, 0)
+        last = self._map.context.last.get(self._map.origin, 0)
         for number, link in self._links.items():
             if link.feed.carries is not None:
                 self._ready[number] = None
-                if link.feed.carries is Tell.ROW and self._is_row_due(link, last):
-                    link.feed.due_rows[self._held.origin] = None
+                if link.feed.carries is Delivery.ROW and self._is_row_due(link, last):
+                    link.feed.due_rows[self._map.origin] = None
 
     def _is_row_due(self, link: Link, last: int) -> bool:
         """Rows to another region are at least `graft_delay` apart. One for each write could fill a thin link."""
         if link.window.size and (last - link.feed.rowed >> COUNTER_BITS) * MS < self._wait_ns:
             return False
         since, link.feed.rowed = link.feed.rowed, last
-        return not (link.window.size and self._deferral.can_wait(self._held.origin, since))  # H2: a keepalive will do
+        return not (link.window.size and self._deferral.can_wait(self._map.origin, since))  # H2: a keepalive will do
 
     def turn(self, origin: int) -> int:
         """X3: how many members of this region pull writes of `origin` from another one before this replica does."""
-        return self._spread.order(self._spread.region, group_of(origin)).index(self._held.origin)
+        return self._spread.order(self._spread.region, group_of(origin)).index(self._map.origin)
 
-    def _keep_gateways(self, origin: int, targets: dict[int, Tell]) -> dict[int, Tell]:
+    def _keep_gateways(self, origin: int, targets: dict[int, Delivery]) -> dict[int, Delivery]:
         """X3: a gateway stays one until its backlog ends. A second feed would take half of the bottleneck."""
         for member, link in self.link_of.items():
             feed = link.feed
-            if feed.behind_ns and feed.gateway.get(origin) and targets.get(member) is not Tell.GATEWAY:
+            if feed.behind_ns and feed.gateway.get(origin) and targets.get(member) is not Delivery.GATEWAY:
                 there = [each for each in targets if self.link_of[each].hello.region == link.hello.region]
-                if any(targets[each] is Tell.GATEWAY for each in there):
-                    targets = targets | dict.fromkeys(there, Tell.ROW) | {member: Tell.GATEWAY}
+                if any(targets[each] is Delivery.GATEWAY for each in there):
+                    targets = targets | dict.fromkeys(there, Delivery.ROW) | {member: Delivery.GATEWAY}
         return targets
 
     def drained(self, link: Link, reading: Reading) -> None:
@@ -172,7 +172,7 @@ class Forwarding:
         """X4: forward versions within the region, along the path of their slices."""
         for member, tell in self._targets(ahead.origin, role).items() if news or role is Role.GATEWAY else ():
             link = self.link_of[member]
-            if tell is not Tell.ROW and link.hello.region == self._spread.region and link.waiting < _MOST_WAITING:
+            if tell is not Delivery.ROW and link.hello.region == self._spread.region and link.waiting < _MOST_WAITING:
                 link.say(encode(ahead))
                 self._ready[link.number] = None
 
@@ -187,18 +187,18 @@ class Forwarding:
             targets = self._keep_gateways(origin, targets)
         elif role is Role.GATEWAY and source is not None and (regions := self.detours.requested(source, origin)):
             targets = targets | self._spread.onward(origin, regions, self.link_of)
-        last = self._held.context.last.get(origin, 0)
+        last = self._map.context.last.get(origin, 0)
         for member, tell in targets.items():
             link = self.link_of[member]
             if link.rows.get(origin, 0) >= last and not ask:
                 continue
-            if tell is Tell.ROW or (role is Role.JOINED and not ask):
+            if tell is Delivery.ROW or (role is Role.JOINED and not ask):
                 link.feed.due_rows[origin] = None
             else:
                 if ask:
                     link.feed.asks[origin] = None
                 link.feed.cursors.setdefault(origin, since)
-                link.feed.gateway[origin] = tell is Tell.GATEWAY
+                link.feed.gateway[origin] = tell is Delivery.GATEWAY
             self._ready[link.number] = None
 
 

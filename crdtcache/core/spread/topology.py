@@ -33,7 +33,7 @@ from typing import NamedTuple
 
 from crdtcache.core.table.digest import hash64
 
-__all__ = ["GROUPS", "Receiver", "Role", "Tell", "Topology", "group_of", "nearest"]
+__all__ = ["GROUPS", "Receiver", "Role", "Delivery", "Topology", "group_of", "nearest"]
 
 GROUPS = 20
 _Tree = tuple[tuple[int, ...], dict[int, tuple[int, ...]]]
@@ -58,7 +58,7 @@ class Role(IntEnum):
     RELAYED = 5  # as the gateway, from a replica of this region that has them from a follower
 
 
-class Tell(IntEnum):
+class Delivery(IntEnum):
     """The form in which a member is told of writes."""
 
     ROW = 0  # only that there are new ones
@@ -96,29 +96,29 @@ class Topology:
         """The members of `region` in the order of `group`. The first is its gateway."""
         return _orders(self._regions[region])[group]
 
-    def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Tell]:
+    def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
         """The members of `linked` that this replica tells of writes of `origin`, and in which form."""
         group = group_of(origin)
-        told: dict[int, Tell] = {}
+        told: dict[int, Delivery] = {}
         order, below = self._tree(group)
         star = len(order) <= self._star
         if role is Role.WRITER and not star and order[0] != self.origin:
             self._enter(order, linked, told)
         elif role is not Role.MEMBER:
-            told |= dict.fromkeys(order if star else (order[0], *below[order[0]]), Tell.COPY)
+            told |= dict.fromkeys(order if star else (order[0], *below[order[0]]), Delivery.COPY)
         if self._crosses(origin, role):
             for region in self._regions:
                 if region != self.region:
                     self._enter(self.order(region, group), linked, told)
         if not star:
-            told |= dict.fromkeys(below[self.origin], Tell.COPY)
+            told |= dict.fromkeys(below[self.origin], Delivery.COPY)
         told.pop(self.origin, None)
         told.pop(origin, None)
         return {member: tell for member, tell in told.items() if member in linked}
 
-    def onward(self, origin: int, regions: Iterable[str], linked: Container[int]) -> dict[int, Tell]:
+    def onward(self, origin: int, regions: Iterable[str], linked: Container[int]) -> dict[int, Delivery]:
         """W6: the members of `linked` through which writes of `origin` enter those of `regions` that are known."""
-        entries: dict[int, Tell] = {}
+        entries: dict[int, Delivery] = {}
         for region in regions:
             if region in self._regions and region != self.region:
                 self._enter(self.order(region, group_of(origin)), linked, entries)
@@ -132,10 +132,10 @@ class Topology:
         at_home = role in (Role.WRITER, Role.RELAYED) or self._region_of.get(origin) == self.region
         return role is not Role.MEMBER and at_home
 
-    def _enter(self, order: tuple[int, ...], linked: Container[int], told: dict[int, Tell]) -> None:
+    def _enter(self, order: tuple[int, ...], linked: Container[int], told: dict[int, Delivery]) -> None:
         """A copy for the first member of `order` that can be reached from here, a row for the second."""
         reached = [origin for origin in order if origin in linked and origin != self.origin]
-        told |= zip(reached[:2], (Tell.GATEWAY, Tell.ROW), strict=False)
+        told |= zip(reached[:2], (Delivery.GATEWAY, Delivery.ROW), strict=False)
 
     def neighbours(self) -> dict[int, None]:
         """All members that exchange writes of any origin with this replica: links to them are useful. Symmetric."""

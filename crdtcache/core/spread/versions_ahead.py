@@ -26,9 +26,9 @@ _MOST_DELETE_CREDIT = 32_768
 _SCANNED = 8_192  # records of the log that are searched for deletes at a time
 
 
-def lag_ms(held: LWWMap, link: Link, wall_ms: int) -> int:
+def lag_ms(lwwmap: LWWMap, link: Link, wall_ms: int) -> int:
     """The age of the oldest write that is still to be sent on a connection, or whose large value is; 0 for none."""
-    ages = [_age_ms(held, origin, cursor, wall_ms) for origin, cursor in link.feed.cursors.items()]
+    ages = [_age_ms(lwwmap, origin, cursor, wall_ms) for origin, cursor in link.feed.cursors.items()]
     return max([0, *ages, *(wall_ms - stamp_ms(stamp) for stamp, _ in link.values.unpushed())])
 
 
@@ -39,46 +39,46 @@ def earn(link: Link, size: int) -> None:
     feed.delete_credit = min(_MOST_DELETE_CREDIT, feed.delete_credit + size // 2)
 
 
-def overtake(held: LWWMap, link: Link, reading: Reading) -> Iterator[tuple[bytes, int]]:
+def overtake(lwwmap: LWWMap, link: Link, reading: Reading) -> Iterator[tuple[bytes, int]]:
     """The encoded AHEAD messages that are due on a full connection, each with its number of entries."""
-    feed, tuning, now_ms = link.feed, held.tuning, reading.wall_ms
+    feed, tuning, now_ms = link.feed, lwwmap.tuning, reading.wall_ms
     room = tuning.frame_bytes // 4
     for origin, cursor in list(feed.cursors.items()):
-        lo = max(cursor, feed.ahead.get(origin, 0), held.log.floor(origin))
-        is_due = _age_ms(held, origin, cursor, now_ms) >= tuning.context_ms
-        if not is_due or _age_ms(held, origin, lo, now_ms) < tuning.graft_delay_ms // 2:  # a batch is cheaper
+        lo = max(cursor, feed.ahead.get(origin, 0), lwwmap.log.floor(origin))
+        is_due = _age_ms(lwwmap, origin, cursor, now_ms) >= tuning.context_ms
+        if not is_due or _age_ms(lwwmap, origin, lo, now_ms) < tuning.graft_delay_ms // 2:  # a batch is cheaper
             continue
         gateway = feed.gateway.get(origin, False)
         if feed.credit >= 0 and feed.ahead_ns <= reading.mono_ns:
-            entries, upto, spared = _versions(held, origin, lo, room)
+            entries, upto, spared = _versions(lwwmap, origin, lo, room)
             feed.ahead[origin] = upto
             data = encode(Ahead(origin, upto, entries, gateway))
             feed.credit = min(_MOST_CREDIT, feed.credit + spared // 4 - len(data))
             feed.ahead_ns = max(feed.ahead_ns, reading.mono_ns - tuning.context_ms * MS) + len(entries) * _VERSION_NS
             yield data, len(entries)
         elif feed.delete_credit >= 0:
-            entries, feed.deletes[origin] = _deletes(held, origin, max(lo, feed.deletes.get(origin, 0)), room)
+            entries, feed.deletes[origin] = _deletes(lwwmap, origin, max(lo, feed.deletes.get(origin, 0)), room)
             if entries:
                 data = encode(Ahead(origin, 0, entries, gateway))
                 feed.delete_credit -= len(data)
                 yield data, len(entries)
 
 
-def _age_ms(held: LWWMap, origin: int, lo: int, wall_ms: int) -> int:
+def _age_ms(lwwmap: LWWMap, origin: int, lo: int, wall_ms: int) -> int:
     """The age of the first write of `origin` after `lo`; -1 if there is none."""
-    first = next(held.log.after(origin, lo), None)
+    first = next(lwwmap.log.after(origin, lo), None)
     return wall_ms - stamp_ms(first[0]) if first is not None else -1
 
 
-def _versions(held: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[tuple[Key, Entry]], int, int]:
+def _versions(lwwmap: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[tuple[Key, Entry]], int, int]:
     """The entries of the log after `lo` without their values; the last stamp; the bytes that were left out."""
     found: dict[Key, Entry] = {}
     spared = 0
-    for stamp, key, _, _ in held.log.after(origin, lo):
+    for stamp, key, _, _ in lwwmap.log.after(origin, lo):
         if budget < 0:
             break
-        lo, entry = stamp, held.table.entries.get(key) if key is not None else None
-        if key is None or entry is None or key in found or held.removes(key, entry):
+        lo, entry = stamp, lwwmap.table.entries.get(key) if key is not None else None
+        if key is None or entry is None or key in found or lwwmap.removes(key, entry):
             continue
         if is_bulky(entry):
             spared, entry = spared + wire_size(entry[VALUE]), without_value(entry)
@@ -89,13 +89,13 @@ def _versions(held: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[tup
     return list(found.items()), lo, spared
 
 
-def _deletes(held: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[tuple[Key, Entry]], int]:
+def _deletes(lwwmap: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[tuple[Key, Entry]], int]:
     """The tombstones that the next records after `lo` have written, and the last stamp that was searched."""
     found: list[tuple[Key, Entry]] = []
-    for stamp, key, _, _ in islice(held.log.after(origin, lo), _SCANNED):
+    for stamp, key, _, _ in islice(lwwmap.log.after(origin, lo), _SCANNED):
         if budget < 0:
             break
-        lo, entry = stamp, held.table.entries.get(key) if key is not None else None
+        lo, entry = stamp, lwwmap.table.entries.get(key) if key is not None else None
         if key is not None and entry is not None and entry[STATE] == DEAD and entry[STAMP] == stamp:
             found.append((key, entry))
             budget -= ITEM_BYTES + wire_size(key)

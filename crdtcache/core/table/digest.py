@@ -258,7 +258,7 @@ class Digest(Tree):
         if listed is None:
             return []
         if self._stale[group]:
-            listed = self._groups[group] = self._held(listed)
+            listed = self._groups[group] = self._map(listed)
             self._stale[group] = 0
         return list(listed)
 
@@ -287,10 +287,10 @@ class Digest(Tree):
         self._stale[group] += 1
         listed = self._groups[group]
         if listed is not None and self._stale[group] * 2 > len(listed) + 8:
-            self._groups[group] = self._held(listed)
+            self._groups[group] = self._map(listed)
             self._stale[group] = 1  # the map still holds this key
 
-    def _held(self, listed: list[Key]) -> list[Key]:
+    def _map(self, listed: list[Key]) -> list[Key]:
         """Those keys of a group that have an entry. One that was forgotten and has come again keeps its later place."""
         entries = self._entries
         return [*reversed(dict.fromkeys([key for key in reversed(listed) if key in entries]))]

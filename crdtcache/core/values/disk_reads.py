@@ -14,21 +14,21 @@ from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.values.fetches import Fetches
 from crdtcache.core.wire.messages import Fetch
 
-__all__ = ["Recalls"]
+__all__ = ["DiskReads"]
 
 _MOST = 1_024  # requests that wait; any more are answered at once
 
 
-class Recalls:
+class DiskReads:
     """The requests of one replica that wait for its disk.
 
     `ask(key, wanted)` begins to read a value; it is None without a disk. `wanted`: this replica wants the value itself.
     If the disk does not have it, the members are asked.
     """
 
-    def __init__(self, held: LWWMap, links: dict[int, Link], fetches: Fetches) -> None:
+    def __init__(self, lwwmap: LWWMap, links: dict[int, Link], fetches: Fetches) -> None:
         self.ask: Callable[[Key, bool], object] | None = None
-        self._held = held
+        self._map = lwwmap
         self._links = links
         self._fetches = fetches
         self._waiting: dict[Key, list[tuple[int, Fetch]]] = {}
@@ -36,7 +36,7 @@ class Recalls:
 
     def request(self, link: Link, fetch: Fetch) -> None:
         """A peer requests a part of a value."""
-        entry = self._held.table.entries.get(fetch.key)
+        entry = self._map.table.entries.get(fetch.key)
         evicted = entry is not None and entry[STATE] == GHOST and entry[:2] == fetch[1:3]
         comes = self._fetches.bytes_here(fetch.key) is not None
         if self.ask is None or not evicted or comes or not fetch.length or self._count >= _MOST:

@@ -59,10 +59,10 @@ class Fetches:
     """The transfers of one replica, and its answers to those of others."""
 
     def __init__(
-        self, held: LWWMap, members: Members, links: dict[int, Link], ready: dict[int, None], region: str
+        self, lwwmap: LWWMap, members: Members, links: dict[int, Link], ready: dict[int, None], region: str
     ) -> None:
         self.answers = 0  # requests for parts that were answered
-        self._held = held
+        self._map = lwwmap
         self._members = members
         self._links = links
         self._ready = ready
@@ -82,8 +82,8 @@ class Fetches:
 
     def told(self, link: Link, now_ns: int) -> None:
         """A peer has announced large values. Fetch them."""
-        keys, self._held.large.news = self._held.large.news, []
-        for key in filter(self._held.large.is_awaited, keys):
+        keys, self._map.large.news = self._map.large.news, []
+        for key in filter(self._map.large.is_awaited, keys):
             self._begin(key, link.number, now_ns)
 
     def bring(self, key: Key, now_ns: int, teller: int = 0, within_ms: int | None = None) -> bool:
@@ -93,11 +93,11 @@ class Fetches:
         `teller`: the link to a member that is known to have it. `within_ms`: a caller waits, and for another region at
         most so long. Members of other regions with a longer round trip are not asked.
         """
-        entry = self._held.table.entries.get(key)
+        entry = self._map.table.entries.get(key)
         if entry is None or entry[STATE] != GHOST or not self._links or is_foreign(key, self.region):
             return False
         value = entry[VALUE]
-        if value.__class__ is tuple and value[0] > self._held.large.largest:
+        if value.__class__ is tuple and value[0] > self._map.large.largest:
             return False
         transfer = self._transfers.get(key)
         if transfer is None or transfer.version != entry[:2]:
@@ -120,7 +120,7 @@ class Fetches:
         return transfer.far_ns is None or now_ns - transfer.far_ns < within_ms * MS
 
     def _begin(self, key: Key, teller: int, now_ns: int, within_ms: int | None = None) -> None:
-        entry = self._held.table.entries[key]
+        entry = self._map.table.entries[key]
         if key in self._transfers:
             self._end(key, now_ns)
         value = entry[VALUE]
@@ -174,7 +174,7 @@ class Fetches:
 
     def _poll(self, key: Key, transfer: Transfer, links: list[Link]) -> None:
         """Request the first part on all `links`. It is short enough that all answers take about two usual parts."""
-        inline = self._held.tuning.inline_bytes
+        inline = self._map.tuning.inline_bytes
         length = min(inline, max(_LEAST_POLL, 2 * inline // len(links)))
         for link in self._links.values():
             transfer.take_back(link)
@@ -199,7 +199,7 @@ class Fetches:
         if asked_all and (members.has_ended(writer) or members.known[writer].link is not None):
             self._absent[key] = _Denial(transfer.version, NEVER, now_ns + _ABSENT_NS)
         elif transfer.within_ms is not None:
-            brief_ns = self._held.tuning.context_ms * MS
+            brief_ns = self._map.tuning.context_ms * MS
             self._absent[key] = _Denial(transfer.version, transfer.within_ms, now_ns + brief_ns)
         if len(self._absent) > _MOST_ABSENT:
             del self._absent[next(iter(self._absent))]
@@ -211,7 +211,7 @@ class Fetches:
         link = self._links[transfer.source]
         if transfer.teller:
             pace = link.values.pace
-            return pace.heard_ns + self._held.tuning.session_idle_ms * MS if pace.owed else NEVER
+            return pace.heard_ns + self._map.tuning.session_idle_ms * MS if pace.owed else NEVER
         last = bool(transfer.got) or transfer.patient or len(self._links) <= len(transfer.refused) + 1
         usual_ns = self._members.patience_ns(link.hello.origin, last=False)
         return transfer.heard_ns + max(usual_ns, self._members.patience_ns(link.hello.origin, last=last))
@@ -220,19 +220,19 @@ class Fetches:
         """No connected member has the value. Ask again later, or when another one is connected."""
         transfer.source = None
         transfer.refused.clear()
-        transfer.due_ns = now_ns + (self._held.tuning.busy_ms << min(transfer.rounds, _SLOWEST)) * MS
+        transfer.due_ns = now_ns + (self._map.tuning.busy_ms << min(transfer.rounds, _SLOWEST)) * MS
         transfer.rounds += 1
         self.due_ns = min(self.due_ns, transfer.due_ns)
         self._follow(transfer, ends=True)
         if not transfer.got:
             self._restart(key, transfer)
-        if not transfer.teller and not self._held.large.is_awaited(key):
+        if not transfer.teller and not self._map.large.is_awaited(key):
             self._end(key, now_ns)  # the caller may load it
             return
         if transfer.rounds < _ROUNDS or self._may_return(transfer.version[1]):
             return
-        if self._held.large.is_awaited(key):
-            self._held.end_wait(key, self._held.table.entries[key], _UNREAD)
+        if self._map.large.is_awaited(key):
+            self._map.end_wait(key, self._map.table.entries[key], _UNREAD)
         if transfer.rounds > _MOST_ROUNDS:
             self._end(key, now_ns)
             self._lost[key] = transfer.version
@@ -271,7 +271,7 @@ class Fetches:
 
     def _request(self, key: Key, transfer: Transfer, link: Link, now_ns: int) -> bool:
         """Request the next part of a value on this link. False if all were requested."""
-        part = transfer.next_part(link.values.pace.part_bytes(self._held.tuning.inline_bytes))
+        part = transfer.next_part(link.values.pace.part_bytes(self._map.tuning.inline_bytes))
         if part is None:
             return False
         offset, length = part
@@ -283,7 +283,7 @@ class Fetches:
 
     def _is_wanted(self, key: Key, version: tuple[int, int]) -> bool:
         """Whether the value is still missing."""
-        entry = self._held.table.entries.get(key)
+        entry = self._map.table.entries.get(key)
         return entry is not None and entry[:2] == version and entry[STATE] == GHOST
 
     def _has_room(self, new: Transfer) -> bool:
@@ -292,7 +292,7 @@ class Fetches:
         So a member that announces values and never sends them takes no more memory than one value does.
         """
         needs = new.size or 0
-        free = self._held.large.largest - sum([each.size or 0 for each in self._begun.values()])
+        free = self._map.large.largest - sum([each.size or 0 for each in self._begun.values()])
         for key, each in list(self._begun.items()):
             if needs > free and each.source is None:
                 self._restart(key, each)
@@ -332,7 +332,7 @@ class Fetches:
         del transfer.asked[part.offset]
         transfer.heard_ns = now_ns
         length = len(part.data)
-        fits = transfer.size in (None, part.size) and part.offset + length <= part.size <= self._held.large.largest
+        fits = transfer.size in (None, part.size) and part.offset + length <= part.size <= self._map.large.largest
         if part.kind == ABSENT or not fits or length > asked[0] or (part.size and not length):
             transfer.missing.append((part.offset, asked[0]))
             self._refused(key, transfer, link, now_ns)
@@ -386,8 +386,8 @@ class Fetches:
             self._refused(key, transfer, link, reading.mono_ns)
             return
         if self._is_wanted(key, transfer.version):
-            self._held.large.remember(self._held.table.entries[key])
-            self._held.fill(key, value, reading)
+            self._map.large.remember(self._map.table.entries[key])
+            self._map.fill(key, value, reading)
             self._lost.pop(key, None)
             self._absent.pop(key, None)
             link.say(encode(Fetch(key, *transfer.version, 0, 0)))
@@ -395,8 +395,8 @@ class Fetches:
 
     def _end(self, key: Key, now_ns: int) -> None:
         transfer = self._transfers.pop(key)
-        if not self._held.large.is_awaited(key):
-            self._held.large.settle(key)
+        if not self._map.large.is_awaited(key):
+            self._map.large.settle(key)
         for link in self._links.values():
             transfer.take_back(link)
             link.values.fetches.pop(key, None)
@@ -412,7 +412,7 @@ class Fetches:
         link.values.note_request(fetch)
         if not fetch.length:
             if not fetch.offset:  # otherwise it declines a push
-                self._held.large.arrived(fetch.key, fetch[1:3])
+                self._map.large.arrived(fetch.key, fetch[1:3])
             return
         link.values.requested += 1
         if link.values.requested > _MOST_REQUESTS:
@@ -431,7 +431,7 @@ class Fetches:
             self._answer_soon(link, fetch)
 
     def _answer_soon(self, link: Link, fetch: Fetch) -> None:
-        entry = self._held.table.entries.get(fetch.key)
+        entry = self._map.table.entries.get(fetch.key)
         here = entry is not None and entry[STATE] == LIVE
         link.values.requests.append((fetch, entry if here else None))  # it may be evicted before the link is free
         self._ready[link.number] = None
@@ -449,9 +449,9 @@ class Fetches:
         link.values.requested -= 1
         self.answers += 1
         (key, stamp, origin, offset, length), entry = link.values.requests.popleft()
-        entry, transfer = entry or self._held.table.entries.get(key), self._transfers.get(key)
+        entry, transfer = entry or self._map.table.entries.get(key), self._transfers.get(key)
         if entry is not None and entry[:2] == (stamp, origin) and entry[STATE] == LIVE:
-            length = min(length, self._held.tuning.inline_bytes)
+            length = min(length, self._map.tuning.inline_bytes)
             kind, size, data = part_of(entry[VALUE], offset, length)
             return Part(key, stamp, origin, offset, size, kind, data)
         if transfer is not None and transfer.version == (stamp, origin) and (data := transfer.part(offset, length)):

@@ -35,7 +35,7 @@ class Pushes:
     """Both ends of the pushes of one replica. Their state is in `Link.values`."""
 
     def __init__(self, state: ReplicaState) -> None:
-        self._state, self._held, self._fetches = state, state.map, state.fetches
+        self._state, self._map, self._fetches = state, state.map, state.fetches
 
     # ---- the sender -----------------------------------------------------------------------------------------------
 
@@ -43,7 +43,7 @@ class Pushes:
         """Queue the values that a slice announces. Returns the messages that go before that slice."""
         values, promises = link.values, []
         for key, version in announced:
-            entry = self._held.table.entries[key]
+            entry = self._map.table.entries[key]
             is_new = key not in values.takes or values.takes[key][0] != version
             is_here = entry[STATE] == LIVE and not is_foreign(key, link.hello.home)
             if is_new and is_here and (key in values.pushes or len(values.pushes) < _MOST_PROMISED):
@@ -54,14 +54,14 @@ class Pushes:
 
     def next_chunk(self, link: Link, length: int) -> Push:
         """The next message of a connection that has something to push, with at most `length` bytes of a value."""
-        values, table = link.values, self._held.table
+        values, table = link.values, self._map.table
         self._fetches.answers += 1
         if values.outgoing is None:
             key = next(iter(values.pushes))
             version, entry = values.pushes.pop(key), table.former.get(key) or table.entries.get(key)
             if entry is None or entry[:2] != version or entry[STATE] != LIVE:
                 return Push(key, *version, 0, 0, ABSENT, b"")
-            kind, _, content = part_of(entry[VALUE], 0, self._held.large.largest)
+            kind, _, content = part_of(entry[VALUE], 0, self._map.large.largest)
             values.outgoing = Outgoing(key, version, kind, content)
         out = values.outgoing
         offset, out.offset = out.offset, out.offset + length
@@ -84,7 +84,7 @@ class Pushes:
             if values.outgoing is not None and (values.outgoing.key, values.outgoing.version) == (key, version):
                 values.outgoing = None
             return
-        former, has_given_up = self._held.table.former.get(key), key in values.takes and values.takes[key][0] != version
+        former, has_given_up = self._map.table.former.get(key), key in values.takes and values.takes[key][0] != version
         is_near = link.hello.region == self._state.region
         if former is not None and has_given_up and is_near and values.relayed.get(key) != former[:2]:
             values.pushes[key] = values.relayed[key] = former[:2]
@@ -108,9 +108,9 @@ class Pushes:
             self._take_chunk(link, push, reading)
 
     def _take_chunk(self, link: Link, push: Push, reading: Reading) -> None:
-        values, held, key, version = link.values, self._held, push.key, push[1:3]
-        skipped = held.large.skipped(key, version, reading.mono_ns)
-        fits = push.offset == values.got < values.got + len(push.data) <= push.size <= held.large.largest
+        values, lwwmap, key, version = link.values, self._map, push.key, push[1:3]
+        skipped = lwwmap.large.skipped(key, version, reading.mono_ns)
+        fits = push.offset == values.got < values.got + len(push.data) <= push.size <= lwwmap.large.largest
         if not (fits and (skipped is not None or self._fetches.pushed(link, Part(*push), reading))):
             self._state.say(link, Fetch(key, *version, _DECLINED, 0))
             self._end(link, key, version, reading)
@@ -125,7 +125,7 @@ class Pushes:
             except ValueError:  # two processes have used one identity, or a member lies
                 pass
             else:
-                held.show_skipped(key, (*skipped[:STATE], LIVE, value), reading)
+                lwwmap.show_skipped(key, (*skipped[:STATE], LIVE, value), reading)
         self._end(link, key, version, reading)
 
     def _end(self, link: Link, key: Key, version: tuple[int, int], reading: Reading) -> None:

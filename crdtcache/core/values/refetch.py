@@ -12,21 +12,21 @@ from __future__ import annotations
 
 from crdtcache.core.entry import GHOST, STATE, Key
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.values.disk_reads import Recalls
+from crdtcache.core.values.disk_reads import DiskReads
 from crdtcache.core.values.fetches import Fetches
 from crdtcache.core.wire.regional import is_foreign
 
-__all__ = ["Refill"]
+__all__ = ["Refetch"]
 
 _BATCH = 256
 _PATIENCE_NS = 1_000_000_000  # for the answers to a batch
 
 
-class Refill:
+class Refetch:
     """The values that one replica lacks. True if some of them can be fetched now."""
 
-    def __init__(self, held: LWWMap, fetches: Fetches, recalls: Recalls) -> None:
-        self._held = held
+    def __init__(self, lwwmap: LWWMap, fetches: Fetches, recalls: DiskReads) -> None:
+        self._map = lwwmap
         self._fetches = fetches
         self._recalls = recalls
         self._asked: list[Key] = []
@@ -35,19 +35,19 @@ class Refill:
         self._until_ns = 0
 
     def __bool__(self) -> bool:
-        held = self._held
-        return bool(self._asked or (held.journal.lacking and not self._rests and held.table.budget.has_room(0)))
+        lwwmap = self._map
+        return bool(self._asked or (lwwmap.journal.lacking and not self._rests and lwwmap.table.budget.has_room(0)))
 
     def joined(self) -> None:
         """A member is connected. It may have what the others did not have."""
         self._rests = False
-        self._held.journal.lacking.update(dict.fromkeys(self._held.journal.missed))
-        self._held.journal.missed.clear()
+        self._map.journal.lacking.update(dict.fromkeys(self._map.journal.missed))
+        self._map.journal.missed.clear()
 
     def inherit(self, keys: list[Key], link: int, now_ns: int) -> None:
         """The peer on `link` has these values, and leaves. Ask it at once for those that are not here."""
         for coming, key in enumerate(filter(self._is_evicted, keys)):
-            if self._held.table.budget.has_room(coming):
+            if self._map.table.budget.has_room(coming):
                 self._fetches.bring(key, now_ns, link)
 
     def recalled(self, key: Key) -> None:
@@ -56,12 +56,12 @@ class Refill:
 
     def look(self, now_ns: int) -> None:
         """Ask for the next batch if the last one has come, or has had its time."""
-        lacking, table = self._held.journal.lacking, self._held.table
+        lacking, table = self._map.journal.lacking, self._map.table
         missed = [key for key in self._asked if self._is_evicted(key)]
         coming = any(key in self._unread or self._fetches.asks(key, now_ns) for key in missed)
         if missed and coming and now_ns < self._until_ns:
             return
-        self._held.journal.missed += missed
+        self._map.journal.missed += missed
         self._rests = self._rests or len(missed) == _BATCH
         self._asked, self._unread = [], {}
         while lacking and not self._rests and len(self._asked) < _BATCH and table.budget.has_room(len(self._asked)):
@@ -76,5 +76,5 @@ class Refill:
         self._until_ns = now_ns + _PATIENCE_NS
 
     def _is_evicted(self, key: Key) -> bool:
-        entry = self._held.table.entries.get(key)
+        entry = self._map.table.entries.get(key)
         return entry is not None and entry[STATE] == GHOST and not is_foreign(key, self._fetches.region)

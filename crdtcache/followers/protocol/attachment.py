@@ -85,7 +85,7 @@ class Attachment:
         found = [Identity(peer.origin, peer.name, peer.region, peer.zone, peer.generation) for peer in others]
         return [each for each in found if each.number != self.identity.number]
 
-    def bequest(self, reading: Reading) -> list[tuple[Key, Entry]]:
+    def handoff_state(self, reading: Reading) -> list[tuple[Key, Entry]]:
         """The values that were held when the connection ended, for a replica that this process builds at once."""
         lease_ms, values = self._last_held
         return values if reading.wall_ms < lease_ms else []

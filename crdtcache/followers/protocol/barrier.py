@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.replica import Replica
 from crdtcache.core.spread.acks import Owed
-from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
 
-__all__ = ["Barrier", "Showing"]
+__all__ = ["Barrier", "Barriers"]
 
 _MS: Final = 1_000_000
 
@@ -26,15 +26,17 @@ _MS: Final = 1_000_000
 class Barrier(NamedTuple):
     """Passed when each follower has acknowledged its report, and the wall clock is beyond `wall_ms` or at `at_ns`."""
 
-    reports: dict[Served, int]
+    reports: dict[FollowerState, int]
     wall_ms: int
     at_ns: int
 
 
-class Showing:
+class Barriers:
     """The barriers of one upstream. `make_due`: a follower is to get a report."""
 
-    def __init__(self, replica: Replica, served: Mapping[int, Served], make_due: Callable[[Served], None]) -> None:
+    def __init__(
+        self, replica: Replica, served: Mapping[int, FollowerState], make_due: Callable[[FollowerState], None]
+    ) -> None:
         self._replica = replica
         self._served = served
         self._make_due = make_due
@@ -60,7 +62,7 @@ class Showing:
         """Whether the replica has accepted a stamp that a follower's wall clock does not reach within a millisecond."""
         return stamp_ms(self._replica.map.clock.last) > reading.wall_ms
 
-    def begin(self, reading: Reading, but: Served | None = None) -> Barrier:
+    def begin(self, reading: Reading, but: FollowerState | None = None) -> Barrier:
         """A barrier for the entries as they are now. `but`: a follower that gets its news before the reply."""
         clock, ahead = self._replica.map.clock.last, self.is_ahead(reading)
         others = [served for served in self._served.values() if served is not but and served.identity is not None]
@@ -85,7 +87,7 @@ class Showing:
         """The followers that have not acknowledged the last report that asked for it."""
         return self._with_expected([each for each in self._served.values() if each.acknowledged < each.asked], reading)
 
-    def _with_expected(self, served: list[Served], reading: Reading) -> list[Identity]:
+    def _with_expected(self, served: list[FollowerState], reading: Reading) -> list[Identity]:
         expected = self._expected.values() if reading.mono_ns < self._expected_ns else ()
         return [*expected, *(each.identity for each in served if each.identity is not None)]
 

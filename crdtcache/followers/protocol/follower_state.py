@@ -13,7 +13,7 @@ from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.messages import FRAME_BYTES, Identity, portable
 from crdtcache.followers.protocol.waits import Wait
 
-__all__ = ["Batch", "Pending", "Served"]
+__all__ = ["Batch", "Pending", "FollowerState"]
 
 _NOTICE_BYTES: Final = 100
 
@@ -34,7 +34,7 @@ class Batch(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class Served:
+class FollowerState:
     """The follower at connection `link`. `bit` stands for it among the holders of a key.
 
     `beside`: it runs on the upstream's host. `versions`: origin -> the last stamp that was written for it. `number`

@@ -22,23 +22,23 @@ def unsent_writes(replica: Replica, confirmed: int = NEVER) -> list[QueuedWrite]
 
     A replica that has met no member has only its own entries, and those of the processes that it was forked from.
     """
-    held = replica.map
-    since = min(held.sent, confirmed) if replica.members.known else 0
+    lwwmap = replica.map
+    since = min(lwwmap.sent, confirmed) if replica.members.known else 0
     found = [
         (entry[STAMP], entry[ORIGIN], key, entry if entry[TOUCH] <= entry[STAMP] else _untouched(entry))
-        for key, entry in held.table.entries.items()
+        for key, entry in lwwmap.table.entries.items()
         if entry[STAMP] > since and entry[STATE] != LOADING
     ]
     writes = [QueuedWrite(WRITE, origin, 0, stamp, key, entry) for stamp, origin, key, entry in found]
-    if held.context.clear_mark[0] > since:
-        writes.append(QueuedWrite(WRITE, held.context.clear_mark[1], 0, held.context.clear_mark[0], None, None))
-    if replica.members.known or held.lapses.restored:
+    if lwwmap.context.clear_mark[0] > since:
+        writes.append(QueuedWrite(WRITE, lwwmap.context.clear_mark[1], 0, lwwmap.context.clear_mark[0], None, None))
+    if replica.members.known or lwwmap.lapses.restored:
         writes = [write for write in writes if write.origin == replica.origin]
     writes.sort(key=lambda write: write.stamp)
     last: dict[int, int] = {}
     for write in writes:
         write.lo, last[write.origin] = last.get(write.origin, since), write.stamp
-        write.sent = write.stamp <= held.sent
+        write.sent = write.stamp <= lwwmap.sent
     return writes
 
 

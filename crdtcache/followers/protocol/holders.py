@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 from crdtcache.core.entry import Key
 from crdtcache.core.map.keys import named, space_of
-from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.follower_state import FollowerState
 
 __all__ = ["Holders"]
 
@@ -17,30 +17,30 @@ class Holders:
     `writing`: the follower and the key of the write that is being applied.
     """
 
-    def __init__(self, make_due: Callable[[Served], None]) -> None:
-        self.writing: tuple[Served, Key | None] | None = None
+    def __init__(self, make_due: Callable[[FollowerState], None]) -> None:
+        self.writing: tuple[FollowerState, Key | None] | None = None
         self._make_due = make_due
         self.by_key: dict[Key, int] = {}  # key -> the bits of the followers that hold it
-        self._by_bit: dict[int, Served] = {}
+        self._by_bit: dict[int, FollowerState] = {}
 
-    def add(self, link: int, now_ns: int, *, beside: bool) -> Served:
+    def add(self, link: int, now_ns: int, *, beside: bool) -> FollowerState:
         """A new follower, with the lowest bit that is free."""
         bit = next(1 << place for place in range(len(self._by_bit) + 1) if 1 << place not in self._by_bit)
-        served = self._by_bit[bit] = Served(link, bit, beside, now_ns)
+        served = self._by_bit[bit] = FollowerState(link, bit, beside, now_ns)
         return served
 
-    def remove(self, served: Served) -> None:
+    def remove(self, served: FollowerState) -> None:
         """A follower has gone."""
         self.drop(served, list(served.held))
         del self._by_bit[served.bit]
 
-    def hold(self, served: Served, key: Key) -> None:
+    def hold(self, served: FollowerState, key: Key) -> None:
         """Tell a follower the changes of `key` from now on."""
         if key not in served.held:
             served.held[key] = None
             self.by_key[key] = self.by_key.get(key, 0) | served.bit
 
-    def drop(self, served: Served, keys: Iterable[Key]) -> None:
+    def drop(self, served: FollowerState, keys: Iterable[Key]) -> None:
         """Tell it no more of these."""
         for key in keys:
             if key in served.held:

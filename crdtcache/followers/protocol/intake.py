@@ -12,7 +12,7 @@ from crdtcache.core.map.counter_value import fits
 from crdtcache.core.replica import Replica
 from crdtcache.errors import CounterError
 from crdtcache.followers.protocol import messages
-from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.holders import Holders
 from crdtcache.followers.protocol.messages import Broken, check_numbers, checked_entry, checked_key
 
@@ -25,16 +25,16 @@ class Intake:
     """`stranded`: writes that are stored but not logged, because earlier ones are missing; each with since when."""
 
     def __init__(self, replica: Replica, holders: Holders) -> None:
-        self.stranded: deque[tuple[Record, Served, int]] = deque()
+        self.stranded: deque[tuple[Record, FollowerState, int]] = deque()
         self._replica, self._relay, self._holders = replica, replica.relay, holders
 
-    def view(self, served: Served, reading: Reading, key: Key) -> Entry:
+    def view(self, served: FollowerState, reading: Reading, key: Key) -> Entry:
         """The entry of `key` as this follower is told it."""
         return self._relay.view(
             key, reading, loading=self._replica.operations.loads_elsewhere(key, reading, by=served.bit)
         )
 
-    def write(self, served: Served, request: Any, reading: Reading) -> None:
+    def write(self, served: FollowerState, request: Any, reading: Reading) -> None:
         """Apply a WRITE, an ADD or a TOUCH. The key is stale unless the follower knows the result. Raises `Broken`."""
         replica, code = self._replica, request[0]
         key = request[4] if code == messages.WRITE else request[2 if code == messages.ADD else 1]
@@ -58,7 +58,7 @@ class Intake:
         if key is not None and (known is None or self.view(served, reading, key) != known):
             served.stale[key] = None
 
-    def _relay_write(self, served: Served, record: Record, reading: Reading) -> None:
+    def _relay_write(self, served: FollowerState, record: Record, reading: Reading) -> None:
         check_numbers(record.lo, record.stamp)
         check_numbers(record.origin, bits=64)
         if not self._relay.accepts(record, reading):
@@ -78,7 +78,7 @@ class Intake:
         except CounterError:
             return  # the key was set to something else meanwhile, and the follower is told so
 
-    def is_stranded(self, served: Served) -> bool:
+    def is_stranded(self, served: FollowerState) -> bool:
         """N4: whether writes of this follower are applied, and wait for earlier ones before they are spread."""
         return any(writer is served for _, writer, _ in self.stranded)
 
@@ -97,7 +97,7 @@ class Intake:
             self.stranded.popleft()
         self._replica.relay.finish(reading)
 
-    def note_safe(self, served: Served, now_ns: int) -> None:
+    def note_safe(self, served: FollowerState, now_ns: int) -> None:
         """N4: count the writes of a follower that it need not send again."""
         while served.unsafe and not (self.stranded and self.is_stranded(served)):
             applied, versions, at_ns = served.unsafe[0]

@@ -21,8 +21,8 @@ from crdtcache.core.spread.topology import GROUPS
 from crdtcache.errors import KeyTypeError
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.attachment import Attachment
-from crdtcache.followers.protocol.barrier import Showing
-from crdtcache.followers.protocol.follower_state import Batch, Pending, Served
+from crdtcache.followers.protocol.barrier import Barriers
+from crdtcache.followers.protocol.follower_state import Batch, FollowerState, Pending
 from crdtcache.followers.protocol.holders import Holders
 from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import Broken, Identity, check_numbers, checked_key, pack, portable
@@ -31,7 +31,7 @@ from crdtcache.followers.protocol.waits import Done, Until, Wait
 __all__ = ["Service", "Upstream"]
 
 Service = Callable[..., Wait[object]]
-"""Begins the work of a call. It gets the `Served` that calls, and the arguments. It may raise ValueError."""
+"""Begins the work of a call. It gets the `FollowerState` that calls, and the arguments. It may raise ValueError."""
 
 _MS: Final = 1_000_000
 _MOST_NOTICES: Final = 200_000  # events that wait for one follower
@@ -56,9 +56,9 @@ class Upstream:
         self.ready = False
         self.address = ""
         self.changes = 0  # requests that may have given the replica something to send
-        self.served: dict[int, Served] = {}
-        self.due: dict[Served, None] = {}  # those that have a report to get
-        self.showing = Showing(replica, self.served, self._make_due)
+        self.served: dict[int, FollowerState] = {}
+        self.due: dict[FollowerState, None] = {}  # those that have a report to get
+        self.barriers = Barriers(replica, self.served, self._make_due)
         self._replica, self._relay, self._rng, self._wake = replica, replica.relay, rng, wake
         self._services: dict[str, Service] = {
             "announce": self._announce,
@@ -85,7 +85,7 @@ class Upstream:
         """There is a new connection. `beside`: of a process of this host."""
         self.served[number] = self._holders.add(number, reading.mono_ns, beside=beside)
         self._relay.watch(self._holders.changed, self._holders.by_key)
-        self.showing.changed()
+        self.barriers.changed()
 
     def lost(self, number: int, reading: Reading) -> None:
         """A connection has ended. Its follower forgets what it holds, and may come again."""
@@ -100,7 +100,7 @@ class Upstream:
             self._stop_watching()
         if served.beside:
             self._look_ns = 0
-        self.showing.changed()
+        self.barriers.changed()
 
     def _stop_watching(self) -> None:
         self._relay.watch(None)
@@ -122,7 +122,7 @@ class Upstream:
             return "ready" if self._replica.report.is_ready_member(heir) else "filling"
         return "awaited" if self.served else "none"
 
-    def inherit(self, attachment: Attachment, reading: Reading) -> Served:
+    def inherit(self, attachment: Attachment, reading: Reading) -> FollowerState:
         """Apply the queue of the follower that this process was. Its calls end without a reply."""
         calls = attachment.follower.calls
         calls.expire(NEVER + 1)
@@ -222,7 +222,7 @@ class Upstream:
             self.intake.note_safe(served, reading.mono_ns)
             self.due[served] = None
 
-    def _take(self, served: Served, request: Any, reading: Reading) -> None:
+    def _take(self, served: FollowerState, request: Any, reading: Reading) -> None:
         if (served.identity is None) != (request[0] == messages.ATTACH):
             raise Broken("a stream begins with one ATTACH")
         self.changes += request[0] not in (messages.GET, messages.DROP, messages.USED)
@@ -248,12 +248,12 @@ class Upstream:
                 self._welcome(served, Identity(*request[1:6]), reading)
                 served.home = str(request[6]) if len(request) > 6 else ""
             case messages.SUCCEED:
-                self._replica.handover.await_heir(reading)
+                self._replica.handover.await_successor(reading)
             case messages.LEAVE if served.origin:
                 self._lent.append((served.origin, served.upstream))
                 served.origin = 0
 
-    def _welcome(self, served: Served, identity: Identity, reading: Reading) -> None:
+    def _welcome(self, served: FollowerState, identity: Identity, reading: Reading) -> None:
         check_numbers(identity.number, identity.generation, bits=64)
         if not all(text.__class__ is str and text.isprintable() for text in identity[1:4]):
             raise Broken("a name is malformed")
@@ -266,15 +266,15 @@ class Upstream:
         self._loans.append((served.origin, last, identity))
         profile = self._replica.profile
         self.notify(served, (messages.WELCOME, served.origin, last, profile.limits.value_bytes, profile.region))
-        self.showing.arrived(identity.number)
-        if not (served.beside and self._tell_peers(reading)):
+        self.barriers.arrived(identity.number)
+        if not (served.beside and self._notify_peers(reading)):
             self.notify(served, (messages.PEERS, self.peers(reading.mono_ns)))
         if self._retiring:
             self.notify(served, (messages.RETIRE,))
 
     # ---- calls ----------------------------------------------------------------------------------------------------
 
-    def _call(self, served: Served, request: Any, reading: Reading) -> None:
+    def _call(self, served: FollowerState, request: Any, reading: Reading) -> None:
         number, name, most_ms, arguments = request[1:5]
         check_numbers(number, most_ms)
         if name not in self._services:
@@ -289,7 +289,7 @@ class Upstream:
             else:
                 served.calls[number] = Pending(wait, reading.mono_ns + most_ms * _MS)
 
-    def _announce(self, served: Served, key: Key, expires_at: int) -> Wait[object]:
+    def _announce(self, served: FollowerState, key: Key, expires_at: int) -> Wait[object]:
         check_numbers(expires_at, bits=54)
         self._holders.hold(served, checked_key(key))
         served.stale[key] = None
@@ -300,12 +300,12 @@ class Upstream:
         )
         return Until(lambda: not begins or self._replica.operations.is_announced(key))
 
-    def _fetch(self, _served: Served, key: Key, within_ms: int = NEVER) -> Wait[object]:
+    def _fetch(self, _served: FollowerState, key: Key, within_ms: int = NEVER) -> Wait[object]:
         check_numbers(within_ms, bits=64)
         comes = self._replica.operations.bring(checked_key(key), self._now, within_ms)
         return Until(lambda: not (comes and self._replica.operations.asks(key, self._now, within_ms)))
 
-    def _seen(self, _served: Served, stamp: int, origin: int) -> Wait[object]:
+    def _seen(self, _served: FollowerState, stamp: int, origin: int) -> Wait[object]:
         check_numbers(stamp, origin, bits=64)
         return Until(lambda: self._replica.report.has_seen((stamp, origin)))
 
@@ -328,12 +328,12 @@ class Upstream:
                     if served.identity is not None:
                         self.notify(served, (messages.MEMBER, *_member_notice(event)))
 
-    def notify(self, served: Served, notice: Sequence[Any]) -> None:
+    def notify(self, served: FollowerState, notice: Sequence[Any]) -> None:
         """Send a notice with the next report."""
         served.notices.append(notice)
         self._make_due(served)
 
-    def _make_due(self, served: Served) -> None:
+    def _make_due(self, served: FollowerState) -> None:
         if served not in self.due:
             self.due[served] = None
             self._wake()
@@ -343,7 +343,9 @@ class Upstream:
     def is_busy(self) -> bool:
         """Whether something waits for a change of the replica. The driver then calls `advance` often."""
         return (
-            bool(self.intake.stranded) or self.showing.is_busy() or any(served.calls for served in self.served.values())
+            bool(self.intake.stranded)
+            or self.barriers.is_busy()
+            or any(served.calls for served in self.served.values())
         )
 
     def advance(self, reading: Reading) -> list[int]:
@@ -351,8 +353,8 @@ class Upstream:
         now, self._now = reading.mono_ns, reading
         if self.intake.stranded:
             self.intake.rescue(reading, ready=self.ready)
-        self.showing.advance(reading)
-        clock, ahead = self._replica.map.clock.last, self.showing.is_ahead(reading)
+        self.barriers.advance(reading)
+        clock, ahead = self._replica.map.clock.last, self.barriers.is_ahead(reading)
         for served in self.served.values():
             for number, (wait, until_ns) in list(served.calls.items()) if served.calls else ():
                 if wait.step() or now >= until_ns:
@@ -364,14 +366,14 @@ class Upstream:
             return []
         tuning = self._replica.tuning
         self._look_ns = now + tuning.keepalive_ms * _MS // 4
-        self._tell_peers(reading)
+        self._notify_peers(reading)
         self._replica.links.prune(reading)
         since_ns = now - (tuning.silent_ms + tuning.keepalive_ms // 10) * _MS  # the lease, and some drift of clocks
         return [
             n for n, served in self.served.items() if served.heard_ns < since_ns or len(served.notices) > _MOST_NOTICES
         ]
 
-    def _tell_peers(self, reading: Reading) -> bool:
+    def _notify_peers(self, reading: Reading) -> bool:
         """Tell all followers of the peers, if more than their lag has changed. Returns whether it did."""
         peers = self.peers(reading.mono_ns) if self.served else []
         roster = [peer._replace(lag_ms=None, send_lag_ms=None) for peer in peers]

@@ -94,7 +94,7 @@ class Tracking:
         if self.redirect:
             client = self._server.clients.get(self.redirect)
             if client is None:
-                self._tell_broken()
+                self._notify_broken()
                 return
         assert client is not None
         keys = NOTHING[client.version] if names is None else bulks(names)
@@ -104,7 +104,7 @@ class Tracking:
             keys = b"*-1\r\n" if names is None else keys
             self._server.send(client, push(2, [bulk(b"message"), bulk(CHANNEL), keys]))
 
-    def _tell_broken(self) -> None:
+    def _notify_broken(self) -> None:
         client = self._client
         if not self.broken and client.version == 3:
             self._server.send(client, push(3, [bulk(b"tracking-redir-broken"), b":%d\r\n" % self.redirect]))

@@ -10,7 +10,7 @@ from crdtcache.core.members.correction import Correction
 from crdtcache.core.outcome import Anew
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import MemberRow
-from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Broken
 from sim.checks.base import Check
 from sim.checks.followers import FollowerCheck
@@ -18,8 +18,8 @@ from sim.checks.losses import is_unrecorded
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.followers.process import Process
-from sim.engine.followers.serving import Made, UpstreamProcess
 from sim.engine.followers.roles import RoleChanges
+from sim.engine.followers.serving import Made, UpstreamProcess
 from sim.engine.followers.site import FollowedWorld
 from sim.engine.followers.stream import Stream
 from sim.engine.plan import Op
@@ -46,7 +46,7 @@ class Crowd:
         self._checks = [check for check in checks if isinstance(check, FollowerCheck)]
         self._numbers = 0
         self._heir: Process | None = None
-        self.shifts = RoleChanges(self)
+        self.roles = RoleChanges(self)
         for node in world.nodes:
             node.followers = self
         for check in self._checks:
@@ -61,7 +61,7 @@ class Crowd:
     def started(self, node: SimNode) -> None:
         """A replica has started. So do the followers of its machine, unless they run."""
         self.servers.pop(node.index, None)
-        self.shifts.started(node, self._heir)
+        self.roles.started(node, self._heir)
         if isinstance(node.replica, Replica):
             self.servers[node.index] = server = UpstreamProcess(self, node, node.replica)
             self.past.append(server)
@@ -113,7 +113,7 @@ class Crowd:
         """Start a follower, unless one runs at that place."""
         if (node.index, place) not in self.processes and node.powered and not node.left:
             self._numbers += 1
-            role = self.shifts.machine_of(node, place)
+            role = self.roles.machine_of(node, place)
             self.processes[node.index, place] = Process(self, node, place, self._numbers, role)
 
     def end(self, process: Process, *, power: bool = False, leave: bool = False) -> None:
@@ -131,7 +131,7 @@ class Crowd:
         else:
             found = self.reachable(process)
             if not found:
-                self.shifts.look_alone(process)
+                self.roles.look_alone(process)
             found = [each for each in found if each.upstream.ready or each.replica.joining.ready] or found
             found = [each for each in found if each.replica.origin not in process.attachment.retired] or found
             found = [each for each in found if each is not process.server] or found
@@ -146,7 +146,7 @@ class Crowd:
 
     def move_on(self, process: Process) -> None:
         """The upstream of `process` is about to leave."""
-        self.shifts.move_on(process)
+        self.roles.move_on(process)
 
     def reachable(self, process: Process) -> list[UpstreamProcess]:
         """The upstreams that a job can call. A process that has outgrown its memory takes only larger ones."""
@@ -175,11 +175,11 @@ class Crowd:
             [MemberRow(p.origin, p.generation, p.name, p.region, p.zone, p.address, 0) for p in members], reading
         )
         listening, replica.operations.listening = replica.operations.listening, False
-        replica.relay.take(attachment.bequest(reading), reading)
+        replica.relay.take(attachment.handoff_state(reading), reading)
         siblings = attachment.siblings() if heir.beside else []
         server.inherit(attachment)
         replica.operations.listening = listening
-        server.upstream.showing.expect(siblings, reading)
+        server.upstream.barriers.expect(siblings, reading)
         for process in self.processes.values():
             if process.server is heir.server and process.attachment.identity in siblings:
                 process.server = server
@@ -191,7 +191,7 @@ class Crowd:
             served = process.node.index in self.servers if process.beside else self.servers
             if served and not process.is_at_rest():
                 return f"f{process.number} on n{process.node.index} is not attached, or waits for its upstream"
-        if shifting := self.shifts.unsettled():
+        if shifting := self.roles.unsettled():
             return shifting
         stranded = [index for index, server in self.servers.items() if server.upstream.intake.stranded]
         return f"n{stranded[0]} has writes of followers that it has not spread" if stranded else ""
@@ -250,7 +250,7 @@ class Crowd:
             self.world.count("follower's value is buried")
             self.world.oracle.waived.add(made.version)
 
-    def counted(self, server: UpstreamProcess, served: Served, stamp: int, registers: list[Write]) -> None:
+    def counted(self, server: UpstreamProcess, served: FollowerState, stamp: int, registers: list[Write]) -> None:
         """An upstream has made the increment that a follower had stamped so."""
         for check in self._checks:
             check.counted(server, served, stamp, registers)
@@ -271,7 +271,7 @@ class Crowd:
         for check in self._checks:
             check.looked_up(process, key, entry, used=used)
 
-    def confirmed(self, origin: int, key: Key, order: Order, caller: Served | None) -> None:
+    def confirmed(self, origin: int, key: Key, order: Order, caller: FollowerState | None) -> None:
         """The replica `origin` has confirmed a write to a waiting writer."""
         self.world.count("confirmed")
         for server in self.servers.values():

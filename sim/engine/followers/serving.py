@@ -27,7 +27,7 @@ from crdtcache.core.outcome import Change, Event
 from crdtcache.core.replica import Replica
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.attachment import Attachment
-from crdtcache.followers.protocol.follower_state import Served
+from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Broken
 from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.followers.protocol.waits import Wait
@@ -84,10 +84,10 @@ class UpstreamObserver(Protocol):
     def applied(self, server: UpstreamProcess, made: Made, *, buried: bool) -> None:
         """It has applied the write."""
 
-    def counted(self, server: UpstreamProcess, served: Served, stamp: int, registers: list[Write]) -> None:
+    def counted(self, server: UpstreamProcess, served: FollowerState, stamp: int, registers: list[Write]) -> None:
         """It has made an increment."""
 
-    def confirmed(self, origin: int, key: Key, order: Order, caller: Served | None) -> None:
+    def confirmed(self, origin: int, key: Key, order: Order, caller: FollowerState | None) -> None:
         """A replica has confirmed a write."""
 
     def dropped(self, stream: Stream, *, silent: bool) -> None:
@@ -133,7 +133,7 @@ class UpstreamProcess:
         self.waits.append(Confirming(self, None, key, order))
         self.wake()
 
-    def _replicated(self, served: Served, key: Key, order: Order) -> Wait[object]:
+    def _replicated(self, served: FollowerState, key: Key, order: Order) -> Wait[object]:
         return Confirming(self, served, key, order)
 
     # ---- turns ----------------------------------------------------------------------------------------------------
@@ -222,7 +222,7 @@ class UpstreamProcess:
         if self._changes is not None:  # the upstream has taken these, so the node does not get them
             self._changes += [event for event in events if isinstance(event, Change)]
 
-    def _apply(self, served: Served, request: Any, reading: Reading) -> None:
+    def _apply(self, served: FollowerState, request: Any, reading: Reading) -> None:
         """In the place of `Intake.write`."""
         self._note_own()
         if request[0] == messages.WRITE and self.replica.relay.limit(reading) >= request[3]:
@@ -270,21 +270,21 @@ class Confirming:
     `caller`: the follower that has written; None for the replica.
     """
 
-    def __init__(self, server: UpstreamProcess, caller: Served | None, key: Key, order: Order) -> None:
+    def __init__(self, server: UpstreamProcess, caller: FollowerState | None, key: Key, order: Order) -> None:
         self._server, self._caller, self._key, self._order = server, caller, key, order
         self._version = Version(*order[1:])
         self._until = server.node.engine.now + _WAIT
         self._confirmed: set[int] = set()
         reading = server.node.reading()
-        self._barrier = server.upstream.showing.begin(reading, caller)
+        self._barrier = server.upstream.barriers.begin(reading, caller)
         server.replica.receipts.ask(reading, self._version.origin)
 
     def step(self) -> bool:
         """Whether all have confirmed it, or the time is over."""
         server, replica = self._server, self._server.replica
-        showing, reading = server.upstream.showing, server.node.reading()
+        barriers, reading = server.upstream.barriers, server.node.reading()
         origins = replica.receipts.acknowledged(self._version, shown=True)
-        if not showing.lagging(self._barrier, reading) and showing.has_aged(self._barrier, reading):
+        if not barriers.lagging(self._barrier, reading) and barriers.has_aged(self._barrier, reading):
             origins.append(replica.origin)
         for origin in origins:
             if origin not in self._confirmed:

@@ -97,7 +97,7 @@ class Worker:
         """SIGSTOP: the process stands still, its kernel goes on acknowledging."""
         self.child.process.send_signal(signal.SIGSTOP)
 
-    def thaw(self) -> None:
+    def pause_detector(self) -> None:
         """SIGCONT."""
         self.child.process.send_signal(signal.SIGCONT)
 

@@ -100,13 +100,13 @@ class Soak:
         node = await self._workers.launch(name, **settings)
         await node.wait("ready", _PATIENCE_S, peers=1)
         self._lives[name] += 1
-        await node.child.tell("soak", seed=self._life(name), rate=_RATE, spread=_SPREAD)
-        await node.child.tell("clients", seed=self._life(name), rate=_CLIENTS_RATE, spread=_SPREAD)
-        await node.child.tell("witness", life=self._life(name), rate=_RATE, folder=str(self._folder))
-        self._safe_until[self._life(name)] = inf
+        await node.child.tell("soak", seed=self._lifecycle(name), rate=_RATE, spread=_SPREAD)
+        await node.child.tell("clients", seed=self._lifecycle(name), rate=_CLIENTS_RATE, spread=_SPREAD)
+        await node.child.tell("witness", lifecycle=self._lifecycle(name), rate=_RATE, folder=str(self._folder))
+        self._safe_until[self._lifecycle(name)] = inf
         self._nodes[name] = node
 
-    def _life(self, name: str) -> str:
+    def _lifecycle(self, name: str) -> str:
         """The name of the process that runs now."""
         return f"{name}.{self._lives[name]}"
 
@@ -114,8 +114,8 @@ class Soak:
         node = self._nodes.pop(name)
         await self._workers.kill(node)
         self._ledger.forget_own(name)
-        self._killed[self._life(name)] = None
-        self._safe_until[self._life(name)] = now_ms() - _UNSENT_MS
+        self._killed[self._lifecycle(name)] = None
+        self._safe_until[self._lifecycle(name)] = now_ms() - _UNSENT_MS
 
     async def _end(self, name: str) -> None:
         """As a deploy does: no more requests, and then the end."""
@@ -123,21 +123,23 @@ class Soak:
         await trio.sleep(0.5)
         await self._report(name)
         await self._workers.end(self._nodes.pop(name))
-        self._safe_until[self._life(name)] = now_ms() - _UNSENT_MS
+        self._safe_until[self._lifecycle(name)] = now_ms() - _UNSENT_MS
 
     # ---- reports --------------------------------------------------------------------------------------------------
 
     async def _report(self, name: str) -> Report:
         """Ask a node what it has done and seen."""
         report = await self._nodes[name].ask("report")
-        if report["origin"] != self._origins.setdefault(self._life(name), report["origin"]):
-            self._origins[self._life(name)] = report["origin"]  # its clock was set back, and it has stamped writes anew
+        if report["origin"] != self._origins.setdefault(self._lifecycle(name), report["origin"]):
+            self._origins[self._lifecycle(name)] = report[
+                "origin"
+            ]  # its clock was set back, and it has stamped writes anew
             self._ledger.forget_own(name)
         self.note(report, name)
-        self._counted[self._life(name)] = report["counted"]
+        self._counted[self._lifecycle(name)] = report["counted"]
         for key, count in report["marks"].items():
-            life = key.removeprefix("made:")
-            self._marks[life] = max(count, self._marks.get(life, 0))
+            lifecycle = key.removeprefix("made:")
+            self._marks[lifecycle] = max(count, self._marks.get(lifecycle, 0))
         self._wrong += [f"{name} showed something older: {each}" for each in report["backwards"]]
         return report
 
@@ -209,7 +211,7 @@ class Soak:
         self._frozen[name] = None
         self._nodes[name].freeze()
         await self._wait(0.5, 8)
-        self._nodes[name].thaw()
+        self._nodes[name].pause_detector()
         del self._frozen[name]
 
     async def clock(self) -> None:
@@ -310,7 +312,7 @@ class Soak:
 
     async def _judge(self) -> None:
         for node in self._nodes.values():
-            await node.ask("testify", keys=KEYS + [f"session:{life}" for life in self._safe_until])
+            await node.ask("testify", keys=KEYS + [f"session:{lifecycle}" for lifecycle in self._safe_until])
         tuning, calls = Tuning(**_TUNING), list(calls_in(self._folder))
         given = Circumstances(
             tuning=tuning, skew_ms=tuning.max_drift_ms / 2, safe_until=self._safe_until, wrong_clocks=self._wrong_clocks
@@ -337,7 +339,9 @@ class Soak:
             if different:
                 wrong.append(f"{name} and {STEADY} show different values of {different[:5]}")
         wrong += [f"{key} has not expired" for key in first if key.startswith("ttl:")]
-        least = sum(self._marks.get(life, 0) if life in self._killed else n for life, n in self._counted.items())
+        least = sum(
+            self._marks.get(lifecycle, 0) if lifecycle in self._killed else n for lifecycle, n in self._counted.items()
+        )
         most = sum(self._counted.values()) + _UNREPORTED * len(self._killed)
         hits = sorted({each["hits"] for each in finals.values()})
         self._say(f"the counter is {hits}, and must be from {least:,} to {most:,}")

@@ -26,10 +26,10 @@ def now_ms() -> float:
 class Witness:
     """The calls of the process `life`, in a file of `folder`."""
 
-    def __init__(self, cache: Node, life: str, folder: Path) -> None:
-        self._cache, self._life, self._rng = cache, life, random.Random(f"witness {life}")
-        self._file = (folder / f"{life}.calls").open("a", buffering=1)
-        self._session, self._count = f"session:{life}", 0
+    def __init__(self, cache: Node, lifecycle: str, folder: Path) -> None:
+        self._cache, self._lifecycle, self._rng = cache, lifecycle, random.Random(f"witness {lifecycle}")
+        self._file = (folder / f"{lifecycle}.calls").open("a", buffering=1)
+        self._session, self._count = f"session:{lifecycle}", 0
         self._put(self._session, SESSION_S)
 
     def step(self) -> None:
@@ -50,16 +50,16 @@ class Witness:
         self._record(kind, key, lambda: cache.get(key) or (cache.version(key) and EVICTED))
 
     def _put(self, key: str, ttl: float) -> None:
-        value = f"{self._life} {self._count}"
-        self._note(Call(self._life, "put", key, now_ms(), now_ms(), value, ttl * 1_000))
+        value = f"{self._lifecycle} {self._count}"
+        self._note(Call(self._lifecycle, "put", key, now_ms(), now_ms(), value, ttl * 1_000))
         self._record("put", key, lambda: self._cache.set(key, value, ttl or None) and value, ttl=ttl)
 
     def _record(self, kind: str, key: str, make: Callable[[], object], ttl: float = 0) -> None:
         began = now_ms()
         if kind in ("delete", "touch"):
-            self._note(Call(self._life, kind, key, began, began, kind == "touch", ttl * 1_000))
+            self._note(Call(self._lifecycle, kind, key, began, began, kind == "touch", ttl * 1_000))
         result = make()
-        self._note(Call(self._life, kind, key, began, now_ms(), result, ttl * 1_000))
+        self._note(Call(self._lifecycle, kind, key, began, now_ms(), result, ttl * 1_000))
         self._count += 1
 
     def _note(self, call: Call) -> None:

@@ -234,11 +234,11 @@ class _Worker:
             await trio.to_thread.run_sync(clients.look)
         return {}
 
-    async def witness(self, life: str, rate: float, folder: str) -> Order:
+    async def witness(self, lifecycle: str, rate: float, folder: str) -> Order:
         """Make calls for the judge, `rate` times a second until `halt`."""
         from tests.system.chaos.witness import Witness
 
-        self._witness = Witness(self._cache, life, Path(folder))
+        self._witness = Witness(self._cache, lifecycle, Path(folder))
         while self._going:
             self._witness.step()
             await trio.sleep(1 / rate)

@@ -106,7 +106,7 @@ class RealNode(SimNode):
         super().__init__(*given)
         self._nursery = nursery
         self._driver: Driver | None = None
-        self._life = trio.CancelScope()
+        self._lifecycle = trio.CancelScope()
         self._lines: dict[int, Line] = {}
 
     def start(self, *, seeded: bool = True) -> None:
@@ -115,7 +115,7 @@ class RealNode(SimNode):
         if self.replica is before:
             return
         self._door = Door(self)
-        self._life = trio.CancelScope()
+        self._lifecycle = trio.CancelScope()
         self._driver = Driver(
             self.replica,
             threading.Lock(),
@@ -124,16 +124,16 @@ class RealNode(SimNode):
             listen=address_of(self.index),
             peers=[address_of(i) for i in self.machine.seeds] or None,
         )
-        self._nursery.start_soon(self._live, self._driver, self._door, self._life)
+        self._nursery.start_soon(self._live, self._driver, self._door, self._lifecycle)
 
-    async def _live(self, driver: Driver, door: Door, life: trio.CancelScope) -> None:
+    async def _live(self, driver: Driver, door: Door, lifecycle: trio.CancelScope) -> None:
         REPLACEMENT.set(door)
-        with life:
+        with lifecycle:
             await driver.run()
 
     def stop(self, *, power: bool = False, leave: bool = False) -> None:
         super().stop(power=power, leave=leave)
-        self._life.cancel()
+        self._lifecycle.cancel()
         self._driver = None
         self._lines.clear()
 

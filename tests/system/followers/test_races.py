@@ -77,8 +77,8 @@ def test_the_wait_for_an_upstream_does_not_count_from_an_earlier_loss(monkeypatc
 def test_wait_ready_goes_on_while_another_thread_closes_the_follower(monkeypatch):
     driver_of, closing = Run.driver.__get__, {threading.get_ident()}
 
-    def read_and_close(life):
-        driver = driver_of(life)
+    def read_and_close(lifecycle):
+        driver = driver_of(lifecycle)
         if threading.get_ident() in closing:
             closing.clear()
             follower.close()
@@ -152,7 +152,7 @@ def test_no_key_counts_as_missing_while_a_small_node_begins_to_follow(monkeypatc
 )
 def test_a_small_node_may_give_up_its_disk_between_two_reads(tmp_path, monkeypatch, owner, name, call):
     node = Node(listen=None, path=tmp_path)
-    part = getattr(parts_of(node).life if owner is Lifecycle else parts_of(node).state, name)
+    part = getattr(parts_of(node).lifecycle if owner is Lifecycle else parts_of(node).state, name)
     reads = itertools.chain([part], itertools.repeat(None))
     with monkeypatch.context() as patch:
         patch.setattr(owner, name, property(lambda _: next(reads)), raising=False)

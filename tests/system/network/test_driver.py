@@ -366,7 +366,7 @@ async def test_a_flood_of_idle_connections_is_bounded_and_members_still_get_in()
     async with running(first.driver):
         flood = [await raw(first.driver.address) for _ in range(500)]
         await trio.testing.wait_all_tasks_blocked(0.05)
-        assert len(first.driver._doors._admission.strangers) <= 128
+        assert len(first.driver._listener._admission.strangers) <= 128
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver):
             await aeventually(lambda: first.links() == 1)
@@ -374,7 +374,7 @@ async def test_a_flood_of_idle_connections_is_bounded_and_members_still_get_in()
             await aeventually(lambda: second.get("x") == 1)
         for stream in flood:
             await stream.aclose()
-        await aeventually(lambda: not first.driver._doors._admission.strangers)
+        await aeventually(lambda: not first.driver._listener._admission.strangers)
 
 
 async def small_window(party):
@@ -398,7 +398,7 @@ async def test_a_reader_that_stalls_costs_the_sender_a_cursor_and_no_memory():
                 first.set(f"key{number}", f"{round_}" * 2_000)
             await trio.sleep(0.01)
             made.append(first.stats()["frames_sent"])
-        wire = next(iter(first.driver._wires.values()))
+        wire = next(iter(first.driver._connections.values()))
         # 16 MB were written; what was made of it stopped growing when the kernel was full.
         assert made[-1] == made[-10]
         assert sum(map(len, wire.made)) == 0

@@ -669,7 +669,7 @@ def test_aclose_in_trio_keeps_to_its_time(ends):
         with make(tuning=patient) as peer:
             async with make([address(peer)], tuning=patient) as node:
                 await node.aready()
-                peer._life.driver.soon(lambda: closed.wait(30 if ends == 1 else 0))
+                peer._lifecycle.driver.soon(lambda: closed.wait(30 if ends == 1 else 0))
                 node["a"] = 1
                 began = time.monotonic()
                 async with trio.open_nursery() as nursery:

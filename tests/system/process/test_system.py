@@ -118,7 +118,7 @@ def test_entries_that_expired_while_the_machine_was_suspended_are_gone_at_once(m
         node.set("brief", 1, ttl=60)
         node["lasting"] = 1
         assert node.wait_replicated(timeout=60).ok  # or these writes would have waited for an hour
-        peer._life.driver.soon(lambda: time.sleep(1))  # it does not answer for a moment
+        peer._lifecycle.driver.soon(lambda: time.sleep(1))  # it does not answer for a moment
         suspended = {time.CLOCK_BOOTTIME: hour_ns}
         monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: boot(clock) + suspended.get(clock, 0))
         monkeypatch.setattr(time, "time_ns", lambda: wall() + hour_ns)

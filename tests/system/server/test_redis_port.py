@@ -398,7 +398,7 @@ class TestTracking:
                 with Peer(port, protocol=3) as reader:
                     reader.ask("CLIENT", "TRACKING", "ON")
                     reader.ask("GET", "a")
-            assert len(node._life.driver.clients["resp"]._server.readers._of[b"a"]) < 10
+            assert len(node._lifecycle.driver.clients["resp"]._server.readers._of[b"a"]) < 10
 
     def test_a_client_is_told_of_the_last_change_by_a_handler_that_is_stopped(self):
         with door() as (cache, port), Peer(port, protocol=3) as reader:
@@ -593,7 +593,7 @@ class TestSafety:
 
     def test_a_stranger_that_made_room_ends_no_other_connection(self):
         with door(resp="redis://:hush@127.0.0.1:0") as (node, port), Peer(port) as member, ExitStack() as stack:
-            door_, place = node._life.driver.clients["resp"], ("127.0.0.1", port)
+            door_, place = node._lifecycle.driver.clients["resp"], ("127.0.0.1", port)
             door_._server.most_clients = 2
             assert member.ask("AUTH", "hush") == b"OK"
             stranger = stack.enter_context(socket.create_connection(place))
@@ -610,7 +610,7 @@ class TestSafety:
 
     def test_strangers_cannot_keep_clients_out(self):
         with door(resp="redis://:hush@127.0.0.1:0") as (node, port), ExitStack() as stack:
-            node._life.driver.clients["resp"]._server.most_clients = 3
+            node._lifecycle.driver.clients["resp"]._server.most_clients = 3
             member = stack.enter_context(Peer(port))
             assert member.ask("AUTH", "hush") == b"OK"
             strangers = [stack.enter_context(Peer(port)) for _ in range(3)]

@@ -33,7 +33,7 @@ def client(shared):
 
 
 def child_of(node):
-    return node._life.driver.clients["resp"]._server.lua._process
+    return node._lifecycle.driver.clients["resp"]._server.lua._process
 
 
 class TestUse:

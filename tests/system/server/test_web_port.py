@@ -308,7 +308,7 @@ class TestDashboard:
             ask = Client(workers[0].status()["http"])
             workers[0]["user:42"] = "Ada"
             assert workers.converged()
-            with held(workers[1]._life):  # or a second copy may arrive in between
+            with held(workers[1]._lifecycle):  # or a second copy may arrive in between
                 workers[1].evict("user:42")
                 assert [worker.get("user:42") for worker in workers] == ["Ada", None, "Ada"]
             shown = json.loads(ask("/live").body)

@@ -712,7 +712,7 @@ def test_ttl_jitter_shortens_what_is_not_given_in_a_set(clock):
     node.update({i: i for i in range(200)})
     node.set("exactly", 1, ttl=100)
     lives = [node.ttl(i) for i in range(200)]
-    assert all(80 <= life <= 100 for life in lives)
+    assert all(80 <= lifecycle <= 100 for lifecycle in lives)
     assert max(lives) - min(lives) > 15
     assert node.ttl("exactly") == 100
     assert 40 <= node.ttl("loaded:1") < 50

@@ -370,7 +370,7 @@ class TestLookups:
     def test_the_first_one_starts_a_lazy_node(self):
         node, begun = Node(), []
         node["k"] = 1
-        parts_of(node).life.start_later(lambda: begun.append(True))
+        parts_of(node).lifecycle.start_later(lambda: begun.append(True))
         assert (node.get("k"), begun) == (1, [True])
 
     def test_a_disabled_node(self):

@@ -567,10 +567,10 @@ async def test_a_call_that_is_wanted_while_the_doors_close_is_a_failed_call(in_m
     party = Party("a", listen=None)
     async with running(party.driver):
         await trio.testing.wait_all_tasks_blocked()
-        party.driver._doors.close()
+        party.driver._listener.close()
         for _ in range(turns):
             await trio.lowlevel.cancel_shielded_checkpoint()
-        party.driver._doors.call("127.0.0.1:1")
+        party.driver._listener.call("127.0.0.1:1")
 
 
 def test_waking_a_driver_that_does_not_run_does_nothing():

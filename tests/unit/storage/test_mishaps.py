@@ -95,12 +95,12 @@ def test_a_node_starts_again_after_ctrl_c_in_a_close_that_waits_for_the_disk(tmp
     with Node(listen=None, control=False, path=tmp_path) as node:
         node["a"] = 1
         interrupt = threading.Timer(0.1, signal.pthread_kill, (main, signal.SIGINT))
-        threading.Thread(target=lambda: node._life.disk._closing.wait(30) and interrupt.start()).start()
+        threading.Thread(target=lambda: node._lifecycle.disk._closing.wait(30) and interrupt.start()).start()
         with pytest.raises(KeyboardInterrupt):
             node.close()
         threading.Timer(0.2, answers.set).start()
         assert node.start().running
-        node._life.disk.wait()
+        node._lifecycle.disk.wait()
 
 
 def test_a_safe_change_raises_if_there_is_no_thread_to_save_it(tmp_path, monkeypatch):

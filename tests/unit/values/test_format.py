@@ -278,10 +278,10 @@ class TestRegistered:
     def test_a_class_decorator(self):
         @register
         @dataclasses.dataclass
-        class Local:
+        class ReplicaView:
             n: int
 
-        assert come_back(Local(4)) == Local(4)
+        assert come_back(ReplicaView(4)) == ReplicaView(4)
 
     def test_a_class_that_is_not_registered_here_cannot_be_read(self):
         register(Point)

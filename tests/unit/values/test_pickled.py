@@ -89,10 +89,10 @@ def test_the_safe_format_is_the_first_choice_if_it_keeps_all_classes():
     node["k"] = {"status": [Status.PAID]}
     assert node["k"]["status"][0] is Status.PAID
 
-    class Local(enum.StrEnum):
+    class ReplicaView(enum.StrEnum):
         A = "a"
 
-    node["k"] = Local.A  # pickle cannot name its class
+    node["k"] = ReplicaView.A  # pickle cannot name its class
     assert node["k"] == "a"
 
 

@@ -8,7 +8,7 @@ from statistics import mean
 
 import pytest
 
-from crdtcache.core.spread.topology import GROUPS, Receiver, Role, Tell, Topology, group_of
+from crdtcache.core.spread.topology import GROUPS, Delivery, Receiver, Role, Topology, group_of
 
 STAR, FAN_OUT = 24, 8
 
@@ -34,14 +34,14 @@ def told(
     while queue:
         teller, role = queue.popleft()
         for member, tell in spreads[teller].targets(writer, role, spreads).items():
-            if tell is Tell.ROW:
+            if tell is Delivery.ROW:
                 rows[member] = None
                 continue
             copies += 1
             crossed += spreads[teller].region != spreads[member].region
             if member not in hops and member not in dead:
                 hops[member] = hops[teller] + 1
-                queue.append((member, Role.GATEWAY if tell is Tell.GATEWAY else Role.MEMBER))
+                queue.append((member, Role.GATEWAY if tell is Delivery.GATEWAY else Role.MEMBER))
     return hops, copies, crossed, rows
 
 
@@ -95,8 +95,8 @@ def test_who_cannot_be_reached_from_here_is_passed_over() -> None:
     linked = spreads.keys() - {order[0]}
     targets = spreads[writer].targets(writer, Role.WRITER, linked)
     assert order[0] not in targets
-    assert targets[order[1]] is Tell.GATEWAY
-    assert targets[order[2]] is Tell.ROW
+    assert targets[order[1]] is Delivery.GATEWAY
+    assert targets[order[2]] is Delivery.ROW
     passed_on = spreads[order[1]].targets(writer, Role.GATEWAY, spreads)
     assert passed_on.keys() == set(order) - {order[1]}
 
