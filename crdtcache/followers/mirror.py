@@ -25,6 +25,7 @@ from crdtcache.core.table.table import Table
 from crdtcache.followers.channel import Channel
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
+from crdtcache.process.system import forbid_shrinking
 
 __all__ = ["expect", "offer"]
 
@@ -48,13 +49,11 @@ def offer(table: Table) -> int | None:
 
 
 def _new_writer(maxsize: int | None, max_bytes: int) -> compiled.MirrorWriter:
-    import fcntl
-
     values = min(maxsize, max_bytes // 100) if maxsize else max_bytes // _BYTES_OF_A_VALUE
     descriptor = os.memfd_create("crdtcache", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     try:
         writer = compiled.MirrorWriter(descriptor, values, max_bytes, int.from_bytes(os.urandom(8)))
-        fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)  # or readers get SIGBUS
+        forbid_shrinking(descriptor)  # or readers get SIGBUS
     finally:
         os.close(descriptor)
     return writer

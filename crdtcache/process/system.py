@@ -30,6 +30,7 @@ __all__ = [
     "bind_alone",
     "close_here",
     "confine",
+    "forbid_shrinking",
     "lock_for_file",
     "lock_for_process",
     "missing_poller",
@@ -107,6 +108,11 @@ def lock_for_process(file: int) -> None:
     """
     if fcntl is not None:
         fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def forbid_shrinking(memory_file: int) -> None:
+    """Seal a file of `os.memfd_create`, so that no process can make it shorter. Linux only."""
+    fcntl.fcntl(memory_file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)
 
 
 def open_files() -> int:
