@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import cycle
+
 import pytest
 
 from crdtcache.core.entry import LIVE, STATE, VALUE
@@ -31,13 +33,13 @@ class Changes(Check):
 class Ocean:
     """Nodes with even numbers are in one region, those with odd numbers in the other. All have node 0 as their seed."""
 
-    def __init__(self, count=2, *, mbit=2, starts=None, machine=None, **tuning):
+    def __init__(self, count=2, *, mbit=2, starts=None, machine=None, regions=2, **tuning):
         machines = [
-            Machine(index=i, region=i % 2, region_name=f"r{i % 2}", seeds=(0,), start_ms=(starts or {}).get(i, 0))
-            for i in range(count)
+            Machine(index=i, region=at, region_name=f"r{at}", seeds=(0,), start_ms=(starts or {}).get(i, 0))
+            for i, at in zip(range(count), cycle(range(regions)))
         ]
         machines = [machine(each) for each in machines] if machine else machines
-        matrix = ((1.0, 160.0), (160.0, 1.0))
+        matrix = tuple(tuple(1.0 if a == b else 160.0 for b in range(regions)) for a in range(regions))
         plan = Plan(scenario="", seed=1, machines=tuple(machines), tuning=tuning, matrix_ms=matrix, jitter_percent=1)
         self.world = PlannedWorld(plan, [Changes])
         self.changes = self.world.checks[0].of
@@ -303,3 +305,28 @@ def test_an_overload_of_the_way_back_does_not_slow_this_way():
     ocean.run(1_000)
     ocean.burst(0, 1_500, 3_000)
     assert ocean.until(lambda: ocean.get(1, "k1499")) < 4_500 + 2_500
+
+
+@pytest.mark.parametrize(("first_mbit", "second_mbit"), [(2, 20), (2, 2), (4, 2), (20, 2)])
+def test_versions_overtake_on_both_hops_of_a_detour(first_mbit, second_mbit):
+    ocean = Ocean(6, mbit=first_mbit, regions=3)
+    far, network = (2, 5), ocean.world.network
+    network.throttle(AP, 2, second_mbit * MBIT)
+    ocean.burst(0, 2, 3_000, "old")
+    ocean.until(ocean.has(2, *far))
+    for one in (0, 3):
+        for other in far:
+            network.cut(one, other)
+    ocean.run(4_000)
+    before = network.crossed[AP, 2]
+    ocean.burst(0, 650, 3_000)
+    ocean.do(0, "delete", "old0")
+    ocean.do(0, "put", "old1", "new".ljust(3_000))
+    old = {str(number).ljust(3_000) for number in range(2)}
+    waited = ocean.until(lambda: not any(ocean.get(index, key) in old for index in far for key in ("old0", "old1")))
+    filled = waited + ocean.until(ocean.has(651, *far))
+    assert waited < 2_000
+    assert filled < 10_000  # 8 s for the bytes
+    assert network.crossed[AP, 2] - before < 1.1 * 651 * 3_000
+    for index in far:
+        assert ocean.get(index, "old1").strip() == "new"

@@ -176,6 +176,15 @@ class Forwarding:
                 link.say(encode(ahead))
                 self._ready[link.number] = None
 
+    def detour_ahead(self, ahead: Ahead, source: Link) -> None:
+        """X4, W6: forward versions to the regions for which the peer of `source` has asked. Their slices follow."""
+        regions = self.detours.requested(source, ahead.origin)
+        for member, tell in self._spread.onward(ahead.origin, regions, self.link_of).items():
+            link = self.link_of[member]
+            if tell is Delivery.GATEWAY and link.window.size and link.waiting < _MOST_WAITING:
+                link.say(encode(ahead))
+                self._ready[link.number] = None
+
     def took(self, origin: int, since: int, role: Role, *, ask: bool = False, source: Link | None = None) -> None:
         """Forward the writes of `origin` between `since` and its frontier.
 
