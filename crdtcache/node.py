@@ -62,6 +62,7 @@ from crdtcache.core.entry import (
     version_of,
 )
 from crdtcache.core.report import STATS, Peer
+from crdtcache.core.wire.regional import regional_key
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo, Options, check_times, make_cached
 from crdtcache.loading.deferred import Deferred
@@ -1048,6 +1049,9 @@ class Node(MutableMapping[K, V]):
         kind = RegionalNamespace if regional else Namespace
         space: Namespace[Any, Any] = kind(self._loads, self._flights, name, ttl, rule, loader)
         self._readers.add_namespace(name, rule)
+        if regional:
+            with self._state.lock:
+                self._parts.forms.note_regional(name)
         return space
 
     # ---- functions and events -------------------------------------------------------------------------------------
@@ -1492,6 +1496,9 @@ class Node(MutableMapping[K, V]):
                 self._parts.forms.unpack(entry[VALUE], own_key)
         except EncodeError as error:
             unreadable = str(error)
+        if self._loads.is_guard(key):
+            regional = cast("K", regional_key(self.region, key))
+            return f"{key!r} has a value of its own in each region: {self.inspect(regional)}"
         if (tag := self._reader.invalid_tag(self._reader.visible(key))) is not None:
             why = f"its tag {tag!r} was invalidated or lost" if tag else "it was invalidated"
             return f"{key!r} is not here: {why} after the value was made"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import (
     Iterable,
 )
@@ -30,7 +31,10 @@ __all__ = ["SHORT_KEY", "Forms", "several"]
 
 T = TypeVar("T")
 
+log = logging.getLogger("crdtcache")
+
 SHORT_KEY: Final = 256  # a str of ASCII that is no longer needs no encoding to know that it is within the limit
+_MOST_PREFIXES: Final = 64  # each write is compared with all of them
 
 
 def several(keys: Iterable[T]) -> Iterable[T]:
@@ -48,12 +52,14 @@ class Forms:
         "_other_seeds",
         "_pickles",
         "_seed",
+        "_warned",
         "decode",
         "encode",
         "exact",
         "largest",
         "longest_lag_ms",
         "region",
+        "regional_prefixes",
         "source_lag_ms",
         "ttl_jitter",
         "ttl_ms",
@@ -70,6 +76,8 @@ class Forms:
         self.region: Final = settings.region
         self.source_lag_ms: Final = milliseconds(settings.source_lag, "source_lag")
         self.longest_lag_ms = self.source_lag_ms  # of all `source_lag=` that were given to this node and its functions
+        self.regional_prefixes: tuple[str, ...] = ()  # of the regional namespaces, for `_warn_if_regional`
+        self._warned = False
         self._seed = seed
         self._other_seeds = [digest_seed(settings.cluster, secret) for secret in settings.secret[1:]]
         self._checked: Key = ""  # the last result of `as_key`: a load asks seven times about the same object
@@ -111,7 +119,27 @@ class Forms:
 
     def pack(self, value: object, limit: int | None, key: Key) -> Value:
         """The stored form of `value` under `key`. Raises `EncodeError` or `ValueTooLarge`, the caller's fault."""
+        if self.regional_prefixes:
+            self._warn_if_regional(key)
         return (in_use.get() or self._pickles).encode(None if self.exact else self.encode, value, limit, key)
+
+    def note_regional(self, name: str) -> None:
+        """Note a regional namespace. Callers hold the lock, which ends the terms of native writes."""
+        is_new = f"{name}:" not in self.regional_prefixes
+        if is_new and not self._warned and len(self.regional_prefixes) < _MOST_PREFIXES:
+            self.regional_prefixes += (f"{name}:",)
+
+    def _warn_if_regional(self, key: Key) -> None:
+        """Log the first ordinary value under the plain key of a regional namespace. Keys may be personal, so not it."""
+        text = f"{key[0]}:" if isinstance(key, tuple) and len(key) == 2 and isinstance(key[0], str) else key
+        prefixes = self.regional_prefixes
+        if isinstance(text, str) and text.startswith(prefixes):
+            self._warned, self.regional_prefixes = True, ()
+            log.warning(
+                "a value for the regional namespace %r was written around it, so it goes to all regions; "
+                "write it through the result of namespace(..., regional=True) (logged once)",
+                next(prefix[:-1] for prefix in prefixes if text.startswith(prefix)),
+            )
 
     def unpack(self, packed: Packed, key: Key | None = None) -> object:
         """A copy of the value that lies under `key`. Without `key`, no pickle is loaded. Raises `EncodeError`.

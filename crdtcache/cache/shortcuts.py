@@ -53,7 +53,7 @@ class Shortcuts:
     """Makes the native front of one node, and answers its calls. Needs the extension."""
 
     def __init__(self, state: State, forms: Forms, reader: Reader, *, has_system_clock: bool) -> None:
-        self._state = state
+        self._state, self._forms = state, forms
         self._batches: Batches | None = None  # whose terms were given last
         self._kept_house = 0  # at this number of writes
         self._front = compiled.Front(
@@ -97,7 +97,7 @@ class Shortcuts:
                 return
             terms = replica.batches.terms(evicts=state.subscriptions.beginnings("evicted") == ())
             self._batches = replica.batches
-            self._front.allow(terms, heard, state.driver, rng.random)
+            self._front.allow(terms, heard + self._forms.regional_prefixes, state.driver, rng.random)
         if state.postponed:  # perhaps by a finalizer just now. The change ends the terms again.
             state.postponed.catch_up()
 

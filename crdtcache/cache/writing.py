@@ -86,8 +86,9 @@ class Writer:
             key = forms.as_key(key)
         if tags:
             return self._set_tagged(key, value, ttl, expires_at, (if_absent, if_present, keep_ttl), tags)
-        if type(value) is str and forms.exact and len(value) <= forms.largest and value.isascii():
-            stored: Value = value
+        is_text = type(value) is str and forms.exact and len(value) <= forms.largest and value.isascii()
+        if is_text and not forms.regional_prefixes:
+            stored: Value = value  # type: ignore[assignment]
         else:
             stored = forms.pack(value, forms.largest, key)
         if state.disabled:
@@ -174,6 +175,8 @@ class Writer:
         """As `Node.set` with `pin=True`. `conditions`: `if_absent`, `if_present` and `keep_ttl`."""
         if tags:
             raise ValueError("pin=True cannot be combined with tags=: the value would be lost with an evicted tag")
+        if home_of(key) is not None:
+            raise ValueError("a regional value cannot be pinned: it would be lost with its evicted guard")
         state, own = self._state, self._forms.as_key(key)
         stored = self._forms.pack(value, self._forms.largest, own)
         state.use()

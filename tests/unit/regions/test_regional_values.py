@@ -244,3 +244,38 @@ def test_an_ordinary_value_under_the_plain_key_keeps_its_expiry(cache):
 def test_a_region_is_not_the_value_of_the_flag(cache):
     with pytest.raises(ConfigError, match=r"True or False; the region is that of Node\(region="):
         cache.namespace("user", regional="eu")
+
+
+ORDINARY_WRITES = {
+    "text": lambda cache: cache.set("cart:ada", "book"),
+    "list": lambda cache: cache.__setitem__("cart:ada", ["book"]),
+    "many": lambda cache: cache.update({("cart", 42): "book"}),
+    "load": lambda cache: cache.get_or_set("cart:ada", lambda: "book"),
+    "namespace": lambda cache: cache.namespace("cart").set("ada", "book"),
+}
+
+
+@pytest.mark.parametrize("write", ORDINARY_WRITES)
+def test_an_ordinary_write_below_a_regional_namespace_is_logged_once(cache, caplog, write):
+    cache.namespace("cart", regional=True).set("bob", "pen")
+    for number in range(200):  # enough for the native writes to begin
+        cache[f"carts:{number}"] = "on"
+    assert not caplog.messages
+    for _ in range(2):
+        ORDINARY_WRITES[write](cache)
+        (message,) = caplog.messages
+        assert "regional namespace 'cart'" in message
+        assert "ada" not in message
+
+
+def test_a_pin_is_refused_because_no_other_region_could_invalidate_it(cache):
+    carts = cache.namespace("cart", ttl="1h", regional=True)
+    with pytest.raises(ValueError, match="regional value cannot be pinned"):
+        carts.set("42", "book", pin=True)
+    assert not cache
+
+
+def test_inspect_of_the_plain_key_explains_the_value_of_this_region(cache):
+    cache.namespace("cart", regional=True).set("42", "book")
+    assert "in each region" in cache.inspect("cart:42")
+    assert " is here: written" in cache.inspect("cart:42")
