@@ -32,7 +32,7 @@ from crdtcache.network.run import Run
 from crdtcache.process.clocks import CorrectedClock, SystemClock
 from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
-from crdtcache.process.wait import Waiters
+from crdtcache.process.wait import Waiters, await_until
 from crdtcache.runtime.backends import new_follower, new_replica
 from crdtcache.runtime.components import Components
 from crdtcache.runtime.lifecycle import Lifecycle
@@ -153,6 +153,8 @@ class Assembly:
         from crdtcache.server.redis.keyspace import Keyspace
 
         async def elect(key: Key, value: Value, expires_at: int) -> bool:
+            if not self.roles.cluster.is_authoritative():  # after a pause, a free key is not refused at once
+                await await_until(lambda: self.roles.cluster.is_authoritative(), _ELECTION_S)  # noqa: PLW0108
             election = self.roles.cluster.elect(key, value, expires_at, _ELECTION_S, counter=False)
             return await self.waiting.await_(election, _ELECTION_S)
 

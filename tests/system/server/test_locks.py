@@ -57,7 +57,7 @@ def test_a_lock_can_be_taken_again_after_it_was_released_or_has_expired():
         eventually(lambda: two.ask("STRLEN", "a") == 200_000)
         assert two.ask("SET", "a", 2, "NX") is None
         cluster.clock.tick("61s")
-        eventually(lambda: two.ask("SET", "a", 2, "NX") == b"OK")  # after such a pause it first catches up
+        assert two.ask("SET", "a", 2, "NX") == b"OK"
 
 
 def test_other_clients_go_on_while_one_waits_for_a_stalled_node():
