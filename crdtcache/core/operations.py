@@ -34,11 +34,11 @@ from crdtcache.core.wire.regional import home_of, is_foreign
 
 __all__ = ["Operations"]
 
-_FOLDS = 64  # the parts of a counter that rest are added up whenever the sum is a multiple of this
+_FOLDS = 64  # the idle registers of a counter are folded whenever the sum is a multiple of this
 
 
 class Operations:
-    """The operations face of one replica. `seed` is that of the digest.
+    """The operations that users call on one replica. `seed` is that of the digest.
 
     It is as wide as `cache.backend.Backend`, which a follower implements as well: one method for each call of a user.
     """
@@ -89,7 +89,7 @@ class Operations:
         return Version(self.write(key, value, expires_at, reading.wall_ms), self.origin)
 
     def write(self, key: Key, value: Value, expires_at: int, wall_ms: int) -> int:
-        """As `put`, for a caller that is in a hurry: it reads one clock, and gets only the stamp."""
+        """Write `value`, and return only its stamp. This fast path of `put` needs only the wall clock."""
         if self._state.shaken_ns is not None:
             self._state.mend()
         try:
@@ -104,7 +104,7 @@ class Operations:
 
     @recovering
     def put_pinned(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
-        """As `put`, with a pin (V4). Ask `admits_pin` first."""
+        """Write `value` with a pin (V4), and return its version. Check `admits_pin` first."""
         lwwmap = self._map
         lwwmap.clock.issue(reading.wall_ms)
         stamp = lwwmap.clock.pin()
@@ -198,7 +198,7 @@ class Operations:
     ) -> Version | None:
         """Write a value that was loaded since `as_of`; None if the key was written, deleted or cleared since then.
 
-        `writes`: as in `began`. Then the result is None after a long run, too. `pin`: as in `put_pinned`.
+        With `writes` (A3), the result is also None if the function ran too long. `pin` pins the value (V4).
         """
         stamp = self._map.loads.put(key, value, expires_at, as_of, reading, writes=writes, pin=pin)
         if stamp:
@@ -207,27 +207,29 @@ class Operations:
 
     @recovering
     def announce(self, key: Key, expires_at: int, reading: Reading, *, by: int = 0) -> bool:
-        """Tell the connected members that this node loads `key`, which has no value here, until `expires_at`.
+        """Announce to the connected members that this node loads `key`, which has no value here, until `expires_at`.
 
         A time that is not in the future ends what was announced before. Returns whether anything was written.
         `by`: the follower that loads. Of the processes of one replica, the first one to announce it does.
         """
-        entry, loaders, begins = self.table.entries.get(key), self._loaders, expires_at > reading.wall_ms
-        own = loaders.get(key, 0) == by
-        if own:
+        entry, loaders, starts = self.table.entries.get(key), self._loaders, expires_at > reading.wall_ms
+        is_loader = loaders.get(key, 0) == by
+        if is_loader:
             loaders.pop(key, None)
-        again = own and entry is not None and entry[STATE] == LOADING and entry[TOUCHER] == self.origin
-        heard = self._links or self._receipts.followed
-        taken = (by or not own) and self.loads_elsewhere(key, reading, by=by)
-        tells = again or (begins and heard and not taken and self._map.visible(key, reading) is None)
-        if tells and begins:
+        was_announced = is_loader and entry is not None and entry[STATE] == LOADING and entry[TOUCHER] == self.origin
+        has_listeners = self._links or self._receipts.followed
+        other_loads = (by or not is_loader) and self.loads_elsewhere(key, reading, by=by)
+        sends = was_announced or (
+            starts and has_listeners and not other_loads and self._map.visible(key, reading) is None
+        )
+        if sends and starts:
             loaders.pop(key, None)
             loaders.update({key: by} if by else ())
-        if tells:
+        if sends:
             self._map.loads.announce(key, expires_at, reading)
-            if begins:
+            if starts:
                 self._receipts.ask(reading, region=home_of(key))
-        return bool(tells)
+        return bool(sends)
 
     def is_announced(self, key: Key, *, near: bool = False) -> bool:
         """Whether every connected member has answered since this node announced that it loads `key`.
@@ -241,7 +243,7 @@ class Operations:
         return all(link.rows.get(self.origin, 0) >= stamp for link in links if link.feed.carries is not None)
 
     def announces(self, key: Key) -> bool:
-        """Whether a load of `key` is announced, so that its end may have to be told. Needs no lock."""
+        """Whether a load of `key` is announced, so that its end may have to be announced. Needs no lock."""
         entry = self.table.entries.get(key)
         return entry is not None and entry[STATE] == LOADING
 
@@ -297,7 +299,7 @@ class Operations:
 
     @recovering
     def index_step(self, begin: str = "") -> bool:
-        """Build a part of the index for `keys_below(begin)`. Returns whether there is more to do."""
+        """Build one step of the index for `keys_below(begin)`. Returns whether there is more to do."""
         index = self._map.table.prefixes
         index.prepare(begin)
         index.step(8 * self.tuning.step_entries)

@@ -1,4 +1,4 @@
-"""All that a part of the map may know of the map, to make own writes."""
+"""The interface through which the map's components make local writes."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ __all__ = ["Author"]
 
 
 class Author(Protocol):
-    """Stamps with `clock`, and writes as `origin`."""
+    """A writer that takes its stamps from `clock`, and writes as `origin`."""
 
     origin: int
     clock: Clock
     tuning: Tuning
 
     def write(self, key: Key, entry: Entry, old: Entry | None, reading: Reading) -> None:
-        """Store and log an own write. It replaces `old`, the entry that is held."""
+        """Store and log an own write. It replaces `old`, the entry that is stored."""

@@ -1,4 +1,4 @@
-"""Takes plain entries without offering each: when a node is filled, and from the usual slice.
+"""The fast path that stores plain entries without an offer for each: in a bootstrap, and for ordinary slices.
 
 Nearly all entries that arrive are live, and nothing here accounts for their version. Their key is new, or has an older
 entry that is accounted for. For them, O1 to O5 come to one thing: store the entry. `LWWMap.offer` would do the same in
@@ -45,7 +45,7 @@ def take_new(
 
 
 def take_slice(lwwmap: LWWMap, part: Slice, reading: Reading) -> list[Key] | None:
-    """As `apply_slice`, if the slice is contiguous and all its items are plain. Returns their keys, the new ones first.
+    """Apply a contiguous slice whose items are all plain. Returns their keys, the new ones first.
 
     For any other slice it changes nothing, and returns None.
     """

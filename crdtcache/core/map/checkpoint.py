@@ -24,7 +24,7 @@ __all__ = ["Accounted", "Checkpoint", "account", "restore", "take"]
 class Accounted(NamedTuple):
     """The context of a replica, and the greatest stamp that it has seen.
 
-    `isolated`: no other node has ever heard of an entry of this replica.
+    `isolated` is true if no other node has ever heard of an entry of this replica.
     """
 
     stamp: int
@@ -56,7 +56,7 @@ def restore(
     """Offer saved entries. Call it for all of them, in steps.
 
     `mark` and `stamp` are those of the checkpoint, or zero. The clock may have been set back since then. The entries
-    are accepted all the same, as a running replica would go on holding them. Peers then correct the clock (`rewind`).
+    are accepted all the same, as a running replica would go on storing them. Peers then correct the clock (`rewind`).
     """
     if mark > lwwmap.context.clear_mark:
         lwwmap.raise_clear_mark(mark)
@@ -70,7 +70,7 @@ def restore(
         for key, entry in take_new(lwwmap, entries, reading)[1]:
             lwwmap.offer(key, entry, reading, None)
         coming, lwwmap.large.news = lwwmap.large.news, []
-        for key in coming:  # no peer is about to send these evicted values, so `refill` looks for them
+        for key in coming:  # no peer is about to send these evicted values, so `refetch` requests them
             lwwmap.end_wait(key, lwwmap.table.entries[key], reading)
             lwwmap.journal.lack(key)
     finally:

@@ -23,11 +23,11 @@ __all__ = ["clear_step"]
 def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
     """Forget the next `step_entries` entries that a clear covers, and show those that survive it.
 
-    A lookup may have missed the latter meanwhile, so they are told as set again.
+    A lookup may have missed the latter meanwhile, so a "set" event is emitted for them again.
     """
     entries, count = lwwmap.table.entries, lwwmap.tuning.step_entries
     lwwmap.hide_cleared()
-    # The number that was set goes before the registers that count on: a counter is told once.
+    # The number that was set goes before the registers that count on: a counter gets one event.
     for key in [each for one in lwwmap.clears.upcoming(count) for each in dict.fromkeys((named(one), one))]:
         entry = entries.get(key)
         if entry is None:
@@ -36,9 +36,9 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
         if lwwmap.removes(key, entry):
             lwwmap.context.leave_dot(*entry[:2])  # if the clear mark does not cover it
             theirs = mark[1] != lwwmap.origin
-            begun = key in lwwmap.table.sums  # anew since the clear, and told
-            tells = entry[STATE] not in (DEAD, LOADING, COUNT) and key not in lwwmap.counters.veiled and not begun
-            if tells and not lwwmap.lapses.told_expired(key, entry, reading):
+            begun = key in lwwmap.table.sums  # restarted since the clear, and already reported
+            notifies = entry[STATE] not in (DEAD, LOADING, COUNT) and key not in lwwmap.counters.veiled and not begun
+            if notifies and not lwwmap.lapses.told_expired(key, entry, reading):
                 lwwmap.journal.tell("deleted", key, entry, remote=theirs)
             lwwmap.replace(key, None, entry, reading, remote=theirs, silent=True)
         elif named(key) in lwwmap.counters.registers and lwwmap.counters.refresh(named(key), None, reading):

@@ -1,10 +1,10 @@
 """Clears of the whole map (D5) and of namespaces. Each removes every older key, even one that arrives after it.
 
-The clear of the whole map is a mark in the context. That of a namespace is a delete of its name: the map holds a
+The clear of the whole map is a mark in the context. That of a namespace is a delete of its name: the map stores a
 tombstone under a key of its own. So it is logged, sent, compared and collected like any delete.
 
     cache["page:1"], cache[("page", 1)]      keys of the namespace "page"
-    (b"clear", "page")                       the key under which its latest clear is held
+    (b"clear", "page")                       the key under which its latest clear is stored
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ class Clears:
         self.marks: dict[str, tuple[int, int]] = {}
         self.latest = 0  # no mark has a greater stamp
         self.fresh: dict[str, None] = {}  # namespaces that were cleared; a lookup may still find their keys
-        self.pending: list[Key] = []  # keys that `clearing.clear_step` has not looked at yet
-        self._all = False  # these are all keys, whatever `pending` holds
+        self.pending: list[Key] = []  # keys that `clearing.clear_step` has not checked yet
+        self._all = False  # every key is pending, whatever `pending` lists
 
     def mark_of(self, key: Key) -> tuple[int, int]:
         """The version of the latest clear that concerns `key`. Entries at or below it are removed."""
@@ -39,7 +39,7 @@ class Clears:
         return max(mark, self.space_mark(key)) if self.marks else mark
 
     def space_mark(self, key: Key) -> tuple[int, int]:
-        """The same among the clears of namespaces; (0, 0) if there is none."""
+        """The version of the latest namespace clear that concerns `key`; (0, 0) if there is none."""
         marks = self.marks
         if key.__class__ is str:
             found, end = (0, 0), key.find(":")
@@ -50,7 +50,7 @@ class Clears:
         return marks.get(_first_of(key), (0, 0)) if counter is None else self.space_mark(counter)
 
     def clears_of(self, key: Key) -> list[Key]:
-        """The keys under which the clears that concern `key` are held."""
+        """The keys under which the clears that concern `key` are stored."""
         if not self.marks:
             return []
         key = named(key)
@@ -65,7 +65,7 @@ class Clears:
         return found + [space_key(name) for name, version in self.marks.items() if version == mark]
 
     def follow(self, key: Key, entry: Entry | None) -> None:
-        """`entry` is a tombstone, or has replaced one. It may be the clear of a namespace."""
+        """Update the marks after a tombstone was stored or replaced: it may be the clear of a namespace."""
         name = space_of(key)
         if name is None:
             return
@@ -80,7 +80,7 @@ class Clears:
     def hide(self) -> list[Key]:
         """Hide the keys that clears of namespaces since the last call remove. Returns the counters among them.
 
-        Until the index is built, each clear scans all keys. A peer may tell of a thousand clears at once.
+        Until the index is built, each clear scans all keys. A peer may send a thousand clears at once.
         """
         table, names, self.fresh = self._table, [name for name in self.fresh if name in self.marks], {}
         if len(names) > _MOST_SCANS or len(table.entries) <= table.scans_above:
@@ -111,7 +111,7 @@ class Clears:
         return self.pending[-count:]
 
     def rebuild(self) -> None:
-        """Compute the marks from the entries. If there is any clear, all keys are looked at again."""
+        """Compute the marks from the entries. If there is any clear, all keys are checked again."""
         entries = self._table.entries
         dead = ((space_of(key), entry) for key, entry in entries.items() if entry[STATE] == DEAD)
         self.marks = {name: entry[:2] for name, entry in dead if name is not None}

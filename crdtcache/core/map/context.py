@@ -1,7 +1,7 @@
 """The writes that this replica has accounted for: a frontier per origin, and dots for single versions beyond it.
 
 This one structure serves four purposes. It shows exactly whether two replicas are in sync. It repairs a gap in one
-round trip. It knows a removed version without a tombstone (O3). It tells when a tombstone can go (G1).
+round trip. It knows a removed version without a tombstone (O3). It determines when a tombstone can go (G1).
 
 Decision: only C1 to C4 move a frontier, even if single versions happen to fill a gap. Refused: a version vector that
 absorbs its dots. It loses writes: a frontier without a complete log promises slices that the replica cannot make.
@@ -20,7 +20,10 @@ from crdtcache.core.wire.messages import Row
 __all__ = ["MOST_TOLD", "Context"]
 
 MOST_TOLD = 16_384
-"""With so many origins, only a write adds another one. Otherwise a member could invent them until memory is full."""
+"""With this many origins known, only a write adds another one.
+
+Otherwise a member could invent them until memory is full.
+"""
 
 
 class Context:
@@ -38,7 +41,7 @@ class Context:
         self.uncovered = False  # entries were forgotten for which a saved context may account
 
     def covers(self, stamp: int, origin: int) -> bool:
-        """Whether the context accounts for the version, even if the map does not hold it."""
+        """Whether the context accounts for the version, even if the map does not store it."""
         if stamp <= self.frontier.get(origin, self.prune_mark) or (stamp, origin) <= self.clear_mark:
             return True
         dots = self._dots.get(origin)
@@ -69,7 +72,7 @@ class Context:
     def know(self, origin: int) -> None:
         """Give `origin` a row if it has none.
 
-        The row begins at the prune mark. The origin may have written until then; only other replicas can tell.
+        The row begins at the prune mark. The origin may have written until then; only other replicas know.
         """
         if origin not in self.frontier:
             self.frontier[origin] = self.prune_mark
@@ -104,8 +107,8 @@ class Context:
     def uncover(self, origin: int) -> None:
         """Account for no write of `origin` any more. Others may offer them again.
 
-        Its row may be pruned elsewhere. Then it would soon be pruned here, too, and the mark would cover the writes. So
-        the mark goes. That of a peer is adopted after a session.
+        The prune mark is reset, too. If peers have pruned the origin's row, this replica would soon do the same, and
+        the mark would cover the writes again. A peer's mark is adopted after the next session (C6).
         """
         self.frontier[origin] = self.prune_mark = 0
         self.last.pop(origin, None)
@@ -129,7 +132,7 @@ class Context:
     def apply_row(self, row: Row, limit: int) -> bool:
         """C4: raise the frontier to `row.now` if it has reached `row.last`. Returns whether it has.
 
-        If it has, the last write is known already. That of the row may be a guess of a partial member of 0.2.0.
+        If it has, the last write is known already. The row's `last` may be a guess of a partial member of 0.2.0.
 
         `limit` is the greatest stamp that the drift guard accepts. No frontier passes it.
         """
@@ -149,7 +152,7 @@ class Context:
         return True
 
     def rows(self, said: Mapping[int, int] = MappingProxyType({})) -> list[Row]:
-        """One row per known origin, except those that the peer was already `said`."""
+        """One row per known origin, omitting each frontier that equals the one in `said`, which the peer has."""
         last, before = self.last, said.get
         return [Row(origin, last.get(origin, 0), now) for origin, now in self.frontier.items() if before(origin) != now]
 

@@ -5,8 +5,9 @@
 
 A register is an entry like any other: it is logged, sent, compared and merged.
 
-The counter has the lease of the number that was set, else the latest one of its registers. An increment gives that
-lease to its register. So all parts end nearly together, unless both sides of a split have begun to count.
+The counter has the expiry of the number that was set, else the latest one of its registers. An increment copies that
+expiry to its register. So the counter's parts (the number and the registers) expire at nearly the same time, unless
+both sides of a partition have begun to count.
 
 Register 0 holds the folded sum. It has the last stamp of the folded registers as its `as_of`, and stands for all
 registers that were last written until then. Two nodes that fold at once add up the same registers, or one of them adds
@@ -84,8 +85,8 @@ class Tally(NamedTuple):
     def last_expiry(self, since: tuple[int, int], now_ms: int) -> tuple[int, int]:
         """The last expiry of a part. Registers that were begun before it, and have no expiry, do not count.
 
-        An expiry has passed if its part is dead, or at `now_ms`. With 0, only the dead parts tell the time, as on all
-        other nodes. The expiry of a part that was removed (`since`) says nothing. Neither does any while the number
+        An expiry has passed if its part is dead, or at `now_ms`. With 0, only the dead parts indicate the time, as on
+        all other nodes. The expiry of a part that was removed (`since`) says nothing. Neither does any while the number
         that was set counts.
         """
         number, found = self.number, [entry for entry in self.registers.values() if not cleared(entry, since)]
@@ -97,13 +98,13 @@ class Tally(NamedTuple):
         return (max(ended, default=0) << COUNTER_BITS, 0)
 
     def folded(self, since: tuple[int, int]) -> int:
-        """The stamp up to which registers rest in the common one; 0 if there is none."""
+        """The stamp up to which registers are folded into register 0; 0 if there is none."""
         entry = self.registers.get(register_key(self.key, FOLDED))
         return entry[AS_OF] if entry is not None and entry[STATE] == COUNT and not cleared(entry, since) else 0
 
 
 def sum_of(parts: Collection[Entry]) -> Entry:
-    """The sum of `parts`, with the latest version among them, and the lease of the counter."""
+    """The sum of `parts`, with the latest version among them, and the expiry of the counter."""
     registers = [entry for entry in parts if entry[STATE] == COUNT] or parts
     stamp, origin = max([entry[:2] for entry in parts])
     as_of = min([entry[AS_OF] for entry in registers])
@@ -111,14 +112,15 @@ def sum_of(parts: Collection[Entry]) -> Entry:
 
 
 def _rank(entry: Entry) -> tuple[int, ...]:
-    """A counter has the lease of the part that ranks first: the number that was set, else the latest with an expiry."""
+    """The top-ranked part sets the counter's expiry: the number that was set, else the latest with an expiry."""
     return entry[STATE] != COUNT, entry[EXPIRES] > 0, *entry[TOUCH:AS_OF]
 
 
 def with_later_lease(entry: Entry, other: Entry) -> Entry:
-    """`entry` with the later lease of two versions of one register. Another node may touch it while its writer adds.
+    """`entry` with the later-stamped expiry of two versions of one register (K4).
 
-    An increment keeps the lease that its writer knew. So a later one is a touch that the writer had not heard of.
+    Another node may touch a register while its writer adds. An increment keeps the expiry that its writer knew. So a
+    later one is a touch that the writer had not heard of.
     """
     same = entry[STATE] == other[STATE] == COUNT and entry[AS_OF] == other[AS_OF]
     later = same and entry[TOUCH:AS_OF] < other[TOUCH:AS_OF]

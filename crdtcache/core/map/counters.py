@@ -4,10 +4,10 @@ Lookups find each sum in `Table.sums`. That is a cache of `Tally.value`, and `ch
 not shown, so they are not evicted (F7). The number that was set may be. Its ghost keeps it, because other nodes go on
 adding to it.
 
-Registers that rested for `fold_ms` are folded. This is right if no write is unknown for half of `fold_ms`. So a process
-folds only if it is not new.
+Registers that were idle for `fold_ms` are folded. This is right if no write is unknown for half of `fold_ms`. So a
+process folds only if it is not new.
 
-Decision: a process begins another register if its own one has rested for half of `fold_ms`, or if it was cut off for
+Decision: a process begins another register if its own one has been idle for half of `fold_ms`, or if it was cut off for
 long. The old one may have been folded, or removed by a delete that is forgotten already.
 """
 
@@ -55,7 +55,7 @@ class Counters:
         self._author, self._table, self._clears, self._lapses, self._journal = author, table, clears, lapses, journal
         self.registers: dict[Key, dict[Key, Entry]] = {}  # of each counter, dead ones included
         self.counting: dict[Key, Key] = {}  # the register of each counter to which this process adds
-        self.veiled: dict[Key, Entry] = {}  # sums that a clear has hidden, until their registers are looked at
+        self.veiled: dict[Key, Entry] = {}  # sums that a clear has hidden, until their registers are checked
         self._sampled = 0  # the group of the digest with the next sample
 
     def tally(self, key: Key) -> Tally:
@@ -63,7 +63,7 @@ class Counters:
         return Tally(key, self._table.entries.get(key), self.registers.get(key, {}), self._clears.mark_of(key))
 
     def value(self, key: Key, now_ms: int) -> Entry | None:
-        """As `Tally.value`, from the cache unless a clear hides the sum."""
+        """The counter's entry with its sum, from the cache. If a clear hides the sum, `Tally.value` computes it."""
         whole = self._table.sums.get(key)
         if whole is None:
             return self.tally(key).value(now_ms)
@@ -83,14 +83,14 @@ class Counters:
         return cleared(entry, tally.last_expiry(since, 0))
 
     def has_older(self, key: Key, delete: Entry) -> bool:
-        """Whether `delete` of the counter `key` removes a register that is held. It may have come after F6."""
+        """Whether `delete` of the counter `key` removes a register that is stored. It may have come after F6."""
         mark = delete[AS_OF], delete[ORIGIN]
         return any(entry[STATE] == COUNT and cleared(entry, mark) for entry in self.registers.get(key, {}).values())
 
     def ends_others(self, key: Key, entry: Entry) -> bool:
         """Whether other nodes may add to a counter of which this part has expired, because they missed that it would.
 
-        It was given the expiry later. So it is held as long as a deleted entry.
+        It was given the expiry later. So it is kept as long as a deleted entry.
         """
         return entry[TOUCH] > entry[AS_OF] and named(key) in self.registers
 
@@ -131,7 +131,7 @@ class Counters:
         return self._begin(key, delta, expires_at, reading, since)
 
     def _begin(self, key: Key, delta: int, expires_at: int, reading: Reading, since: int) -> int:
-        """As `add`, in a new register."""
+        """Add `delta` in a new register, and return the sum. See `add` for the arguments."""
         author, tally = self._author, self.tally(key)
         found = tally.parts(reading.wall_ms)
         if key in found and number_of(found[key][VALUE]) is None:
@@ -153,7 +153,7 @@ class Counters:
         return total
 
     def fold(self, key: Key, reading: Reading) -> None:
-        """Add up the registers of `key` that rest. The caller must hold all writes that are older than `fold_ms`."""
+        """Fold the idle registers of `key` into one. The replica must have all writes older than `fold_ms`."""
         found, common = self.tally(key).parts(reading.wall_ms), register_key(key, FOLDED)
         until = (reading.wall_ms - self._author.tuning.fold_ms) << COUNTER_BITS
         resting = [entry for part, entry in found.items() if part not in (key, common) and entry[STAMP] <= until]
@@ -163,9 +163,10 @@ class Counters:
             self._write(common, total, lease, max([entry[STAMP] for entry in resting]), reading)
 
     def _write(self, register: Key, value: int, lease: tuple[int, int, int], as_of: int, reading: Reading) -> None:
-        """`lease`: that of the counter, or (0, 0, expiry) for a new one. `as_of`: 0 for a new register.
+        """Write one register.
 
-        That of the register stays if it is later, because it does on all other nodes.
+        `lease` is the counter's (touch, toucher, expiry), or (0, 0, expiry) for a new counter. `as_of` is 0 for a new
+        register. The register keeps its own expiry if that has a later stamp, as it does on all other nodes.
         """
         author, (touch, toucher, expires) = self._author, lease
         stamp, origin = author.clock.issue(reading.wall_ms), author.origin
@@ -176,9 +177,9 @@ class Counters:
     # ---- the cached sums ------------------------------------------------------------------------------------------
 
     def follow(self, key: Key, old: Entry | None, entry: Entry | None, reading: Reading, *, remote: bool) -> bool:
-        """`entry` has taken the place of `old`: show the new sum, if `key` is a counter or a register of one.
+        """`entry` has replaced `old`: show the new sum, if `key` is a counter or a register of one.
 
-        Returns whether that was all there is to tell of the change.
+        Returns whether the change needs no further event.
         """
         table, counter = self._table, counter_of(key)
         if counter is None:
@@ -228,7 +229,7 @@ class Counters:
         """
         table, tally = self._table, self.tally(key)
         found = tally.parts(reading.wall_ms)
-        hidden = self.veiled.pop(key, None)  # by a clear, so it is told again
+        hidden = self.veiled.pop(key, None)  # hidden by a clear, so it gets an event again
         was = table.show_sum(key, None) or hidden
         if clears:
             self._clears.pending += [r for r, e in tally.registers.items() if r not in found and e[STATE] == COUNT]
@@ -244,7 +245,7 @@ class Counters:
             table.show(key, after)
         if after is None and 0 < table.expiry_of(key) <= reading.wall_ms:
             table.hide(key)
-            self._lapses.overdue[key] = table.entries[key][TOUCH]  # told here, and not once more by `expiry.expire`
+            self._lapses.overdue[key] = table.entries[key][TOUCH]  # reported here, and not again by `expiry.expire`
         before = was or before
         if self._journal.listening and (_told(after) != _told(before) or hidden is not None):
             if after is not None:
@@ -287,5 +288,5 @@ class Counters:
 
 
 def _told(entry: Entry | None) -> tuple[object, ...]:
-    """Subscribers are told of a new version or number of a counter, and of no new expiry."""
+    """The fields whose change is an event: a counter's version and number, but not its expiry."""
     return () if entry is None else (*entry[:TOUCH], entry[VALUE])

@@ -1,7 +1,7 @@
 """D4 and E2: evicts values to keep the limits, and takes them back from a disk. The table's policy gives the order.
 
-Decision: the ghost decides whether a value is taken back: it must still have that version. So the disk need not be told
-of deletes and new writes, and a value that it should have forgotten does no harm.
+Decision: the ghost decides whether a value is taken back: it must still have that version. So the disk need not be
+notified of deletes and new writes, and a value that it should have forgotten does no harm.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def has_many_ghosts(lwwmap: LWWMap, passing: int = 0) -> bool:
 
 
 def drop_ghosts(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> int:
-    """The disk has dropped the evicted values of `keys`. Forget the entries that no other node was ever told of.
+    """The disk has dropped the evicted values of `keys`. Forget the entries that were never sent to another node.
 
     Returns how many.
     """
@@ -81,7 +81,7 @@ def drop_ghosts(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> int:
 
 
 def only_here(lwwmap: LWWMap, entry: Entry) -> bool:
-    """Whether only this process can hold `entry`, if it has met no peer: written here since the last fork.
+    """Whether only this process can have `entry`, if it has met no peer: written here since the last fork.
 
     In a map that was always isolated, entries of earlier processes count, too.
     """
@@ -89,7 +89,7 @@ def only_here(lwwmap: LWWMap, entry: Entry) -> bool:
 
 
 def drop(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
-    """Evict without a ghost: no other node was ever told of the entry, so none can offer it or ask for it.
+    """Evict without a ghost: the entry was never sent to another node, so none can offer it or ask for it.
 
     A later joiner is answered TOO_OLD and gets the entries that are left. Entries that a fork shares with its parent
     are not dropped: the context covers them, so the other process would be answered with GONE, and lose them.
@@ -150,7 +150,7 @@ class Evicted:
 
 
 def take_back(lwwmap: LWWMap, key: Key, saved: Entry, reading: Reading) -> bool:
-    """Hold the value of `saved` in memory again. False if the key was written, deleted or cleared since then."""
+    """Store the value of `saved` in memory again. False if the key was written, deleted or cleared since then."""
     entry = lwwmap.visible(key, reading)
     if entry is None or entry[:2] != saved[:2] or entry[STATE] != GHOST:
         return False

@@ -19,7 +19,7 @@ class Cutoff(NamedTuple):
     usual_ms: int
     #: Every touch that any process has made until this time is known here.
     proven_ms: int
-    #: The same for the processes that are not absent.
+    #: Every touch that a process which is not absent has made until this time is known here.
     present_ms: int
     #: No absent member has seen a write above this stamp, so none can have touched it.
     unseen: int
@@ -35,11 +35,11 @@ class Cutoff(NamedTuple):
 
 
 class ExpiredEntries:
-    """The entries that have expired and not died. `restored`: entries that others may hold have come from a disk."""
+    """The entries that have expired and not died. `restored`: entries that others may store have come from a disk."""
 
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
-        # Each with the stamp of the lease that has expired, because the key may be written again meanwhile.
+        # Each key has the expiry stamp under which it expired, because the key may be written again meanwhile.
         self.overdue: OrderedDict[Key, int] = OrderedDict()
         self.recent: OrderedDict[Key, None] = OrderedDict()  # of these, those that have not reached the cutoff yet
         self.valued: list[Key] = []  # of these, those that may still have a value, in the same order
@@ -71,5 +71,5 @@ class ExpiredEntries:
         return reading.wall_ms - since_ms if since_ms < self._tuning.min_dead_age_ms else 0
 
     def told_expired(self, key: Key, entry: Entry, reading: Reading) -> bool:
-        """Whether subscribers were told that `entry` has expired. It may die later."""
+        """Whether subscribers were notified that `entry` has expired. It may die later."""
         return self.overdue.get(key) == entry[TOUCH] and 0 < entry[EXPIRES] <= reading.wall_ms

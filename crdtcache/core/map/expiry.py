@@ -29,7 +29,7 @@ from crdtcache.core.map.lwwmap import LWWMap
 
 __all__ = ["expire", "free_overdue"]
 
-_MOST_WAITING: Final = 8  # entries that one write or sweep looks at in vain
+_MOST_WAITING: Final = 8  # entries that one write or sweep checks without progress
 
 
 def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> tuple[list[Key], bool]:
@@ -50,7 +50,7 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
                 hidden.append(whole)
                 lwwmap.journal.expired += 1
             continue
-        # A clear may have hidden the key a moment ago, and has told nothing yet.
+        # A clear may have hidden the key a moment ago, and has emitted no event yet.
         if table.hide(key) or (entries[key][STATE] == LIVE and entries[key][TOUCH] != told):
             hidden.append(key)
             lwwmap.journal.expired += 1
@@ -67,7 +67,7 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
 
 
 def _settle_recent(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
-    """Look at entries in the order in which they were hidden, up to the usual cutoff. Returns whether more are due."""
+    """Check entries in the order in which they were hidden, up to the usual cutoff. Returns whether more are due."""
     overdue, recent = lwwmap.lapses.overdue, lwwmap.lapses.recent
     usual_ms = cutoff.usual_ms if cutoff is not None else reading.wall_ms
     for _ in range(min(count, len(recent))):
@@ -81,7 +81,7 @@ def _settle_recent(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, coun
 
 
 def _settle_waiting(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
-    """Look in turn at the entries that wait for a member, perhaps for an hour. Returns whether many of them settled."""
+    """Check in turn the entries that wait for a member, perhaps for an hour. Returns whether many of them settled."""
     overdue, settled = lwwmap.lapses.overdue, 0
     for number, key in enumerate(list(islice(overdue, count))):
         if number == _MOST_WAITING + 8 * settled:
@@ -95,7 +95,7 @@ def _settle_waiting(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, cou
 
 
 def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -> None:
-    """Make room where entries have expired and may not die yet (D2): look at most at `count` of them.
+    """Make room where entries have expired and may not die yet (D2): check at most `count` of them.
 
     The entries stay, and their values go. `unmet`: no member was heard yet, so there is no end to their number.
     """
@@ -114,8 +114,8 @@ def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -
 def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """Drop entries that expired before any member was heard, if they take room from values: at most `count`.
 
-    They may not die (D2), so they are forgotten without a trace. If others may hold them too, their origin is not
-    accounted for any more. That is impossible for own entries that a fork holds, so these go on waiting. A few of them
+    They may not die (D2), so they are forgotten without a trace. If others may store them too, their origin is not
+    accounted for any more. That is impossible for own entries that a fork shares, so these go on waiting. A few of them
     end the step, because each write takes one while the memory is full.
     """
     waiting = 0

@@ -1,14 +1,16 @@
-"""F5: the times of entries that were forgotten early, so that no older write takes the place of one.
+"""F5: the times of entries that were forgotten early, so that no older write replaces one.
 
-A full cache cannot wait for a member that is cut off. So it notes, for each share of the keys, the time of the latest
-entry that it has forgotten. The keys of a share cannot be told apart, so some writes from beyond a split are refused
-without need. That is a miss.
+A full cache cannot wait for a member that is cut off. So it notes, for each share of the keys (a range of key hashes),
+the time of the latest entry that it has forgotten. The keys of a share cannot be told apart, so some writes from beyond
+a partition are refused without need. That is a miss.
 
-Decision: an array. Refused: one time for all keys, which drops every key that the other side of a split has written.
-Writes from before the start of this process are not refused: it may have started without a network, and would empty
-the cluster that it joins. Once it has all that its peers have, `since` moves back to the start of a running partition.
+Decision: an array. Refused: one time for all keys, which drops every key that the other side of a partition has
+written. Writes from before the start of this process are not refused: it may have started without a network, and would
+empty the cluster that it joins. Once it has all that its peers have, `since` moves back to the start of a running
+partition.
 
-A joiner inherits the times at the end of the session that fills it. Before that, it would refuse entries of its peer.
+A joiner inherits the times at the end of the session that bootstraps it. Before that, it would refuse entries of its
+peer.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ class Horizon:
 
     def __init__(self, table: Table) -> None:
         self._table = table
-        self.forgetting = False  # a round is forgetting keys, so the digest is worth no comparison
+        self.forgetting = False  # a key GC round is forgetting keys, so comparing digests is useless
         self.born = 0  # the start of the process, as a stamp
         self.since = 0  # writes up to this stamp are never refused
         self.latest = 0  # the greatest `as_of` that was noted
@@ -99,7 +101,7 @@ class Horizon:
                 yield len(ticks), some, tuple([ticks[share] + zero for share in some])
 
     def stage(self, staged: Inheritance, size: int, shares: Sequence[int], times: Sequence[int]) -> None:
-        """Add a part of a peer's `export` to `staged`. Shares that do not rise are ignored, which bounds the work."""
+        """Add a batch of a peer's `export` to `staged`. Shares that do not rise are ignored, which bounds the work."""
         self.allocate()
         own = staged.size = len(self._ticks)
         if size == own and 0 < len(shares) == len(times) and all(map(lt, (staged.next - 1, *shares), (*shares, size))):

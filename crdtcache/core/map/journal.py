@@ -15,7 +15,7 @@ _MOST_LACKING: Final = 65_536
 
 
 class Journal:
-    """The map writes here, and reads nothing of it to apply a rule."""
+    """A record of changes and losses. The map writes it, and no rule depends on it."""
 
     def __init__(self) -> None:
         self.listening = False  # whether `changes` are collected
@@ -25,7 +25,7 @@ class Journal:
         self.on_change: Callable[[Key | None], None] | None = None  # with followers: `Relay.watch`
         self.watched: dict[Key, int] = {}  # `on_change` ignores plain writes and evictions of other keys
         self.spill: Callable[[Key, Entry], bool] | None = None  # keeps an evicted value for the disk, if it has room
-        self.notes: dict[Key, None] = {}  # rounds and names that `gc.keys` has not read yet
+        self.notes: dict[Key, None] = {}  # key GC rounds and their answers that `gc.keys` has not read yet
         self.lacking: dict[Key, None] = {}  # writes that came without their values, and are to be asked for (E9)
         self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # those that no member could give
         self.overwritten = self.evicted = self.expired = self.unsafe_gc = self.shed = self.dropped_counters = 0

@@ -22,7 +22,7 @@ REGISTER_BYTES: Final = 20
 """A register has a key that is so much longer than that of its counter, at most."""
 
 FOLDED: Final = 0
-"""The number of the register that holds the sum of all those that rest."""
+"""The number of the register that holds the sum of all idle registers."""
 
 _COUNT: Final = b"count"
 _CLEAR: Final = b"clear"
@@ -64,7 +64,7 @@ def named(key: Key) -> Key:
 
 
 def space_key(name: str) -> Key:
-    """The key under which the latest clear of a namespace is held.
+    """The key under which the latest clear of a namespace is stored.
 
     >>> space_key("page")
     (b'clear', 'page')

@@ -27,7 +27,8 @@ class LoadOrder:
 
     A load may last longer than the tombstone of its key is kept. The result is not stored if a change of the same share
     was made since the load began and is forgotten already. A forgotten clear of a namespace counts for all keys.
-    For the keys that were `loaded` last, the changes of other keys do not count: a round forgets keys of all shares.
+    For the keys that were `loaded` last, the changes of other keys do not count: a key GC round forgets keys of all
+    shares.
     """
 
     def __init__(self, author: Author, table: Table, clears: Clears, counters: Counters) -> None:
@@ -35,7 +36,7 @@ class LoadOrder:
         self._shares: dict[int, int] = {}
         self.loaded: dict[Key, int] = {}
         self._of_all = 0  # the latest forgotten change that may concern any key
-        self._of_any = 0  # the same, but not for the keys in `loaded`
+        self._of_any = 0  # the latest one that may concern any key outside `loaded`
         self.needed = False  # a load has begun here, or a follower may load; else single keys are not noted
 
     def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
@@ -70,8 +71,8 @@ class LoadOrder:
     ) -> int:
         """Write a value that was loaded since `as_of`. Returns its stamp, or 0 if the key may have changed since then.
 
-        `writes`: as in `began`. Also returns 0 if the function took longer than half of `max_drift`. A load that began
-        before it ended may have read the old value, and would win.
+        With `writes` (see `began`), it also returns 0 if the function took longer than half of `max_drift`. A load that
+        began before it ended may have read the old value, and would win.
         """
         author, old = self._author, self._table.entries.get(key)
         times = ending(author.clock, author.tuning, old, self.changed(key), as_of, reading, writes=writes)
@@ -84,7 +85,7 @@ class LoadOrder:
     def announce(self, key: Key, expires_at: int, reading: Reading) -> None:
         """Write that this node loads `key`, which has no value here, until `expires_at` (Unix ms).
 
-        It is as of the latest change that is known here. So it never hides a value that another node holds, and the
+        It is as of the latest change that is known here. So it never hides a value that another node stores, and the
         result of the load replaces it. Of two nodes that announce a load at once, the earlier one is to win: its entry
         is as of a little later.
         """
@@ -94,16 +95,16 @@ class LoadOrder:
         author.write(key, (stamp, author.origin, stamp, author.origin, expires_at, as_of, LOADING, None), old, reading)
 
     def latest(self, key: Key) -> int:
-        """The `as_of` of the latest change of `key` that is held here, clears included; 0 for none."""
+        """The `as_of` of the latest change of `key` that is stored here, clears included; 0 for none."""
         entry = self._table.entries.get(key)
         return max(entry[AS_OF] if entry is not None else 0, self._clears.mark_of(key)[0])
 
     def changed(self, key: Key) -> int:
-        """As `latest`, with the changes that are forgotten."""
+        """The `as_of` of the latest change of `key`, including forgotten changes."""
         return max(self.latest(key), self._forgotten(key))
 
     def known(self, key: Key) -> int:
-        """As `changed`, with the beginnings of registers."""
+        """The `as_of` of the latest change of `key`, including forgotten changes and the starts of its registers."""
         changed, registers = self.changed(key), self._counters.registers.get(key)
         return max(changed, *[entry[AS_OF] for entry in registers.values()]) if registers else changed
 
@@ -141,7 +142,7 @@ class LoadOrder:
 
 
 def beginning(clock: Clock, tuning: Tuning, changed: int, reading: Reading, *, writes: bool) -> int:
-    """As `LoadOrder.began`, for a key that was last `changed` at this time."""
+    """The `as_of` of a load that begins now, for a key whose latest change is `changed` (see `LoadOrder.began`)."""
     if writes:
         return clock.issue(reading.wall_ms, changed)
     return max(changed, (reading.wall_ms - tuning.max_drift_ms) << COUNTER_BITS) | _LAST
@@ -159,6 +160,6 @@ def ending(
         return None
     stamp = clock.issue(reading.wall_ms, old[STAMP] if old is not None else 0)
     if as_of > stamp:
-        return None  # the clock was set back since then, so nothing tells which changes came later
+        return None  # the clock was set back since then, so nothing shows which changes came later
     # Other nodes keep a tombstone only for a limited time. So a load counts as at most `load_ms` long.
     return stamp, max(as_of, stamp - (tuning.load_ms() << COUNTER_BITS))

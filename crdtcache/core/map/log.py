@@ -1,6 +1,6 @@
 """The recent writes of each origin. Slices are made from them.
 
-A record is `(stamp, key, base, since)`. The records of an origin are complete on `(floor, frontier]`. `base` tells
+A record is `(stamp, key, base, since)`. The records of an origin are complete on `(floor, frontier]`. `base` identifies
 which entry a record is about:
 
     plain write     None: the stamp of the record says it

@@ -1,4 +1,4 @@
-"""Repairs the map after an exception in the middle of a change. All but the entries is computed again.
+"""Repairs the map after an exception in the middle of a change. Everything is rebuilt from the entries.
 
 A signal handler may raise at any call of the user's thread (Ctrl-C in a notebook, a soft time limit in a worker). So a
 change may stop between two of its steps. The next operation then begins here. It computes the generations, byte sums,

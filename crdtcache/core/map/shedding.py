@@ -1,6 +1,6 @@
-"""Frees the memory of the index: ghosts in a round (F3), tombstones before their time (F6), and counters (F7).
+"""Frees index memory: ghosts in a key GC round (F3), tombstones before their time (F6), and counters (F7).
 
-`max_bytes` is shared like this once it is reached. Each part may take more while the others need less.
+`max_bytes` is shared like this once it is reached. Each kind may take more while the others need less.
 
     values        a quarter (V2)
     tombstones    an eighth
@@ -91,7 +91,7 @@ def _plain_ghosts(lwwmap: LWWMap, keys: list[Key]) -> tuple[list[Key], list[Key]
 
 
 def _forget_ghosts(lwwmap: LWWMap, keys: list[Key]) -> None:
-    """As `forget_early` for many plain ghosts, in a third of the time."""
+    """Forget many plain ghosts early (F5), in a third of the time that `forget_early` would take."""
     lwwmap.journal.note_all(dict.fromkeys(keys).items())
     lwwmap.journal.shed += len(keys)
     lwwmap.horizon.allocate()  # while the ghosts still count
@@ -137,7 +137,7 @@ def has_many_counters(budget: Budget) -> bool:
 def drop_counters(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """F7: delete up to about `count` counters on all nodes, while the limit cannot be kept otherwise.
 
-    Of each sample, the quarter goes that was written longest ago. Counters without a ttl go only if all in it are so.
+    The least recently written quarter of each sample goes. Counters without a TTL go only if none in it has one.
     """
     table = lwwmap.table
     while count > 0 and has_many_counters(table.budget) and not table.budget.evicts():

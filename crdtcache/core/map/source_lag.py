@@ -39,14 +39,14 @@ class SourceLag(NamedTuple):
     began_ms: int
 
     def as_of(self, changes: Changes, key: Key, as_of: int) -> int:
-        """The time by which the result is ordered, in the place of `as_of`. It stays above all known changes."""
+        """The time by which the result is ordered, instead of `as_of`. It stays above all known changes."""
         if not self.lag_ms:
             return as_of
         shown = max(0, self.began_ms - self.lag_ms - changes.tuning.max_drift_ms) << COUNTER_BITS
         return min(as_of, max(shown, changes.latest(key)) | (STEP - 1))
 
     def expiry(self, changes: Changes, keys: Iterable[Key], expires_at: int) -> int:
-        """When the result expires, in the place of `expires_at` (0: never). `keys`: its own, and those of its tags."""
+        """When the result expires, instead of `expires_at` (0: never). `keys`: its own, and those of its tags."""
         changed = max(map(changes.latest, keys))
         trusted_ms = stamp_ms(changed) + self.lag_ms
         if not self.lag_ms or self.began_ms >= trusted_ms:

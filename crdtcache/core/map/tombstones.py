@@ -1,4 +1,4 @@
-"""The queues in which dead entries wait until they may be forgotten (`tombstone_gc.collect`)."""
+"""The queues in which dead entries wait until they may be forgotten (`gc.tombstones.collect`)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Tombstones:
         return chain(self.aged, self.deleted, self.lapsed)
 
     def follow(self, key: Key, entry: Entry | None, reading: Reading) -> None:
-        """`entry` is a tombstone, or has replaced one.
+        """Update the queues after a tombstone was stored or replaced.
 
         A tombstone that was older than `min_dead_age` when it came here does not wait that long again. Otherwise
         short-lived processes would hand it to each other, and none would ever collect it.
