@@ -2,7 +2,7 @@
 
 That lock keeps the frames in order, and is held during a fork, as calls of OpenSSL require.
 
-Decision: no trio stream. A lookup that misses sends and reads in its own thread. Handing the question to the network
+Decision: no trio stream. A lookup that misses sends and reads in its own thread. Handing the request to the network
 thread and the answer back would take longer than the round trip.
 """
 
@@ -29,7 +29,7 @@ ANY_LENGTH: Final = (1 << 32) - 1
 """The limit for the frames of an upstream, which is trusted as a member is."""
 
 _READ_BYTES: Final = 262_144
-_READS: Final = 16  # in one turn of the lock
+_READS: Final = 16  # per critical section
 
 
 class Channel:
@@ -54,7 +54,7 @@ class Channel:
 
     @classmethod
     def after_greeting(cls, stream: trio.abc.Stream, limit: int) -> Channel:
-        """Take over a stream on which nothing follows the HELLOs yet."""
+        """Take over a stream right after its handshake, before any other bytes."""
         import trio
 
         from crdtcache.network.tls import TlsStream
@@ -82,7 +82,7 @@ class Channel:
         descriptors, self.to_pass = [self.to_pass or 0], None
         try:
             return socket.send_fds(self.socket, [data], descriptors)
-        except OSError:  # too many descriptors are on their way, for example
+        except OSError:  # too many descriptors are in flight, for example
             return self.socket.send(data)
 
     def _receive_first(self, on_descriptor: Callable[[int], None]) -> bytes:
@@ -145,7 +145,7 @@ def _decrypted(tls: TlsStream, data: bytes) -> bytes:
     try:
         return tls.decrypted(data)
     except Exception as error:
-        if not tls.alert:  # not of TLS
+        if not tls.alert:  # not a TLS error
             raise
         raise ConnectionResetError(str(error)) from None
 

@@ -28,15 +28,15 @@ __all__ = ["Connection"]
 
 _THREAD_NS: Final = 1_000_000_000
 _LOOP_NS: Final = 20_000_000
-_LIST_NS: Final = 30_000_000_000  # a list of all keys takes the upstream long, and it says nothing meanwhile
+_LIST_NS: Final = 30_000_000_000  # a list of all keys takes the upstream long, and it sends nothing meanwhile
 _POLL_S: Final = 0.005
-_FIRST_S: Final = 0.001  # a lookup that is alone waits so long before it takes turns with others
+_FIRST_S: Final = 0.001  # a lone lookup waits this long on the socket before it shares it with others
 _BURST_NS: Final = 1_000_000
 _YEAR_S: Final = 31e6
 
 
 class Connection:
-    """Joins `follower` to a `channel`, while there is one. `lock` is that of the node.
+    """Connects `follower` to a `channel`, while there is one. `lock` is the node's lock.
 
     `arrived` is called without the lock when frames have come.
     """
@@ -75,7 +75,7 @@ class Connection:
             self.running, self.follower.calls.since_ns = True, self.clock.reading().mono_ns
 
     def close(self) -> int:
-        """Say goodbye, and go on as a cache of this process. Returns how many writes the upstream has not confirmed."""
+        """Leave the upstream, and continue as a local cache. Returns how many writes the upstream has not confirmed."""
         with self.lock:
             self.attachment.leave()
             self.flush()
@@ -85,7 +85,7 @@ class Connection:
         return waiting
 
     def attach(self, channel: Channel) -> None:
-        """Go on with a new connection."""
+        """Switch to a new connection."""
         with self.lock:
             self.detach("another replica is nearer")
             mirror.expect(channel, self.follower)
@@ -94,7 +94,7 @@ class Connection:
             self.flush()
 
     def detach(self, reason: str, *, keeps: bool = False) -> None:
-        """End the connection, if there is one. `keeps`: as in `Attachment.lost`."""
+        """End the connection, if there is one. `keeps`: the node is closed, and keeps its cached entries."""
         with self.lock:
             channel = self.channel
             if channel is None:
@@ -108,7 +108,7 @@ class Connection:
             self.channel = None  # last: if a signal handler has raised, the driver sees the end and repeats this
 
     def flush(self) -> None:
-        """Send what the follower has to say."""
+        """Send the follower's pending requests."""
         self.exchange(reads=False)
 
     def exchange(self, *, reads: bool = True) -> None:
@@ -120,7 +120,7 @@ class Connection:
             self._arrived()
 
     def _transfer(self, channel: Channel, *, reads: bool, first: bytes = b"") -> bool:
-        """As `exchange`, under the lock. `first`: a frame to send. Returns whether frames have come."""
+        """Do the work of `exchange` under the lock, or only send the frame `first`. Returns whether frames came."""
         attachment, frames = self.attachment, None
         try:
             if first:
@@ -139,9 +139,9 @@ class Connection:
                 self.detach("it has left")
         except (OSError, Broken) as error:
             self.detach(str(error))
-            if isinstance(error, TimeoutError) and error.errno is None:  # of a signal handler
+            if isinstance(error, TimeoutError) and error.errno is None:  # raised by a signal handler
                 raise
-        except BaseException:  # of a signal handler: a frame may be lost, or half sent
+        except BaseException:  # raised by a signal handler: a frame may be lost, or half sent
             self.detach("interrupted")
             raise
         if self.follower.events:
@@ -157,16 +157,16 @@ class Connection:
         return (self.attachment.deadline() - self.clock.reading().mono_ns) / 1e9
 
     def is_current(self) -> bool:
-        """As `Attachment.is_current`."""
+        """Whether the follower's lease is valid."""
         with self.lock:
             return self.attachment.is_current(self.clock.reading())
 
     def is_silent(self) -> bool:
-        """As `Attachment.is_silent`."""
+        """Whether the upstream has sent nothing for `silent_ms`."""
         return self.attachment.is_silent(self.clock.reading())
 
     def call(self, name: str, arguments: Sequence[object], seconds: float, *, once: bool = False) -> Call:
-        """Begin a call that the upstream may take `seconds` for. The next `flush` sends it. `once`: as in `Call`."""
+        """Begin a call that the upstream may take `seconds` for. The next `flush` sends it. `once`: never resend it."""
         with self.lock:
             until_ns = self.clock.reading().mono_ns + int(min(seconds, _YEAR_S) * 1e9)
             return self.follower.call(name, arguments, until_ns, once=once)
@@ -174,7 +174,7 @@ class Connection:
     # ---- waiting --------------------------------------------------------------------------------------------------
 
     def ask(self, key: Key, *, patient: bool = False) -> Entry | None:
-        """The visible entry of a `key` that is not held, from the upstream. None if there is none, or no answer.
+        """Fetch the visible entry of an uncached `key` from the upstream. None if there is none, or no answer.
 
         `patient`: wait as a thread does, also in an event loop.
         """
@@ -205,7 +205,7 @@ class Connection:
         return entry if is_visible(entry, reading.wall_ms) else None
 
     def ask_all(self, keys: Iterable[Key], *, patient: bool = False) -> None:
-        """Bring the entries of many keys, in one round trip. `patient`: as in `ask`."""
+        """Fetch the entries of many keys in one round trip. `patient`: wait as a thread does, even in an event loop."""
         reading = self.clock.reading()
         with self.lock:
             wanted = keys if self._is_worth_asking(reading.mono_ns) else ()
@@ -217,7 +217,7 @@ class Connection:
     def inquire(self, name: str, *arguments: object, lists: bool = False) -> Any:
         """The result of a call that the upstream answers at once; None without an answer.
 
-        `lists`: it looks at all keys, so even an event loop waits for as long as that takes.
+        `lists`: the call scans all keys, so even an event loop waits for as long as that takes.
         """
         reading = self.clock.reading()
         with self.lock:
@@ -230,7 +230,10 @@ class Connection:
         return call.result
 
     def await_last(self, call: Call) -> None:
-        """The time of a call is over, also at the upstream: wait for its last word. Without one, it is stalled."""
+        """Wait briefly for the final reply to a call that has timed out.
+
+        Without one, the upstream counts as stalled.
+        """
         if not self.is_stalled() and not self.wait(call, _LOOP_NS / 1e9 * (1 if event_loop() else 5)):
             with self.lock:
                 self.follower.calls.since_ns = min(self.follower.calls.since_ns, call.until_ns - _THREAD_NS // 2)
@@ -247,7 +250,7 @@ class Connection:
         thread, overdue = threading.get_ident(), seconds is None
         if seconds is None:
             seconds = (_LIST_NS if patient or event_loop() is None else _LOOP_NS) / 1e9
-        end_s = time.perf_counter() + seconds  # a test's clock may stand still
+        end_s = time.perf_counter() + seconds  # not the node's clock, which a test may stop
         self.readers[thread] = None
         try:
             self.flush()
@@ -262,7 +265,7 @@ class Connection:
         return call.done
 
     def _read(self, call: Call, seconds: float) -> None:
-        """Wait for frames, one thread at a time. A thread with the lock of the node cannot wait for its turn."""
+        """Wait for frames, one thread at a time. A thread that holds the node's lock must not wait for the others."""
         alone = self._polling.acquire(timeout=0 if self.lock._is_owned() else seconds)  # type: ignore[attr-defined]  # noqa: SLF001
         try:
             channel = self.channel

@@ -76,7 +76,7 @@ class PeerSource(Source):
     # ---- in the thread of the loop --------------------------------------------------------------------------------
 
     def poll(self) -> Channel | None:
-        """Search while there is no upstream, or a better one may exist. A silent upstream is left."""
+        """Search while there is no upstream, or a better one may exist. Disconnects from a silent upstream."""
         connection, attachment, search = self._connection, self._connection.attachment, self._search
         if connection.channel is not None and connection.is_silent():
             connection.detach("it is silent")
@@ -148,7 +148,10 @@ class PeerSource(Source):
         yield [self._address] if self._address else []
 
     def _members(self, *, nearer: bool = False) -> list[list[str]]:
-        """The addresses of the members that the upstream has named, the nearest first. `nearer`: than that one."""
+        """The addresses of the members that the upstream has named, the nearest first.
+
+        `nearer`: only those nearer than the upstream.
+        """
         attachment = self._connection.attachment
         peers, own = attachment.peers, attachment.identity
         groups: list[list[str]] = [[], [], []]
@@ -235,7 +238,7 @@ class _Search:
 
     def __init__(self, *, improves: bool) -> None:
         self.improves = improves
-        #: Whether a replica was found or the search was cancelled; and whether its thread has ended.
+        #: `is_over`: a replica was found, or the search was cancelled. `ended`: its thread has ended.
         self.is_over = self.ended = False
         self.found: Channel | None = None
         self.address = ""

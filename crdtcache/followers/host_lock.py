@@ -1,4 +1,4 @@
-"""The lock and the socket that the processes of one host share. The process with the lock is the replica.
+"""The host lock and the socket that the processes of one host share. The process with the lock is the replica.
 
 The kernel releases the lock when its process ends, also after `kill -9`. Only the process with the lock touches the
 socket. Both are in the directory of the control sockets, which only the user of the processes may open.
@@ -32,7 +32,7 @@ class HostLock:
         self._name = f"host-{name}-{FORMAT}"
         self._file = -1
         self._holder = ""
-        self.former = ""  # the name of the process that had the lock before, if that has ended without `release`
+        self.former = ""  # the name of the previous holder, if it ended without `release`
         self.fork_lock = threading.Lock()  # held while files are opened, and while this process forks
 
     @property

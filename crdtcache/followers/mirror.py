@@ -5,7 +5,7 @@ round trip, until the replica's table changes or hides that entry, which drops t
 never shows what the replica does not, and a wait for followers (N7) need not ask them about it.
 
 The mirror is a memfd, so the size of /dev/shm sets no limit, and it ends with the last process that maps it. The
-replica passes it over the socket of the host. A successor makes a new one. Without Linux or the extension, or if the
+replica passes it over the socket of the host. A successor creates a new one. Without Linux or the extension, or if the
 system refuses, there is none, and followers ask for each value that they do not keep.
 
 Decision: one writer and no lock (`crdtcache/native/mirror.c`), so a killed process holds nothing. Refused: one table

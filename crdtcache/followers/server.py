@@ -31,7 +31,7 @@ from crdtcache.process.system import now, other_user
 __all__ = ["Server"]
 
 _TICK_S: Final = 0.1
-_BUSY_S: Final = (0.001, 0.02)  # between two looks while a follower or a member waits: a quarter of that wait
+_BUSY_S: Final = (0.001, 0.02)  # bounds of the poll interval while a follower or a member waits: a quarter of that wait
 
 _log = logging.getLogger("crdtcache")
 
@@ -96,12 +96,12 @@ class Server:
         self._selector.register(self._listener, selectors.EVENT_READ)
 
     def take(self, channel: Channel) -> None:
-        """Serve a follower that has greeted at the port. Any thread."""
+        """Serve a follower that has completed its handshake at the port. Any thread may call it."""
         self._coming.append(channel)
         self._ring()
 
     def wake(self) -> None:
-        """There is something to tell. Call it under the lock."""
+        """Wake the thread, because there is something to send. Call it under the lock."""
         if not self._awake:
             self._awake = True
             self._ring()
@@ -255,7 +255,7 @@ class Server:
             self._host.heard()
 
     def _stay_there(self, at_s: float) -> None:
-        """Make the lock and the socket again if a cleaner of temporary files has removed them."""
+        """Recreate the host lock and the socket if a cleaner of temporary files has removed them."""
         self._look_s = at_s + LOOK_S
         with self._binding, contextlib.suppress(OSError):
             if self._host_lock is not None and self._host_lock.keep() and not self._host_lock.socket.exists():

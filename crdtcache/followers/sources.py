@@ -43,7 +43,7 @@ class Source:
         self.refusal = ""
         #: A mistake in the settings, for which `Node.start` raises.
         self.error = ""
-        #: These two are arguments of `RoleMachine.review_follower`.
+        #: `has_host_lock` and `orphaned` are arguments of `RoleMachine.review_follower`.
         self.has_host_lock = self.orphaned = False
         #: Makes the loop call `poll` soon. Any thread may call it.
         self.wake: Callable[[], None] = lambda: None
@@ -63,7 +63,7 @@ class Source:
         return bool(self.failure) or self._connection.is_current()
 
     def farewell(self, seconds: float) -> Call | None:
-        """The node closes: the call whose reply it waits for, if any."""
+        """Begin the last call of a closing node, whose reply it waits for. None if it need not wait."""
         connection = self._connection
         return connection.call("sync", (), seconds) if connection.follower.queue.waiting else None
 

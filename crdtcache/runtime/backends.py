@@ -16,8 +16,9 @@ from crdtcache.followers.protocol.messages import Identity
 
 __all__ = ["identity_of", "new_follower", "new_origin", "new_replica"]
 
-_NEAR_BYTES: Final = 8_000_000  # what a follower keeps beside the replica of its host, and the least queue
-_MIRRORED_BYTES: Final = 2_000_000  # what it keeps if it reads shared memory: own writes, counters and missing keys
+_NEAR_BYTES: Final = 8_000_000  # the cache of a follower of its host's replica, and the minimum size of a queue
+# the cache of a follower that reads shared memory: own writes, counters and missing keys
+_MIRRORED_BYTES: Final = 2_000_000
 
 
 def new_origin() -> int:

@@ -1,4 +1,4 @@
-"""The parts of a node that its roles use."""
+"""The components of a node that its roles use."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["Components"]
 
 
 class Components(NamedTuple):
-    """None of these starts or stops anything."""
+    """The components that both roles share. None of them starts or stops anything."""
 
     state: State
     run: Run

@@ -73,7 +73,7 @@ def replica_driver(
 
 
 def wake_handlers(parts: Components) -> None:
-    """Events may have come."""
+    """Wake the thread of the event handlers, because events may have arrived."""
     if (thread := parts.state.subscriptions.thread).asleep:
         thread.wake()
 

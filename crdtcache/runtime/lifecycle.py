@@ -9,8 +9,9 @@ A node that is always a follower and has no ports needs no trio, and has only th
 Starting waits for a port to open and closing for a thread to end, both for a bounded time, and neither for a peer. So
 `start()` and `with` may be used inside an event loop too, such as that of a notebook. The first start imports trio.
 
-Decision: the place where the block is entered decides, not an argument: one class, and the same three lines of a quick
-start everywhere. `thread=True` asks for the thread inside trio as well, for an application that keeps its loop busy.
+Decision: the context in which the block is entered chooses the mode, not an argument. So there is one class, and the
+quick start has the same three lines everywhere. `thread=True` asks for the thread inside trio as well, for an
+application that keeps its loop busy.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ if TYPE_CHECKING:  # these import trio
 
 __all__ = ["Lifecycle"]
 
-_RESUME_S: Final = 1.0  # the first call in a forked process waits so long until it listens; nearly always some ms
+_RESUME_S: Final = 1.0  # the longest wait of the first call in a forked child for its port; it usually takes a few ms
 _STEP_S: Final = 0.005
 
 _log = logging.getLogger("crdtcache")
@@ -75,7 +76,7 @@ class Lifecycle:
         #: Why the node could not go on after a fork.
         self.refusal = ""
         self._roles, self._state, self._run, self._flights = roles, state, run, flights
-        self._driver: Driver | FollowerDriver  # the last one
+        self._driver: Driver | FollowerDriver  # the most recent driver
         self._later: Callable[[], object] | None = None  # see `start_later`
         self._switched_s = 0.0  # the switch interval before the start
         self._turn = threading.RLock()  # one start or close at a time
@@ -87,7 +88,7 @@ class Lifecycle:
         self._block: AbstractAsyncContextManager[None] | None = None
         self._token: trio.lowlevel.TrioToken | None = None  # of the trio run that the block is in
         self._host: object = None  # the trio task that the block is in
-        self._moves = False  # that task is starting or ending it, and other tasks wait
+        self._moves = False  # that task is entering or leaving the block, and other tasks wait
         if roles.settings.durability == "safe":
             state.saved = self._await_disk
         if roles.settings.peers:
@@ -144,7 +145,7 @@ class Lifecycle:
         self._state.attach(self._driver)
 
     def _begin(self) -> None:
-        """After `Roles.choose`. Raises `ConfigError`."""
+        """Create the first driver. Call it after `Roles.choose`. Raises `ConfigError`."""
         try:
             self._use_new_driver()
         except BaseException:
@@ -153,7 +154,7 @@ class Lifecycle:
         self._run.phase, self.began, self.refusal = Phase.STARTING, True, ""
 
     def _forget(self) -> None:
-        """The end of a run. It waits for the disk."""
+        """Clean up at the end of a run. It waits for the disk."""
         try:
             self._roles.release()
         finally:  # a signal handler may raise meanwhile
@@ -171,7 +172,7 @@ class Lifecycle:
         roles = self._roles
         # Under gevent, `subprocess` forks in Python, and the import of trio itself runs a subprocess.
         if roles.sharing != "process" and not is_green() and (roles.settings.secret or roles.may_follow):
-            import crdtcache.network.driver  # what forty workers need not do each
+            import crdtcache.network.driver  # once here, instead of in each worker
             import crdtcache.network.thread  # noqa: F401
 
             if roles.settings.secret and (credentials := credentials_of(roles.settings)) is not None:
@@ -180,7 +181,7 @@ class Lifecycle:
         return [self._state.lock, Flights.still, *roles.locks]
 
     def at_fork(self) -> None:
-        """The process forks now, and the locks are held."""
+        """Called just before the fork, with the locks held."""
         if self.driver is not None and self._roles.replica is not None:
             self._roles.replica.persistence.shared()  # the child will connect to this process, which has all this data
 
@@ -209,7 +210,7 @@ class Lifecycle:
 
     def _resume(self) -> None:
         try:
-            self.start(None)  # the parent could listen, so what keeps this process from it will pass
+            self.start(None)  # the parent could listen, so an error here is temporary
             wait_until(self._has_tried, _RESUME_S)
         except ConfigError as error:
             self._run.phase, self.refusal = Phase.CLOSED, f"after a fork this node stays on its own: {error}"
@@ -217,7 +218,7 @@ class Lifecycle:
 
     def _has_tried(self) -> bool:
         thread = self._thread
-        if isinstance(self._state.driver, Waiter):  # the system gives no thread
+        if isinstance(self._state.driver, Waiter):  # the system refused a new thread
             return True
         return thread.has_started if isinstance(thread, FollowerDriver) else self.running
 
@@ -228,7 +229,7 @@ class Lifecycle:
             self._state.await_use(begin, may_follow=self._roles.may_follow)
 
     def cancel_first_use(self) -> None:
-        """The node is closed, so a first use is not to start it any more."""
+        """Cancel the start at the first use, because the node is closed."""
         if isinstance(self._state.driver, Waiter):
             self._state.attach(None)
         if self._run.phase is Phase.FORKED:
@@ -239,7 +240,7 @@ class Lifecycle:
     def start(self, timeout: float | None) -> None:
         """Start the thread, and wait until it has tried to listen. Does nothing if it was started before.
 
-        Raises `ConfigError`. `timeout`: as in `NetworkThread.start`.
+        Raises `ConfigError`. `timeout` limits the wait; None does not wait.
         """
         notice()
         with self._turn:
@@ -266,7 +267,7 @@ class Lifecycle:
         try:
             thread.start(timeout)
         except (RuntimeError, MemoryError) as error:
-            # The system gives no thread. So no task can try again later; the next write or miss does it.
+            # The system refused a new thread, so no task can retry. The next write or miss does.
             self._run.phase = Phase.RESTARTING
             pause_s = thread.failed(error) if isinstance(thread, FollowerDriver) else thread.supervisor.failed(error)
             self._again_s = time.monotonic() + pause_s
@@ -310,7 +311,10 @@ class Lifecycle:
                 trio.from_thread.run(self._stop, timeout, trio_token=token)
 
     def begin_block(self) -> None:
-        """A `with` enters the node. It starts the node after this call, so a block that ends now leaves it open."""
+        """Register a `with` block.
+
+        Call it before the start, so that a block that ends meanwhile leaves the node open.
+        """
         self._blocks.append(_trio_task())
 
     def end_block(self) -> bool:
@@ -326,7 +330,7 @@ class Lifecycle:
 
     @contextlib.contextmanager
     def last_end(self) -> Iterator[bool]:
-        """Around the end of the node; gives whether it is to end. A block that begins meanwhile starts it again."""
+        """Guard the closing of the node, and yield whether to close it. A block that begins meanwhile restarts it."""
         with self._turn:
             # The task of its nursery is ending it. Do not wait for trio here: another task may wait for this lock.
             ending = self._moves and self._token is not None
@@ -394,7 +398,7 @@ class Lifecycle:
                 self._moves = False
 
     async def aclose(self, limit_s: float) -> None:
-        """As `close`. The block of an `async with` continues with a node that is only local."""
+        """End the driver without blocking the loop. An open `async with` block continues with a local-only node."""
         if self._thread is None and self.driver is not None and event_loop() == "trio":
             await self._stop(limit_s)
         else:
@@ -416,11 +420,11 @@ class Lifecycle:
 
     @property
     def conditions(self) -> Conditions:
-        """Those of the current driver."""
+        """The conditions of the current driver."""
         return self._driver.conditions
 
     async def run(self, *, task_status: trio.TaskStatus[None] | None = None) -> None:
-        """As `Driver.run`."""
+        """Run the driver of each role in turn, until the node stops."""
         import trio
 
         machine, run, pid = self._roles.machine, self._run, os.getpid()
@@ -495,7 +499,7 @@ class Lifecycle:
         await driver.stop(max(0.0, end - trio.current_time()))
 
     def abandon(self) -> None:
-        """As `Driver.abandon`."""
+        """Close the sockets of a run that trio has given up."""
         self._run.phase, self._nursery = Phase.RESTARTING, None
         self._driver.abandon()
 

@@ -59,7 +59,10 @@ _log = logging.getLogger("crdtcache")
 
 
 class Roles:
-    """Either `replica` or `line`, the connection of a follower, is None. `cluster` is the view of the other one."""
+    """Owns the backend of a node.
+
+    Exactly one of `replica` and `line`, a follower's connection, is set. `cluster` is the view of that one.
+    """
 
     def __init__(self, settings: Settings, parts: Components, backend: Replica | Follower) -> None:
         self.settings, self._parts, self._state = settings, parts, parts.state
@@ -73,7 +76,7 @@ class Roles:
         )
         #: The address of a node of this host to call first.
         self.parent = ""
-        #: Why this process shares no copy, although it was told to.
+        #: Why this process shares no copy, although it is configured to.
         self.apart = ""
         #: Whether a framework's adapter uses the node. Under gevent it then chooses the set-up that works.
         self.adapted = False
@@ -103,7 +106,7 @@ class Roles:
 
     @property
     def may_follow(self) -> bool:
-        """Whether it was told to follow, or to share the copy of its host."""
+        """Whether the node is configured to follow, or to share the copy of its host."""
         return self.settings.follow or bool(self.sharing)
 
     @property
@@ -124,7 +127,7 @@ class Roles:
         return self._host_lock is not None and self.line is not None
 
     def host_status(self) -> dict[str, Any] | None:
-        """The role of this process, and the replica that holds its entries; None for a replica that shares nothing."""
+        """The role of this process, and the replica that stores its entries; None for a replica that shares nothing."""
         line, host_lock = self.line, self._host_lock
         if line is None and not self.sharing:
             return None
@@ -144,7 +147,7 @@ class Roles:
     # ---- backends, under the lock ---------------------------------------------------------------------------------
 
     def _use_replica(self, replica: Replica, killed: str = "", *, was_ready: bool = False) -> ReplicaView:
-        """After a takeover, the other arguments are those of `Readiness.take_over`."""
+        """Make `replica` the backend. After a takeover, the other arguments go to `Readiness.take_over`."""
         state, run, settings, saver = self._state, self._parts.run, self.settings, None
         if settings.path is not None:
             from crdtcache.storage.saver import Saver
@@ -216,7 +219,7 @@ class Roles:
                 state.subscriptions.notify_gap()
 
     def _meet(self, replica: Replica, peers: list[Peer], killed: str, siblings: list[Identity]) -> None:
-        """Let a new replica know what a follower knew of the former one. `killed`: its name, if it has crashed."""
+        """Pass a follower's view of the cluster to a new replica. `killed` names the former replica, if it crashed."""
         replica.map.isolated = replica.map.isolated and not peers
         members = [_row(peer) for peer in peers[bool(killed) :] if _is_member(peer)]
         replica.links.meet(members, self._state.clock.reading())
@@ -279,7 +282,7 @@ class Roles:
 
     @property
     def locks(self) -> list[Any]:
-        """While these are held, the process may fork."""
+        """The fork locks: the process may fork while they are held."""
         host_lock, disk = self._host_lock, self.disk
         return [*([host_lock.fork_lock] if host_lock is not None else ()), *(disk.locks if disk is not None else ())]
 
@@ -369,7 +372,7 @@ class Roles:
         return step
 
     def release(self) -> None:
-        """The node has left. It waits for the disk."""
+        """Release the server, the host lock and the disk after the node has left. It waits for the disk."""
         if self.line is not None:
             self.line.running = False
         self._stop_serving()
@@ -400,7 +403,7 @@ class Roles:
 
     @property
     def host_lock(self) -> HostLock:
-        """That of the processes with which this node shares a copy."""
+        """The host lock of the processes with which this node shares a copy."""
         if self._host_lock is None:
             settings = self.settings
             host = f"{settings.cluster}\0{settings.region}\0{settings.zone}"
@@ -446,18 +449,18 @@ class Roles:
     # ---- for `Server` ---------------------------------------------------------------------------------------------
 
     def look(self) -> None:
-        """Let the upstream know how far its replica is."""
+        """Update the upstream's copy of the replica's readiness and address."""
         local, driver = self._local, self._parts.run.driver
         if local is not None and local.upstream is not None:
             local.upstream.ready = driver is not None and local.can_serve() and not local.is_behind()
             local.upstream.address = driver.address if driver is not None else ""
 
     def heard(self) -> None:
-        """A follower may have begun or ceased to listen."""
+        """Update the subscriptions, because a follower may have begun or ceased to listen."""
         self._state.listen()
 
     def changed(self, wake: Callable[[], None] | None) -> None:
-        """Followers have written, or wait."""
+        """Wake the driver, because followers have written or are waiting. `wake` is called once, at the next wakeup."""
         if wake is not None:
             self._parts.waiters.once(wake)
         self._state.changed()

@@ -1,10 +1,12 @@
 """Followers: near caches of one replica, their upstream. Pure, like `core`: no clock, no socket and no thread.
 
-A follower has an origin, a hybrid clock, the entries that it uses, and a queue of its writes. It is no member: it has
-no context, digest or gossip. One ordered stream joins it to the upstream, which notes the keys that it holds.
+A follower has an origin, a hybrid clock, a cache of the entries that it uses, and a queue of its writes. It is not a
+member: it has no context, digest or gossip. One ordered stream connects it to the upstream, which tracks the keys that
+it caches.
 
-The rules are N1 to N8 in `core/RULES.md`.
+The rules are N1 to N9 in `core/RULES.md`.
 
-`follower` and `queue` are one side, `upstream` is the other, and `messages` is between them. The replica's part is
-`core.follower_relay`. `crdtcache.runtime` has the sockets, and decides which process follows.
+`follower` and `queue` are the follower's side, `upstream` is the replica's, and `messages` has the frames between them.
+The replica applies the writes in `core.follower_relay`. `crdtcache.followers` has the sockets, and `crdtcache.runtime`
+changes the role of a process.
 """

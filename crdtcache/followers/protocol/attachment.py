@@ -23,15 +23,16 @@ __all__ = ["Attachment"]
 
 _MS: Final = 1_000_000
 _MOST_KEYS: Final = 2_048  # in one request
-_DROPS: Final = 256  # forgotten keys of which the upstream is told before the next keepalive
-_LATE_NS: Final = 5_000 * _MS  # a call is given up so long after its caller has
+_DROPS: Final = 256  # so many forgotten keys are reported without waiting for the next keepalive
+_LATE_NS: Final = 5_000 * _MS  # a call is dropped this long after its caller's timeout
 
 
 class Attachment:
     """Connects `follower` to one upstream after the other: `connected`, then `poll` and `receive`, then `lost`.
 
-    `peers`: as the last upstream has told them, with itself first. `ready`: that upstream has all entries of the
-    cluster. `retiring`: it is about to leave. `dismissed`: it waits for the end of the stream.
+    `peers` is the list that the last upstream sent, with that upstream first. `ready` means that the upstream has all
+    entries of the cluster. `retiring` means that it is about to leave. `dismissed` means that it waits for the follower
+    to close the stream.
     """
 
     def __init__(self, follower: Follower, identity: Identity) -> None:
@@ -47,10 +48,11 @@ class Attachment:
         self._largest = self._number = 0
         self._answers = self._listens = self._leaves = False
         self._ping_ns = self._heard_ns = 0
-        self._last_held: tuple[int, list[tuple[Key, Entry]]] = (0, [])  # when the connection ended, with the lease
+        # the lease and the cached values at the time when the connection ended
+        self._last_held: tuple[int, list[tuple[Key, Entry]]] = (0, [])
 
     def connected(self, reading: Reading) -> None:
-        """There is a new connection."""
+        """Begin the protocol on a new connection."""
         self._requests = [(messages.ATTACH, *self.identity, self.identity.region)]
         self._number, self._ping_ns, self._heard_ns = 0, 0, reading.mono_ns
         self._answers = self._listens = self._leaves = self.retiring = self.dismissed = False
@@ -75,28 +77,28 @@ class Attachment:
 
     @property
     def upstream_name(self) -> str:
-        """The name of the upstream; "" without one. It needs no lock: the peers are told after the WELCOME."""
+        """The name of the upstream; "" without one. It needs no lock: the peers arrive after the WELCOME."""
         peers = self.peers
         return peers[0].name if self.welcomed and peers else ""
 
     def siblings(self) -> list[Identity]:
-        """The other followers of the host, as the last upstream has told them."""
+        """The other followers of the host, as the last upstream reported them."""
         others = [peer for peer in self.peers if peer.indirect and not peer.address]
         found = [Identity(peer.origin, peer.name, peer.region, peer.zone, peer.generation) for peer in others]
         return [each for each in found if each.number != self.identity.number]
 
     def handoff_state(self, reading: Reading) -> list[tuple[Key, Entry]]:
-        """The values that were held when the connection ended, for a replica that this process builds at once."""
+        """The values that were cached when the connection ended, to seed a new replica. Empty after the lease."""
         lease_ms, values = self._last_held
         return values if reading.wall_ms < lease_ms else []
 
     def is_current(self, reading: Reading) -> bool:
-        """Whether the upstream has answered lately, so that the held entries are kept up to date."""
+        """Whether the upstream has answered lately, so that the cached entries are kept up to date."""
         self.follower.check_lease(reading.wall_ms)
         return self.follower.lease_ms != NEVER
 
     def is_silent(self, reading: Reading) -> bool:
-        """Whether the upstream has said nothing for `silent_ms`."""
+        """Whether the upstream has sent nothing for `silent_ms`."""
         return reading.mono_ns - self._heard_ns > self.follower.tuning.silent_ms * _MS
 
     def leave(self) -> None:
@@ -110,7 +112,7 @@ class Attachment:
     # ---- sending --------------------------------------------------------------------------------------------------
 
     def is_idle(self, reading: Reading) -> bool:
-        """Whether `poll` has surely nothing to send. It is much cheaper to ask."""
+        """Whether `poll` certainly has nothing to send. This check is much cheaper than `poll`."""
         follower = self.follower
         return not (
             self._requests
@@ -161,13 +163,14 @@ class Attachment:
         if follower.calls.unsent:
             requests += follower.calls.take(queue.sent, reading.mono_ns)
         if queue.unsent:
-            return  # a write or a GET makes the upstream note its key, so a DROP follows them
+            return  # a write or a GET makes the upstream track its key, so a DROP follows them
         if near.dropped and (ping or len(near.dropped) >= _DROPS):
             keys = list(islice(near.dropped, _MOST_KEYS))
             for key in keys:
                 del near.dropped[key]
             requests.append((messages.DROP, [key for key in keys if key not in follower.calls.asked]))
-        if ping and (used := follower.take_used()):  # or the upstream would evict what is read most, as it sees no hit
+        # report local hits, or the upstream would evict the keys that are read most
+        if ping and (used := follower.take_used()):
             requests.append((messages.USED, used[-8 * _MOST_KEYS :]))
         if self._leaves:
             self._leaves = False
@@ -186,7 +189,8 @@ class Attachment:
     def _receive(self, fields: Any, reading: Reading) -> None:
         number, echo_ms, wall_ms, clock, applied, safe, ready, answers, notices = fields[:9]
         follower, first = self.follower, not self.welcomed
-        follower.check_lease(reading.wall_ms)  # first: frames that have waited for a frozen process renew nothing
+        # first: frames that were buffered during a stall must not renew the lease
+        follower.check_lease(reading.wall_ms)
         age_ms, tuning = reading.mono_ns // _MS - echo_ms, follower.tuning
         if first or abs(wall_ms - reading.wall_ms) > tuning.max_drift_ms // 2:
             reading = self._follow_clock(wall_ms, clock, age_ms, reading)
@@ -267,7 +271,7 @@ class Attachment:
             follower.near.dropped[key] = None
             if follower.lease_ms != NEVER:  # it was true at some moment of the call
                 call.result = self._shown(key, told, reading)
-        follower.calls.end(number, call.result)  # last: the thread that waits for it looks without the lock
+        follower.calls.end(number, call.result)  # last: the waiting thread polls the call without the lock
 
     def _hold(self, key: Key, told: Entry, reading: Reading, *, used: bool) -> Entry:
         follower = self.follower
@@ -281,7 +285,10 @@ class Attachment:
         return entry
 
     def _shown(self, key: Key, told: Entry, reading: Reading) -> Entry:
-        """N1. The upstream may have evicted a value, or collected a tombstone, that is still held here."""
+        """N1: the entry to show, given the upstream's.
+
+        That may have evicted a value, or collected a tombstone, that is still cached here.
+        """
         held = self.follower.table.entries.get(key)
         if told[STATE] == COUNT:
             told = (*told[:STATE], LIVE, told[-1])
@@ -292,7 +299,7 @@ class Attachment:
         return self.follower.queue.over(key, told, reading.wall_ms)
 
     def _follow_clock(self, wall_ms: int, clock: int, age_ms: int, reading: Reading) -> Reading:
-        """N1: take over the time of the upstream if the own one differs. Returns the reading in that time."""
+        """N1: adopt the upstream's time if the local clock differs. Returns the corrected reading."""
         follower, half = self.follower, (age_ms + 1) // 2
         line = line_of(wall_ms + half, reading.mono_ns)
         follower.correction.holds = True

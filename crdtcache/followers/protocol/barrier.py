@@ -1,9 +1,10 @@
-"""N7: whether the followers of a replica show its entries as they were at some moment.
+"""N7: invalidation barriers. A barrier is passed when no follower shows entries from before it began.
 
-Only a follower with news that it has not acknowledged is asked. So a write of a key that none holds wakes none.
+Only a follower with unacknowledged changes is asked for an ack. So a write to a key that no follower caches wakes no
+follower.
 
-A follower's next write must also be newer than the write that was waited for, and it may not have heard of that stamp.
-So the wait lasts until the wall clock has passed the stamp, or, if that is further ahead, tells it to all followers.
+A follower's next write must also be newer than the awaited write, whose stamp it may not have seen. So the wait lasts
+until the wall clock has passed that stamp. If the stamp is further ahead, it is sent to all followers instead.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Barrier(NamedTuple):
 
 
 class Barriers:
-    """The barriers of one upstream. `make_due`: a follower is to get a report."""
+    """The barriers of one upstream. `make_due` schedules a report for a follower."""
 
     def __init__(
         self, replica: Replica, served: Mapping[int, FollowerState], make_due: Callable[[FollowerState], None]
@@ -51,11 +52,11 @@ class Barriers:
         self.changed()
 
     def arrived(self, follower: int) -> None:
-        """A follower has attached, so it has forgotten what it held."""
+        """A follower has attached, so it has dropped its cache."""
         self._expected.pop(follower, None)
 
     def changed(self) -> None:
-        """Followers have come or gone. Members wait for the confirmations of this replica only while it has any."""
+        """Call it when followers come or go. Members wait for this replica's confirmations only while it has any."""
         self._replica.receipts.set_followed(followed=bool(self._served or self._expected))
 
     def is_ahead(self, reading: Reading) -> bool:
@@ -63,7 +64,7 @@ class Barriers:
         return stamp_ms(self._replica.map.clock.last) > reading.wall_ms
 
     def begin(self, reading: Reading, but: FollowerState | None = None) -> Barrier:
-        """A barrier for the entries as they are now. `but`: a follower that gets its news before the reply."""
+        """A barrier for the entries as they are now. `but` is exempt: its changes precede the reply."""
         clock, ahead = self._replica.map.clock.last, self.is_ahead(reading)
         others = [served for served in self._served.values() if served is not but and served.identity is not None]
         reports = {}
@@ -96,7 +97,7 @@ class Barriers:
         return bool(self._confirming or self._replica.receipts.owed)
 
     def advance(self, reading: Reading) -> None:
-        """Confirm the members that wait, once the followers show their writes."""
+        """Send confirmations to the waiting members, once the followers show their writes."""
         receipts = self._replica.receipts
         if self._expected and reading.mono_ns >= self._expected_ns:
             self._expected.clear()

@@ -1,4 +1,4 @@
-"""The questions of a follower that wait for a reply of its upstream."""
+"""The requests of a follower that wait for a reply from its upstream."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ ASK_NS: Final = 30_000 * _MS
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """A question for the upstream. Once it is `done`, it has a `result` or an `error`; neither if there was no reply.
+    """A request to the upstream. Once it is `done`, it has a `result` or an `error`; neither if there was no reply.
 
-    `name`: "" for the entry of the key in `arguments`. `once`: it changes something, so it is never sent twice.
+    `name` is "" for a GET of the key in `arguments`. `once` marks a call with side effects, which is never sent twice.
     """
 
     number: int
@@ -30,15 +30,15 @@ class Call:
     arguments: Sequence[Any]
     until_ns: int = NEVER
     once: bool = False
-    after: int = 0  # it is sent when so many writes are, so the upstream has applied them when it answers
+    after: int = 0  # it is sent after this many writes, so the upstream has applied them when it answers
     sent: bool = False
     done: bool = False
     result: Any = None
     error: str = ""
-    undo: Callable[[], object] | None = None  # its caller has given up; called if the result is True after all
+    undo: Callable[[], object] | None = None  # set when the caller gives up; called if the result is True after all
 
     def request(self, now_ns: int) -> Sequence[object]:
-        """As it is sent."""
+        """The request as it is sent."""
         if not self.name:
             return GET, self.number, self.arguments[0]
         return CALL, self.number, self.name, max(0, self.until_ns - now_ns) // _MS, self.arguments
@@ -47,8 +47,8 @@ class Call:
 class Calls:
     """The calls of one follower that have no reply yet. They are repeated to the next upstream.
 
-    `asked`: the GET of each key whose answer is to be held. A key that is written or forgotten meanwhile leaves it.
-    `since_ns`: from when on a frame is overdue; NEVER if none is expected.
+    `asked` has the pending GET of each key whose answer will be cached. A key is removed from it if it is forgotten
+    meanwhile. `since_ns` is when the wait for the next frame began; NEVER if none is expected.
     """
 
     __slots__ = ("_count", "asked", "open", "since_ns", "unsent")
@@ -76,7 +76,7 @@ class Calls:
         return call
 
     def expect(self, reading: Reading) -> None:
-        """A request is on its way that the upstream answers at once."""
+        """Note that a request is on its way that the upstream answers at once."""
         self.since_ns = min(self.since_ns, reading.mono_ns)
 
     def take(self, sent: int, now_ns: int) -> list[Sequence[object]]:

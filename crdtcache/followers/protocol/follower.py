@@ -1,7 +1,7 @@
 """The operations of a follower: `Node` calls them for reads and writes, as it does on a replica.
 
-Each one acts on the held entries at once, and queues a write. None asks the upstream. An operation that depends on the
-entry of a key is right only if the key is held, so its caller first lets `ask` bring it.
+Each operation acts on the cached entries at once, and queues a write. None waits for the upstream. An operation that
+depends on the entry of a key is correct only if the key is cached, so its caller first fetches it with `ask`.
 """
 
 from __future__ import annotations
@@ -52,14 +52,14 @@ _NOTHING: Final = dead_entry(0, 0)
 class Mirror(Protocol):
     """A reader of the values that the upstream has copied to shared memory (`followers.mirror`)."""
 
-    #: Keys that were read there. The upstream sees no such read, and would evict them.
+    #: Keys that were read from the mirror. The upstream does not see these reads, and would evict the keys.
     used: set[Key]
 
 
 class Follower:
     """One follower. Not thread-safe: callers hold one lock around every call. `Attachment` is its side of the stream.
 
-    `store` sets the limits of the held entries, `queue_bytes` that of the writes. `seed`: as in `Replica`.
+    `table` limits the cached entries, and `queue_bytes` the queued writes. `seed` is the digest seed, as in `Replica`.
     """
 
     def __init__(
@@ -77,11 +77,11 @@ class Follower:
         self.listening = self.attached = False
         self.tell: Callable[[list[Event]], None] | None = None
         self.events: list[Event] = []
-        self.lease_ms = NEVER  # N6, in wall time; NEVER while nothing that an upstream has told is held
+        self.lease_ms = NEVER  # N6: the end of the lease, in wall time; NEVER while there is no lease
         self.home = ""  # the region whose regional values the upstream may get; none if it runs an earlier release
         self.far: set[int] = set()  # the origins of the members in other regions
-        self.mirror: Mirror | None = None  # that of the upstream; lookups read it only after `review_mirror`
-        self.limits = (table.budget.max_bytes,) * 2  # of the held entries: without a mirror, and with one
+        self.mirror: Mirror | None = None  # the upstream's; lookups read it only after `review_mirror`
+        self.limits = (table.budget.max_bytes,) * 2  # in bytes, of the cache: without a mirror, and with one
         self.announcing: dict[Key, Call] = {}
         self.written = Version(0, 0)  # the last write; for an increment or a touch, a version that no entry has
         self.logged = Version(0, 0)  # the last write with a version
@@ -98,13 +98,13 @@ class Follower:
     # ---- reading --------------------------------------------------------------------------------------------------
 
     def check_lease(self, wall_ms: int) -> None:
-        """N6: forget everything if the lease is over. Call it before each look at the store."""
+        """N6: forget everything if the lease is over. Call it before each read of the table."""
         if wall_ms >= self.lease_ms:
             self.forget()
             self.lease_ms = NEVER
 
     def forget(self, name: str | None = None) -> None:
-        """Forget the keys of a namespace, or all keys. Answers that are on their way may be older than the reason."""
+        """Forget the keys of a namespace, or all keys. Answers in flight may be stale, so they are not cached."""
         self.table.mirror = None
         if name is None:
             self.near.forget_all()
@@ -115,12 +115,12 @@ class Follower:
         self.calls.asked.clear()
 
     def use_mirror(self, mirror: Mirror | None) -> None:
-        """The upstream has passed this mirror. None: the connection has ended."""
+        """Use the mirror that the upstream has passed. None: the connection has ended."""
         self.mirror, self.table.mirror = mirror, None
         self.table.budget.max_bytes = self.limits[mirror is not None]
 
     def review_mirror(self) -> None:
-        """N9: let lookups read the mirror within the lease, unless the upstream has yet to apply an own clear."""
+        """N9: let lookups read the mirror within the lease, unless a clear of this follower is still unapplied."""
         if self.mirror is not None and self.table.mirror is None and self.attached and self.lease_ms != NEVER:
             clears = any(key is None or space_of(key) is not None for key in self.queue.of_key)
             self.table.mirror = None if clears else self.mirror
@@ -135,16 +135,16 @@ class Follower:
         return used
 
     def shared(self, key: Key, wall_ms: int, *, with_value: bool = True) -> Entry | None:
-        """The visible entry of a key that is not held here, if the mirror has it."""
+        """The visible entry of a key that is not cached here, if the mirror has it."""
         return None if self.holds(key, wall_ms) else self.table.shared(key, wall_ms, with_value)
 
     def holds(self, key: Key, wall_ms: int) -> bool:
-        """Whether the entry of `key` is known here, or that it has none."""
+        """Whether the entry of `key`, or the fact that it has none, is cached."""
         self.check_lease(wall_ms)
         return key in self.table.entries
 
     def ask(self, key: Key, reading: Reading) -> Call:
-        """Ask for the entry of `key`. It is the result of the call, and is held from then on."""
+        """Request the entry of `key`. It becomes the result of the call, and is cached from then on."""
         call = self.calls.asked.get(key)
         if call is None:
             call = self.calls.asked[key] = self.call("", (key,), reading.mono_ns + ASK_NS)
@@ -156,13 +156,13 @@ class Follower:
         return self.calls.begin(name, arguments, self.queue.sent + len(self.queue.unsent), until_ns, once=once)
 
     def entry(self, key: Key, reading: Reading) -> Entry | None:
-        """The visible entry of `key` (live or ghost), if it is held."""
+        """The visible entry of `key` (live or ghost), if it is cached."""
         self.check_lease(reading.wall_ms)
         entry = self.table.entries.get(key)
         return entry if is_visible(entry, reading.wall_ms) else None
 
     def keys_below(self, begin: str) -> list[Key]:
-        """The held keys that begin with `begin`, as in `Operations.keys_below`."""
+        """The cached keys that start with `begin`."""
         return [key for key in self.table.entries if text_of(key).startswith(begin)]
 
     def index_step(self, begin: str = "") -> bool:  # noqa: ARG002 - the interface is that of a replica
@@ -178,18 +178,18 @@ class Follower:
         return stamp
 
     def put(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
-        """As `write`. Returns the version."""
+        """Write `value` as `write` does, and return its version."""
         return Version(self.write(key, value, expires_at, reading.wall_ms), self.origin)
 
     def put_pinned(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
-        """As `put`, with a pin."""
+        """Write `value` with a pin, and return its version."""
         self.clock.issue(reading.wall_ms)
         stamp = self.clock.pin()
         self._write(WRITE, stamp, key, live_entry(stamp, self.origin, expires_at, value), reading.wall_ms)
         return self.written
 
     def admits_pin(self, key: Key, size: int, reading: Reading) -> bool:  # noqa: ARG002 - as in a replica
-        """True: only the upstream knows. Callers ask it first, by the call of this name."""
+        """Always True: only the upstream can decide. Callers first ask it, with the call of the same name."""
         return True
 
     def delete(self, key: Key, reading: Reading) -> tuple[Version, bool]:
@@ -271,7 +271,7 @@ class Follower:
             self.near.forget(keys)
 
     def hold(self, key: Key, entry: Entry, *, used: bool, is_sum: bool = False) -> None:
-        """Store the entry of `key`."""
+        """Cache the entry of `key`."""
         for gone in self.near.hold(key, entry, used=used, is_sum=is_sum):
             self.calls.asked.pop(gone, None)  # its DROP follows the GET, so no change would follow the answer
 
@@ -293,7 +293,7 @@ class Follower:
             self.calls.asked.pop(key, None)
 
     def expire_step(self, reading: Reading) -> tuple[list[Key], bool]:
-        """Forget held keys that have expired. Returns them, and whether there may be more."""
+        """Forget cached keys that have expired. Returns them, and whether there may be more."""
         most = self.tuning.step_entries
         due = self.table.due(reading.wall_ms, most)
         self.evict_all(due, reading)
@@ -337,7 +337,7 @@ class Follower:
         return self.written
 
     def announce(self, key: Key, expires_at: int, reading: Reading) -> bool:
-        """Tell other processes that this one loads `key` until `expires_at`; if that has passed, that it does not."""
+        """Announce that this process loads `key` until `expires_at`. A time in the past withdraws the announcement."""
         ends = expires_at <= reading.wall_ms
         if self.lease_ms == NEVER or (ends and key not in self.announcing):
             self.announcing.pop(key, None)
@@ -360,7 +360,7 @@ class Follower:
         return call is None or call.done or (near and bool(self.far))
 
     def loads_elsewhere(self, key: Key, reading: Reading) -> bool:
-        """Whether another process is loading `key`. The upstream shows a follower no announcement of its own."""
+        """Whether another process is loading `key`. The upstream hides a follower's own announcements from it."""
         self.check_lease(reading.wall_ms)
         entry = self.table.entries.get(key)
         return entry is not None and entry[STATE] == LOADING and reading.wall_ms < entry[EXPIRES]
@@ -370,7 +370,7 @@ class Follower:
         return origin in self.far
 
     def bring(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
-        """Let the upstream fetch a value that it has evicted, or send an entry that is overdue. Whether it may come."""
+        """Ask the upstream to fetch an evicted value, or to send an overdue entry. Returns whether it may arrive."""
         entry = self.table.entries.get(key) if self.holds(key, reading.wall_ms) else None
         if self.lease_ms == NEVER or (entry is not None and entry[STATE] in (LIVE, DEAD, LOADING)):
             return False
@@ -382,7 +382,7 @@ class Follower:
         return True
 
     def asks(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
-        """Whether the value of `key` may still come."""
+        """Whether a fetch of `key` is still pending."""
         self.check_lease(reading.wall_ms)
         call = self._fetching.get((key, within_ms))
         return call is not None and not call.done and self.lease_ms != NEVER

@@ -35,10 +35,11 @@ class Batch(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class FollowerState:
-    """The follower at connection `link`. `bit` stands for it among the holders of a key.
+    """The follower at connection `link`. `bit` identifies it in the bit masks of `Holders`.
 
-    `beside`: it runs on the upstream's host. `versions`: origin -> the last stamp that was written for it. `number`
-    counts the reports; the follower has `acknowledged` so many, and `news` is the last one that changed what it shows.
+    `beside` means that it runs on the upstream's host. `versions` maps each origin to the last stamp that was written
+    for this follower. `number` counts the reports sent, and `acknowledged` those that it has acknowledged. `news` is
+    the number of the last report that changed its cache.
     """
 
     link: int
@@ -47,10 +48,10 @@ class FollowerState:
     heard_ns: int
     identity: Identity | None = None
     home: str = ""  # the region whose regional values it may get; none if it runs an earlier release
-    origin: int = 0  # the one that it was lent
+    origin: int = 0  # the origin that it was lent
     upstream: int = 0  # the origin of the replica at that time
     held: dict[Key, None] = field(default_factory=dict)
-    stale: dict[Key, None] = field(default_factory=dict)  # held keys that have changed since they were told
+    stale: dict[Key, None] = field(default_factory=dict)  # cached keys that have changed since they were last sent
     flushes: dict[str | None, None] = field(default_factory=dict)
     gets: list[tuple[int, Key]] = field(default_factory=list)
     notices: list[Sequence[Any]] = field(default_factory=list)
@@ -62,10 +63,10 @@ class FollowerState:
     number: int = 0
     acknowledged: int = 0
     news: int = 0
-    asked: int = 0  # the report since which it owes an acknowledgement that was asked for
+    asked: int = 0  # the oldest report whose requested ack may be outstanding
     echo_ms: int = 0
     told: tuple[int, int, bool] = (0, 0, False)  # in the last report: the clock, `applied`, and whether it is ready
-    syncs: bool = False  # it is to acknowledge the next report at once
+    syncs: bool = False  # the next report asks for an immediate ack
     listens: bool = False
     dismissed: bool = False
 
@@ -76,7 +77,7 @@ class FollowerState:
         return self.news if self.news > self.acknowledged else 0
 
     def take(self, view: Callable[[Key], Entry]) -> list[list[Sequence[Any]]]:
-        """The notices of the next report, for one frame each. Changes of keys come before the replies to waits."""
+        """The notices of the next report, as one list per frame. Changes of keys come before the replies to waits."""
         if self.stale or self.flushes:
             self.news = self.number + 1
         parts: list[list[Sequence[Any]]] = [[(messages.FLUSH, name) for name in self.flushes]]

@@ -12,7 +12,10 @@ __all__ = ["confirmed_until", "unsent_writes"]
 
 
 def confirmed_until(replica: Replica) -> int:
-    """The stamp up to which a connected member has the own writes. Ask before the handover: its links may be lost."""
+    """The stamp up to which a connected member has this replica's writes.
+
+    Call it before the handover, which may lose the links.
+    """
     told = [replica.receipts.known_of(peer.origin) for peer in replica.report.peers() if peer.connected]
     return max([rows.get(replica.origin, 0) for rows in told], default=0)
 

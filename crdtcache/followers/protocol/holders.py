@@ -1,4 +1,4 @@
-"""Which followers hold which keys. A change of a key that none holds costs one lookup in a dict."""
+"""Tracks which followers cache which keys. A change to a key that none caches costs one dict lookup."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["Holders"]
 
 
 class Holders:
-    """Marks the keys of followers as stale. `make_due`: a follower is to get a report.
+    """Marks the keys of followers as stale. `make_due` schedules a report for a follower.
 
     `writing`: the follower and the key of the write that is being applied.
     """
@@ -20,7 +20,7 @@ class Holders:
     def __init__(self, make_due: Callable[[FollowerState], None]) -> None:
         self.writing: tuple[FollowerState, Key | None] | None = None
         self._make_due = make_due
-        self.by_key: dict[Key, int] = {}  # key -> the bits of the followers that hold it
+        self.by_key: dict[Key, int] = {}  # key -> the bits of the followers that cache it
         self._by_bit: dict[int, FollowerState] = {}
 
     def add(self, link: int, now_ns: int, *, beside: bool) -> FollowerState:
@@ -30,18 +30,18 @@ class Holders:
         return served
 
     def remove(self, served: FollowerState) -> None:
-        """A follower has gone."""
+        """Stop tracking a follower that has gone."""
         self.drop(served, list(served.held))
         del self._by_bit[served.bit]
 
     def hold(self, served: FollowerState, key: Key) -> None:
-        """Tell a follower the changes of `key` from now on."""
+        """Send a follower the changes of `key` from now on."""
         if key not in served.held:
             served.held[key] = None
             self.by_key[key] = self.by_key.get(key, 0) | served.bit
 
     def drop(self, served: FollowerState, keys: Iterable[Key]) -> None:
-        """Tell it no more of these."""
+        """Stop sending a follower the changes of `keys`."""
         for key in keys:
             if key in served.held:
                 del served.held[key]
@@ -50,7 +50,7 @@ class Holders:
                     self.by_key[key] = others
 
     def changed(self, key: Key | None) -> None:
-        """The entry of `key` has changed; None: all were cleared."""
+        """Mark `key` as stale for the followers that cache it. None: all keys were cleared."""
         if key is None or (key.__class__ is tuple and space_of(key) is not None):
             for served in self._by_bit.values():
                 if served.held:
@@ -62,7 +62,7 @@ class Holders:
         bits = self.by_key.get(key, 0)
         # The hashes come first, because `python -bb` refuses to compare text with bytes.
         if bits and self.writing is not None and hash(self.writing[1]) == hash(key) and self.writing[1] == key:
-            bits &= ~self.writing[0].bit  # `Intake.write` looks whether the writer knows the result
+            bits &= ~self.writing[0].bit  # `Intake.write` checks whether the writer knows the result
         while bits:
             served = self._by_bit[bits & -bits]
             served.stale[key] = None

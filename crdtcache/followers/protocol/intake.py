@@ -22,14 +22,18 @@ _SAFE_NS: Final = 10_000_000_000  # by then a disk has the write, and a replica 
 
 
 class Intake:
-    """`stranded`: writes that are stored but not logged, because earlier ones are missing; each with since when."""
+    """Applies the writes of followers.
+
+    `stranded` has those that are stored but not logged, because earlier ones are missing, each with its time of
+    arrival.
+    """
 
     def __init__(self, replica: Replica, holders: Holders) -> None:
         self.stranded: deque[tuple[Record, FollowerState, int]] = deque()
         self._replica, self._relay, self._holders = replica, replica.relay, holders
 
     def view(self, served: FollowerState, reading: Reading, key: Key) -> Entry:
-        """The entry of `key` as this follower is told it."""
+        """The entry of `key` as it is sent to this follower."""
         return self._relay.view(
             key, reading, loading=self._replica.operations.loads_elsewhere(key, reading, by=served.bit)
         )
@@ -76,7 +80,7 @@ class Intake:
         try:
             self._replica.operations.add(key, delta, expires_at, reading, since=stamp)
         except CounterError:
-            return  # the key was set to something else meanwhile, and the follower is told so
+            return  # the key was set to something else meanwhile, and the follower is sent that entry
 
     def is_stranded(self, served: FollowerState) -> bool:
         """N4: whether writes of this follower are applied, and wait for earlier ones before they are spread."""

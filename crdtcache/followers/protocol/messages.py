@@ -27,13 +27,13 @@ WRITE: Final = 0  # origin, the origin's stamp before, stamp, key, entry; a clea
 ADD: Final = 1  # stamp, key, delta, expiry of a new counter
 TOUCH: Final = 2  # key, stamp and origin of the version, expiry
 ATTACH: Final = 3  # `Identity`, its home (H1)
-GET: Final = 4  # number of the call, key; the follower holds the key from now on
-DROP: Final = 5  # keys that it does not hold any more
+GET: Final = 4  # number of the call, key; the follower caches the key from now on
+DROP: Final = 5  # keys that it no longer caches
 USED: Final = 6  # keys that it has read lately
 CALL: Final = 7  # number, name, ms to wait at most, arguments
 LISTEN: Final = 8  # whether it wants all changes as events
 LEAVE: Final = 9  # it writes no more, and returns its origin
-SUCCEED: Final = 10  # answers RETIRE: it becomes a replica if it finds no other one, and is then to be filled
+SUCCEED: Final = 10  # answers RETIRE: it becomes a replica if it finds no other one, and then bootstraps
 
 # Notices.
 WELCOME: Final = 0  # an origin, its last stamp, the largest value in bytes, its home (H1)
@@ -45,7 +45,7 @@ PEERS: Final = 5  # the upstream itself, the other members, and the followers of
 CHANGE: Final = 6  # the fields of `core.outcome.Change`
 MEMBER: Final = 7  # "up", "down" or "gone", origin, name, region, reason
 RETIRE: Final = 8  # the upstream is about to leave, and serves on meanwhile
-DISMISS: Final = 9  # it reads to the end of the stream, and says nothing more
+DISMISS: Final = 9  # it reads to the end of the stream, and sends nothing more
 HOST: Final = 10  # of a replica in a process of its own: a map with its status and this worker's duties, log records
 
 FRAME_BYTES: Final = 262_144  # a frame ends with the first entry that takes it beyond this size

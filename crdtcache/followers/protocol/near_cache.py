@@ -1,4 +1,4 @@
-"""The entries that a follower holds: values in their order of use, and a few keys that are known to have none."""
+"""A follower's cache: values in their order of use, and a few keys that are known to have no value."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ _SPARE_BYTES: Final = 4_096
 class Near:
     """A table that forgets whole keys when it is full.
 
-    `dropped`: forgotten keys of which the upstream is still to be told. `sums`: the keys that hold the sum of a
-    counter, which is no entry of the map. `forgotten`: the latest `as_of` among all forgotten entries.
+    `dropped` has the forgotten keys that are not yet reported to the upstream. `sums` has the keys whose value is the
+    sum of a counter, which is not an entry of the map. `forgotten` is the latest `as_of` among all forgotten entries.
     """
 
     __slots__ = ("_blank", "dropped", "evicted", "forgotten", "sums", "table")
@@ -32,11 +32,11 @@ class Near:
         self.evicted = self.forgotten = 0
 
     def hold(self, key: Key, entry: Entry, *, used: bool, is_sum: bool = False) -> list[Key]:
-        """Hold the entry of `key`. Returns the keys that were forgotten to make room."""
+        """Cache the entry of `key`. Returns the keys that were forgotten to make room."""
         table = self.table
         try:
             table.replace(key, entry, table.entries.get(key), used)
-        except BaseException:  # of a signal handler, between two steps that belong together
+        except BaseException:  # raised by a signal handler, between two steps that belong together
             self.forget_all()
             raise
         self.dropped.pop(key, None)
@@ -81,7 +81,7 @@ class Near:
         return key
 
     def forget(self, keys: Iterable[Key]) -> None:
-        """Do not hold these keys any more."""
+        """Remove these keys from the cache."""
         table = self.table
         for key in keys:
             entry = table.entries.get(key)
@@ -93,7 +93,7 @@ class Near:
                 self._blank.pop(key, None)
 
     def forget_all(self) -> None:
-        """Hold nothing any more."""
+        """Empty the cache."""
         table = self.table
         self.dropped.update(dict.fromkeys(table.entries))
         self.forgotten = max([self.forgotten, *(entry[AS_OF] for entry in table.entries.values())])

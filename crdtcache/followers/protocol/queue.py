@@ -27,7 +27,7 @@ _SHRUNK_EIGHTHS: Final = 7  # a full queue shrinks to this share of its limit, s
 class QueuedWrite:
     """One request that changes `key`. `lo`: the stamp of the origin's WRITE before this one.
 
-    `entry` is what a WRITE stores, and the version with its new lease for a TOUCH. For an ADD it is the counter as it
+    `entry` is what a WRITE stores, and the version with its new expiry for a TOUCH. For an ADD it is the counter as it
     would be if the increment began it. A clear has no key and no entry. `sent`: some upstream may have applied it.
     """
 
@@ -51,7 +51,7 @@ class QueuedWrite:
         return value[0] if isinstance(value, tuple) else 0
 
     def request(self, home: str) -> Sequence[object]:
-        """As it is sent to an upstream with this home."""
+        """The request as it is sent to an upstream whose region is `home`."""
         entry = self.entry
         if entry is None or self.code == WRITE:
             return WRITE, self.origin, self.lo, self.stamp, self.key, portable(entry, self.key, home)
@@ -91,9 +91,9 @@ class QueuedWrite:
 
 
 class Queue:
-    """Holds at most `most_bytes`; None: no limit. `lost` counts the writes that were buried or dropped for that.
+    """The queued writes, of at most `most_bytes` (None: no limit). `lost` counts those that were buried or dropped.
 
-    `sent`, `applied` and `safe` count the writes on the current connection. `spoiled`: the keys of lost writes.
+    `sent`, `applied` and `safe` count the writes on the current connection. `spoiled` has the keys of lost writes.
     """
 
     __slots__ = ("_unapplied", "_unsafe", "bytes", "lost", "most_bytes", "of_key", "safe", "spoiled", "unsent")
@@ -135,7 +135,7 @@ class Queue:
         self.bytes += write.size
 
     def over(self, key: Key, told: Entry, wall_ms: int) -> Entry:
-        """The entry that the upstream has `told`, after the writes that it had not applied by then."""
+        """The upstream's entry `told`, with the writes on top that the upstream had not applied when it sent it."""
         for write in self.of_key.get(key, ()):
             told = write.over(told, wall_ms)
         return told
@@ -161,7 +161,7 @@ class Queue:
         return requests
 
     def confirm(self, applied: int, safe: int) -> None:
-        """The upstream has applied so many writes, and so many are safe."""
+        """Note how many writes the upstream has applied, and how many are safe."""
         for _ in range(applied - self.applied):
             self._unsafe.append(self._unapplied.popleft())
             self._settle(self._unsafe[-1])
@@ -198,8 +198,8 @@ class Queue:
     def shrink(self, is_held: Callable[[Key], bool]) -> dict[int, int]:
         """Make room: forget applied writes, bury values that this process has evicted, then drop the oldest writes.
 
-        The next WRITE of an origin follows the one before those that are dropped, or no frontier would ever pass it.
-        Returns that stamp for each origin whose next WRITE is still to be made.
+        The next WRITE of an origin is chained to the last one before the dropped writes, or no frontier would ever pass
+        it. Returns the stamp to chain to, for each origin that has no further WRITE in the queue.
         """
         assert self.most_bytes is not None
         goal = self.most_bytes * _SHRUNK_EIGHTHS // 8

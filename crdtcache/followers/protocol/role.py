@@ -98,7 +98,9 @@ class _Phase(Enum):
 
 
 class Retirement:
-    """A replica leaves its followers. They stay until their next replica is filled, so none of their lookups misses.
+    """A replica leaves its followers.
+
+    They stay until their next replica has bootstrapped, so none of their lookups misses.
 
     Each phase gets a share of `budget_ns`, and the rest is for the handover to the other members.
     """
@@ -114,7 +116,7 @@ class Retirement:
         upstream.retire()
 
     def step(self, now_ns: int, successor: str = "") -> bool:
-        """Go on, and return whether the replica may stop. `successor`: the process that has the host lock now."""
+        """Advance, and return whether the replica may stop. `successor`: the process that now holds the host lock."""
         while self._phase is not _Phase.DONE:
             if self._waits(successor) and now_ns - self._since_ns < self._limits_ns[self._phase.value]:
                 return False

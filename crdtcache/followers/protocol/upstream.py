@@ -1,4 +1,4 @@
-"""A replica's side of the streams of its followers. It applies their writes, and tells each the changes of its keys.
+"""A replica's side of the streams of its followers. It applies their writes, and sends them changes of their keys.
 
 As in the core, the driver pulls: a report is made when the follower's connection can take it. So a slow follower costs
 a set of keys, and no queue of values.
@@ -38,14 +38,14 @@ _MOST_NOTICES: Final = 200_000  # events that wait for one follower
 _SHORT: Final = 512  # bytes of a frame that may be a lone GET
 _MOST_CALLS: Final = 10_000
 _MOST_LENT: Final = 1_024
-_UNTOLD: Final = 256  # applied writes of which a follower is not told before its next keepalive
+_UNTOLD: Final = 256  # so many applied writes are acknowledged without waiting for the next keepalive
 
 
 class Upstream:
     """Serves the followers of `replica`. Not thread-safe: callers hold the lock of the replica around every call.
 
-    Each connection has a number. `services`: the calls that followers may make, beside those at the end here.
-    `wake` is called when `due` has something new, in the middle of a change of the replica. The driver sets
+    Each connection has a number. `services` are the calls that followers may make, in addition to the built-in ones.
+    `wake` is called when `due` gains a follower, possibly in the middle of a change of the replica. The driver sets
     `ready`, whether the replica has all entries of the cluster, and `address`, where it listens.
     """
 
@@ -57,7 +57,7 @@ class Upstream:
         self.address = ""
         self.changes = 0  # requests that may have given the replica something to send
         self.served: dict[int, FollowerState] = {}
-        self.due: dict[FollowerState, None] = {}  # those that have a report to get
+        self.due: dict[FollowerState, None] = {}  # the followers that are due a report
         self.barriers = Barriers(replica, self.served, self._make_due)
         self._replica, self._relay, self._rng, self._wake = replica, replica.relay, rng, wake
         self._services: dict[str, Service] = {
@@ -82,13 +82,13 @@ class Upstream:
     # ---- connections ----------------------------------------------------------------------------------------------
 
     def connected(self, number: int, reading: Reading, *, beside: bool) -> None:
-        """There is a new connection. `beside`: of a process of this host."""
+        """Register a new connection. `beside`: it comes from a process of this host."""
         self.served[number] = self._holders.add(number, reading.mono_ns, beside=beside)
         self._relay.watch(self._holders.changed, self._holders.by_key)
         self.barriers.changed()
 
     def lost(self, number: int, reading: Reading) -> None:
-        """A connection has ended. Its follower forgets what it holds, and may come again."""
+        """Forget a connection that has ended. Its follower drops its cache, and may reconnect."""
         served = self.served.pop(number, None)
         if served is None:
             return
@@ -107,16 +107,20 @@ class Upstream:
         self.table.mirror = None
 
     def retire(self, *, dismiss: bool = False) -> None:
-        """The replica is about to leave. Its followers look for another one. `dismiss`: they are to hang up now."""
+        """Announce that the replica is leaving, so its followers search for another.
+
+        `dismiss`: they must hang up now.
+        """
         self._retiring = True
         for served in self.served.values():
             if served.identity is not None:
                 self.notify(served, (messages.DISMISS if dismiss else messages.RETIRE,))
 
     def succession(self, heir: str) -> str:
-        """After `retire`: "awaited", "filling" or "ready" for the replica that is to serve next; "none" if none is.
+        """After `retire`: the state of the successor, "awaited", "filling" (it bootstraps) or "ready"; else "none".
 
-        `heir`: the process that has the lock of the host. Followers from elsewhere hang up when they have a replica.
+        `heir` names the process that holds the host lock. Followers on other hosts hang up when they have found a
+        replica.
         """
         if heir and heir != self._replica.name:
             return "ready" if self._replica.report.is_ready_member(heir) else "filling"
@@ -257,7 +261,7 @@ class Upstream:
         check_numbers(identity.number, identity.generation, bits=64)
         if not all(text.__class__ is str and text.isprintable() for text in identity[1:4]):
             raise Broken("a name is malformed")
-        # An origin of the replica's own group takes the ways that its links were chosen for.
+        # Writes of an origin in the replica's own group take the routes that the replica's links were chosen for.
         fresh = (self._rng.getrandbits(59) + 1) * GROUPS + self._replica.origin % GROUPS
         origin, lender = self._lent.pop() if self._lent else (0, 0)
         served.identity, served.upstream = identity, self._replica.origin
@@ -312,7 +316,7 @@ class Upstream:
     # ---- events of the replica ------------------------------------------------------------------------------------
 
     def tell(self, events: Sequence[Event]) -> None:
-        """Pass on the events of the replica. A follower makes those of its own writes itself."""
+        """Forward the events of the replica. A follower generates the events of its own writes itself."""
         writer, written = self._holders.writing or (None, None)
         listeners = [served for served in self.served.values() if served.listens]
         for event in events:
@@ -374,7 +378,7 @@ class Upstream:
         ]
 
     def _notify_peers(self, reading: Reading) -> bool:
-        """Tell all followers of the peers, if more than their lag has changed. Returns whether it did."""
+        """Send the peers to all followers, if more than their lag has changed. Returns whether it did."""
         peers = self.peers(reading.mono_ns) if self.served else []
         roster = [peer._replace(lag_ms=None, send_lag_ms=None) for peer in peers]
         if roster == self._roster:
@@ -386,7 +390,7 @@ class Upstream:
         return True
 
     def poll(self, number: int, reading: Reading) -> list[bytes]:
-        """The frames of the next report for a connection; none if there is nothing to tell."""
+        """The frames of the next report for a connection; none if there is nothing to send."""
         served = self.served[number]
         if self.due.pop(served, NEVER) is NEVER or served.identity is None or served.dismissed:
             return []

@@ -30,7 +30,7 @@ class Done(Generic[T]):
         self._result = result
 
     def step(self) -> bool:
-        """True."""
+        """Always True."""
         return True
 
     def result(self) -> T:
@@ -41,7 +41,7 @@ class Done(Generic[T]):
 class Until:
     """A wait for a condition. Once it was seen to hold, the result is True, even if it has ceased to hold since.
 
-    `ends`: another reason to stop waiting. `otherwise`: gives the result if the condition was never seen to hold.
+    `ends` is another reason to stop waiting. `otherwise` gives the result if the condition was never seen to hold.
     """
 
     def __init__(
@@ -54,10 +54,10 @@ class Until:
         self._met = False
 
     def step(self) -> bool:
-        """Whether it holds, or the wait ends without that."""
+        """Whether the condition has held, or `ends` stops the wait."""
         self._met = self._met or self._holds()
         return self._met or (self._ends is not None and self._ends())
 
     def result(self) -> bool:
-        """Whether it has held."""
+        """Whether the condition has held."""
         return self._met or self._otherwise()
