@@ -1,8 +1,9 @@
 """Plain own writes that go straight into the table, and are accounted for later, many at once.
 
-The native front (`crdtcache.cache.shortcuts`) knows no rule. It gets `Terms`: numbers that say which writes and
-evictions need nothing but a change of the table. They hold until the replica is next called. Before that call, `settle`
-does all else that `Operations.write` would have done for each write. So no other code ever sees the difference.
+The native front (`crdtcache.cache.shortcuts`) knows no rule. It gets `Terms`, a permit: numbers that say which writes
+and evictions need nothing but a change of the table. They hold until the replica is next called. Before that call,
+`settle` flushes the batch: it does all else that `Operations.write` would have done for each write. So no other code
+ever sees the difference.
 """
 
 from __future__ import annotations
@@ -36,17 +37,17 @@ class Terms(NamedTuple):
     shift: int
     #: Counters are neither written nor evicted.
     counters: Mapping[Key, object]
-    #: Nor are the keys of which a follower must be notified.
+    #: Keys of which a follower must be notified are neither written nor evicted.
     watched: Mapping[Key, object]
-    #: So many values may be evicted, in the table's order. None of them was touched.
+    #: The number of values that may be evicted, in the table's order. None of them was touched.
     evictions: int
     #: The least stamp of an own value that may be evicted.
     oldest_victim: int
-    #: The greatest such stamp.
+    #: The greatest stamp of an own value that may be evicted.
     newest_victim: int
     #: The greatest weight of a value that may be evicted.
     largest_victim: int
-    #: Evictions end when ghosts take so many bytes.
+    #: Evictions end when ghosts take this many bytes.
     most_ghost_bytes: int
     #: Whether an eviction leaves no ghost. Only own values may go then.
     forgets: bool
@@ -68,7 +69,7 @@ class Batch(NamedTuple):
 
 
 class Batches:
-    """Gives terms for one replica, and settles what was done on them."""
+    """Issues `Terms` for one replica, and accounts for the writes that were made under them."""
 
     def __init__(self, state: ReplicaState, parts: Exchange) -> None:
         self._state, self._map, self._memory = state, state.map, parts.memory
@@ -101,7 +102,7 @@ class Batches:
 
     @recovering
     def keep(self, reading: Reading) -> None:
-        """Make the room that the terms did not cover."""
+        """Enforce the memory limits where the terms did not allow an eviction."""
         self._memory.keep(reading)
 
     def settle(self, batch: Batch) -> None:
@@ -130,7 +131,7 @@ class Batches:
         self._is_interrupted = False
 
     def _settle_evictions(self, batch: Batch) -> None:
-        """The rest of `eviction.make_room`."""
+        """Do the bookkeeping of `eviction.make_room` for values that the batch has evicted."""
         lwwmap, evicted = self._map, zip(batch.evicted_keys, batch.evicted, strict=True)
         if self._forgets:
             lwwmap.log.cut(lwwmap.origin, max([entry[STAMP] for entry in batch.evicted]))

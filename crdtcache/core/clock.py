@@ -1,7 +1,7 @@
 """Stamps order all writes of the cluster. A clock never issues a stamp behind one that it has seen.
 
 A stamp has 64 bits of hybrid logical time: Unix milliseconds << 16, and a 16-bit counter. If the counter overflows, it
-borrows the next millisecond. This module never reads the time; each call brings a `Reading`.
+borrows the next millisecond. This module never reads the time; each call passes a `Reading`.
 
 Stamps are multiples of `STEP`. A load counts as begun between the latest change that its node knew and the next one
 that any node may make. The numbers between two stamps are for that (`map.loads`). The one exception is the stamp of a

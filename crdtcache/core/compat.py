@@ -1,12 +1,12 @@
 """Serves the partial members of release 0.2.0 during a rolling upgrade. This file goes with wire version 2.
 
-Such a member holds only some keys, and accounts for writes that it does not store. So the absence of an entry tells
-nothing there. It holds no sessions, forwards nothing, and no replica relies on it (`full_links`, `full_members`).
+Such a member stores only some keys, and accounts for writes that it does not store. So the absence of an entry means
+nothing there. It runs no sessions, forwards nothing, and no replica relies on it (`full_links`, `full_members`).
 
     it hears of every write    from one replica of its region                           `TopologyWithPartial`
     it asks for single keys    QUESTION -> ANSWER                                       `PartialMembers.asked`
-    it needs to be told        of removals and writes that are in no log: GONE, TOO_OLD `PartialMembers.tell_*`
-    its own log may be short   then it offers what it still holds, with TOO_OLD         `offered`
+    it must be notified        of removals and writes that are in no log: GONE, TOO_OLD `PartialMembers.notify_*`
+    its own log may be short   then it offers its remaining keys, with  TOO_OLD         `offered`
 
 Decision: answers are made when the link can take them. A service may ask for a thousand keys at once. All their values
 together would look like those of a peer that does not read, and it would lose its link.
@@ -58,7 +58,7 @@ def closes_gaps(link: Link, origin: int) -> bool:
 
 
 def offered(link: Link, origin: int) -> int:
-    """The stamp up to which a partial peer has offered what it still holds of `origin`; 0: it has not.
+    """The stamp up to which a partial peer has offered what it still stores of `origin`; 0: it has not.
 
     No frontier rises by such offers. The next pull on this link begins behind them.
     """
@@ -71,12 +71,12 @@ def note_slice(link: Link, part: Slice, *, whole: bool) -> None:
     if upto and part.lo <= upto < part.hi:
         if whole:
             link.too_old[part.origin] = part.hi
-        else:  # the next pull begins at the own frontier again, so the peer offers all that it holds
+        else:  # the next pull begins at the own frontier again, so the peer offers all that it stores
             del link.too_old[part.origin]
 
 
 def inherit(link: Link, lwwmap: LWWMap, keys: Iterable[Key]) -> None:
-    """V3 for the values that a partial peer has sent, the earliest first. It tells no order of use.
+    """V3 for the values that a partial peer has sent, the earliest first. That peer sends no eviction order.
 
     Its memory is full, so a value that is old and still there is in use. The latest writes are evicted first.
     """
@@ -88,7 +88,7 @@ def inherit(link: Link, lwwmap: LWWMap, keys: Iterable[Key]) -> None:
 def awaits_fill(link: Link, links: Iterable[Link], since_ns: int) -> bool:
     """Whether a joiner puts off its pull from a partial peer, for a replica that has been connected since `since_ns`.
 
-    A replica sends its values in their order of use only to a joiner that holds nearly nothing.
+    A replica sends its values in their order of use only to a joiner that stores nearly nothing.
     """
     return link.hello.partial and any(
         not each.repairs.compared and each.start_ns > since_ns for each in full_links(links)
@@ -96,7 +96,7 @@ def awaits_fill(link: Link, links: Iterable[Link], since_ns: int) -> bool:
 
 
 def reopen(links: Iterable[Link], origin: int) -> None:
-    """Others have brought some writes of `origin`. The log of a partial peer may have the rest."""
+    """Other members have sent some writes of `origin`. The log of a partial peer may have the rest."""
     for link in links:
         if link.hello.partial:
             link.too_old.pop(origin, None)
@@ -116,13 +116,13 @@ class PartialMembers:
         self._unlogged: dict[int, int] = {}  # origin -> its last known write to which no log here leads
 
     def asked(self, link: Link, question: Question, reading: Reading) -> None:
-        """A partial member asks for a key that it does not hold."""
+        """A partial member asks for a key that it does not store."""
         behind = self._answer(question, reading).behind
         link.compat.questions.append((question._replace(forgotten=[]), behind))  # which may be thousands of rows
         self._ready[link.number] = None
 
     def answer(self, link: Link, reading: Reading) -> None:
-        """Answer as many questions as fill a frame. Large values are only announced: the peer fetches their parts."""
+        """Answer as many questions as fill a frame. Large values are only announced: the peer fetches their chunks."""
         while link.compat.questions and link.waiting < self._map.tuning.frame_bytes:
             question, behind = link.compat.questions.popleft()
             told = self._answer(question, reading)
@@ -137,7 +137,7 @@ class PartialMembers:
             if each in lwwmap.table.entries:
                 entries[each] = lwwmap.table.entries[each]
         found = {each: entry for each, entry in entries.items() if not lwwmap.removes(each, entry)}
-        # Of the entries that the asker has forgotten, only those matter that may beat the one that is held here.
+        # Of the entries that the asker has forgotten, only those matter that may beat the one that is stored here.
         order, reach = order_of(found[key]) if key in found else (0, 0, 0), lwwmap.context.reach
         behind = any(reach(origin) < stamp and (stamp, stamp, origin) > order for origin, stamp in forgotten)
         return Answer(key, number, behind, list(found.items()))
@@ -157,7 +157,7 @@ class PartialMembers:
                 unlogged[origin] = stamp
 
     def notify_gaps(self, link: Link) -> None:
-        """Tell a partial peer, once, that writes of ended processes are in no log. It then drops what it holds."""
+        """Notify a partial peer, once, that writes of ended processes are in no log. It then drops its entries."""
         reach = self._map.context.reach
         self._unlogged = {origin: last for origin, last in self._unlogged.items() if reach(origin) < last}
         for origin, last in self._unlogged.items() if link.hello.partial else ():
@@ -178,7 +178,7 @@ class TopologyWithPartial(Topology):
     """
 
     def see(self, members: Iterable[Receiver]) -> None:
-        """As `Topology.see`."""
+        """Compute the orders from the full members, and the replica that feeds each partial one."""
         places = list(members)
         super().see(place for place in places if not place.partial)
         self._region_of |= {place.origin: place.region for place in places}
@@ -187,7 +187,7 @@ class TopologyWithPartial(Topology):
         self._above = {origin: nearest(here, origin) for origin, region, _ in partial if region == self.region}
 
     def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
-        """As `Topology.targets`."""
+        """The targets of `Topology.targets`, and the linked partial members that this replica feeds."""
         told = [leaf for leaf, above in self._above.items() if above == self.origin]
         if self._crosses(origin, role):
             told += self._alone
@@ -195,7 +195,7 @@ class TopologyWithPartial(Topology):
         return super().targets(origin, role, linked) | copies
 
     def neighbours(self) -> dict[int, None]:
-        """As `Topology.neighbours`."""
+        """The neighbours of `Topology.neighbours`, and the partial members that need a link to this replica."""
         found = [
             leaf
             for leaf, above in self._above.items()

@@ -1,4 +1,4 @@
-"""Builds the parts of one replica on its `ReplicaState`. Each part knows only those that were built before it."""
+"""Builds the components of one replica on its `ReplicaState`. Each knows only those that were built before it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ __all__ = ["Exchange"]
 
 
 class Exchange:
-    """The parts of the exchange, for the faces of a replica."""
+    """The components that exchange entries with peers. The interfaces of a `Replica` share them."""
 
     def __init__(self, state: ReplicaState, zone: str, reading: Reading) -> None:
         self.backlog = backlog = Backlog(state)

@@ -1,12 +1,12 @@
 """The bytes of a value, for values that travel apart from their entry.
 
-A large value is announced by its size and hash. Other nodes then request its bytes in parts, from any node that has it
-(`values.fetches`). The hash proves that all parts belong to one value.
+A large value is announced by its size and hash. Other nodes then request its bytes in chunks, from any node that has it
+(`values.fetches`). The hash proves that all chunks belong to one value.
 
     >>> announced("abc")[0], part_of("abc", 1, 2)
     (3, (2, 3, b'bc'))
 
-Decision: text, bytes and packed values are cut as they are. So one part of a value of 64 MB costs a copy of that part,
+Decision: text, bytes and packed values are cut as they are. So one chunk of a 64 MB value costs a copy of that chunk,
 and not of the whole.
 """
 

@@ -101,7 +101,7 @@ LOADING: Final = 3
 COUNT: Final = 4
 """The states of an entry. LOADING: a node computes the value, and others may wait for it. No lookup shows it.
 
-COUNT: a part of a counter (`map.counters`). Lookups show only the sum.
+COUNT: a register of a counter (`map.counters`). Lookups show only the sum.
 
 A greater state comes from a newer wire version. It is kept and forwarded as it is, and counts as visible.
 """
@@ -135,7 +135,7 @@ class Version(NamedTuple):
 
 
 def live_entry(stamp: int, origin: int, expires_at: int, value: Value, as_of: int = 0) -> Entry:
-    """The entry that a `set` writes. Its lease is `(stamp, origin, expires_at)`.
+    """The entry that a `set` writes. Its expiry is stamped with the write's own version.
 
     `as_of` is the time when the load of the value began; 0 for a plain write.
 
@@ -157,7 +157,7 @@ def dead_entry(stamp: int, origin: int, removed: tuple[int, int] | None = None, 
 def expired_entry(entry: Entry) -> Entry:
     """`entry` after its expiry.
 
-    An announced load may have taken the place of a delete. So it leaves one, which is as old, and tells of no expiry.
+    An announced load may have replaced a delete. So it leaves a tombstone with the same `as_of` and no expiry.
     """
     expires = entry[EXPIRES] if entry[STATE] != LOADING else 0
     return (*entry[:EXPIRES], expires, entry[AS_OF], DEAD, None)
@@ -206,7 +206,7 @@ def merge(a: Entry, b: Entry) -> Entry:
     =========================  ==================================================
     versions differ            the greater `(as of, stamp, origin)`, whole
     same version, state        dead beats newer-than-known beats live beats ghost
-    same version, lease        greater `(touch, toucher, expires_at)`; of dead entries that of the first expiry
+    same version, expiry       greater `(touch, toucher, expires_at)`; of dead entries that of the first expiry
     same version, value        a value beats its size and hash, and these beat none;
                                two values: the greater hash
                                (a duplicated identity: see `replica`)
@@ -236,7 +236,7 @@ def _lease(entry: Entry) -> tuple[int, int, int, int]:
 
 
 def _ending(entry: Entry) -> tuple[int, int, int, int]:
-    """Orders the leases of a version that is dead: the first expiry wins. A touch that came too late says nothing."""
+    """Orders the expiries of a dead version: the first expiry wins. A touch that came too late says nothing."""
     _, _, touch, toucher, expires, _, state, _ = entry
     known = 0 if state != DEAD else 1 if not expires else 2  # a dead entry without an expiry was removed at some time
     return known, -expires, touch, toucher

@@ -50,7 +50,7 @@ def ceiling(limit: int, last: int) -> int:
 
 
 class Record(NamedTuple):
-    """One write of `origin`, whose stamp before was `lo`. A clear has no key and no entry."""
+    """One write of `origin`. `lo` is the stamp of its previous write. A clear has no key and no entry."""
 
     origin: int
     lo: int
@@ -60,7 +60,7 @@ class Record(NamedTuple):
 
 
 class FollowerRelay:
-    """The part of one replica in serving followers. `loaders`: key -> the follower for which it announces a load."""
+    """Applies followers' writes to one replica. `loaders` maps a key to the follower whose load is announced."""
 
     def __init__(self, state: ReplicaState, forwarding: Forwarding, sessions: Sessions, memory: MemoryLimits) -> None:
         self._state = state
@@ -116,7 +116,7 @@ class FollowerRelay:
         return follows
 
     def _guarded(self, key: Key, entry: Entry, reading: Reading) -> Entry:
-        """N3: a tombstone in the place of a value that a forgotten change may have beaten."""
+        """N3: return a tombstone instead of `entry` if a forgotten change may have beaten it."""
         lwwmap, tuning = self._map, self._map.tuning
         late = stamp_ms(entry[AS_OF]) < reading.wall_ms - tuning.min_dead_age_ms + 2 * tuning.max_drift_ms
         if not self._state.members.known:  # it evicts without leaving a ghost
@@ -139,7 +139,7 @@ class FollowerRelay:
             lwwmap.sent = sent
 
     def take(self, entries: Iterable[tuple[Key, Entry]], reading: Reading) -> None:
-        """Store what this process held as a follower, before it became a replica."""
+        """Store what this process cached as a follower, before it became a replica."""
         for key, entry in entries:
             self._offer(key, entry, reading, (0, 0))
             self._map.table.promote(key)

@@ -1,4 +1,4 @@
-"""The state of one connection. Each part of the exchange has a record of its own in it."""
+"""The state of one link. Each component of the replica has its own record in it."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from crdtcache.core.wire.messages import Fetch, Gone, Hello, Question, Row, TooO
 __all__ = ["DIRECT", "FrameTimes", "Link", "Outgoing"]
 
 DIRECT = (Delivery.COPY, Delivery.GATEWAY)
-"""How a peer is told of own writes if it gets them from here."""
+"""The kinds of delivery by which a peer gets own writes directly from this replica."""
 
-_GIVEN_UP_MS = 2_000  # without a request for another part
+_GIVEN_UP_MS = 2_000  # without a request for another chunk
 _MOST_TAKEN = 1_024  # values that a peer is noted to fetch at once
 _MOST_ASKED = 16_384  # if more questions wait, the first ones get no answer
 
@@ -35,7 +35,7 @@ class FrameTimes:
         self.came_ns = 0  # when that frame came
         self.age_ms: int | None = None  # the least (own ms - peer's ms) of all frames on this link
         self._aged_ns = now_ns  # when that frame came
-        self.late_ms = 0  # how much longer than that frame the last one took
+        self.late_ms = 0  # how much longer the last frame took than the quickest
 
     def came(self, their_ms: int, now_ns: int) -> int:
         """Note a frame. Returns how many ms longer it took than the quickest one."""
@@ -51,7 +51,7 @@ class FrameTimes:
 
 
 class Feed:
-    """The writes that are to be sent. `forwarding` and pulls set it, and `outbox` works it off."""
+    """The writes that are to be sent. `forwarding` and pulls set it, and `outbox` drains it."""
 
     def __init__(self) -> None:
         self.cursors: dict[int, int] = {}  # origin -> up to which stamp its log was sent on this link
@@ -65,11 +65,11 @@ class Feed:
         self.pulled: dict[int, None] = {}  # origins that this side has pulled from another region on this link
         self.ahead: dict[int, int] = {}  # origin -> up to which stamp versions have overtaken its cursor (X4)
         self.behind_ns = 0  # since when slices have been left over after each frame; 0: none were
-        self.credit = 0  # bytes that such versions may take
-        self.ahead_ns = 0  # no more of them are sent before this
+        self.credit = 0  # bytes that overtaking versions may take
+        self.ahead_ns = 0  # no more overtaking versions are sent before this time
         self.deletes: dict[int, int] = {}  # origin -> up to which stamp deletes alone have overtaken its cursor
-        self.delete_credit = 0  # bytes that such deletes may take
-        self.parts_lead = 0  # by how many bytes parts and sessions are ahead of the slices that wait
+        self.delete_credit = 0  # bytes that overtaking deletes may take
+        self.parts_lead = 0  # by how many bytes chunks and sessions are ahead of the slices that wait
         self.rowed = 0  # the last own write for which a second member of another region got a row
 
 
@@ -77,16 +77,16 @@ class Gossip:
     """The context messages so far, by which `outbox` makes the next one short."""
 
     def __init__(self) -> None:
-        self.said: dict[int, int] = {}  # origin -> the own frontier, as last told
+        self.said: dict[int, int] = {}  # origin -> the own frontier, as last sent
         self.told_ns = 0  # when a context message was last sent
         self.met = 0  # the number of the last member that was named
-        self.signed = 0  # the last own write that a keepalive has told
-        self.signed_ns = 0  # when that was
-        self.told = 0  # the peer's own stamp when it last told all that it had accounted for (G3)
+        self.signed = 0  # the last own write that a keepalive has announced
+        self.signed_ns = 0  # when that keepalive was sent
+        self.told = 0  # the peer's own stamp when it last sent a complete set of rows (G3)
 
 
 class Repairs:
-    """The past sessions, by which `sessions` decides on the next one."""
+    """The past sessions, by which `anti_entropy` decides on the next one."""
 
     def __init__(self, now_ns: int) -> None:
         self.retry_ns = 0  # no OPEN is sent before this
@@ -111,13 +111,13 @@ class Outgoing:
 
 
 class ValueRequests:
-    """The parts of large values in both directions: those that are requested (`fetches`), and `pushes`."""
+    """The chunks of large values in both directions: those that are requested (`fetches`), and `pushes`."""
 
     def __init__(self, times: FrameTimes) -> None:
-        self.fetches: dict[Key, None] = {}  # values of which parts are requested on this link, in this order
-        self.pace = FetchPace()  # of these requests
+        self.fetches: dict[Key, None] = {}  # values of which chunks are requested on this link, in this order
+        self.pace = FetchPace()  # paces these requests
         self.requests: deque[tuple[Fetch, Entry | None]] = deque()  # of the peer, to be answered now, with the value
-        self.requested = 0  # the same, and those that wait until the part is here
+        self.requested = 0  # the number of the peer's open requests, including those that wait for their chunk
         self.takes: dict[Key, tuple[tuple[int, int], int]] = {}  # values that it fetches here: version, when
         self.pushes: dict[Key, tuple[int, int]] = {}  # the versions that are to be pushed, in this order
         self.outgoing: Outgoing | None = None
@@ -139,7 +139,7 @@ class ValueRequests:
         return [*([self.outgoing.version] if self.outgoing is not None else ()), *islice(self.pushes.values(), most)]
 
     def note_request(self, fetch: Fetch) -> None:
-        """Note that the peer requests a part of a value. With length 0 it says that it has the whole."""
+        """Note that the peer requests a chunk of a value. With length 0 it says that it has the whole."""
         if fetch.length or self.takes.get(fetch.key, (None,))[0] == fetch[1:3]:
             self.takes.pop(fetch.key, None)
         if fetch.length:
@@ -155,15 +155,15 @@ class ValueRequests:
 
 
 class PartialPeer:
-    """For `compat`: what a partial member has asked, and was told."""
+    """For `compat`: what a partial member has asked, and the gaps that were reported to it."""
 
     def __init__(self) -> None:
         self.questions: deque[tuple[Question, bool]] = deque(maxlen=_MOST_ASKED)  # each with `Answer.behind`
-        self.lost: dict[int, int] = {}  # origin -> the end of the gap that it was told of
+        self.lost: dict[int, int] = {}  # origin -> the end of the gap that was reported to it
 
 
 class Link(ControlLink):
-    """One connection: what the peer has accounted for, the running session, and the records of the parts."""
+    """One link: what the peer has accounted for, the running session, and the records of the components."""
 
     def __init__(self, number: int, hello: Hello, now_ns: int, *, our_dial: bool, window: int = 65_536) -> None:
         super().__init__(number, hello, now_ns, our_dial=our_dial)
@@ -194,7 +194,7 @@ class Link(ControlLink):
         return bool(self.too_old) or self.repairs.compared < self.repairs.owed
 
     def say_gone(self, gone: list[tuple[Key, int, int]], held: Container[Key]) -> None:
-        """O3's answer: GONE, then the current entries of those keys that are `held`.
+        """O3's answer: GONE, then the current entries of those keys that are in `held`.
 
         The entries are looked up when the link can take them, because they may be a thousand times as large as the
         slice that is answered.

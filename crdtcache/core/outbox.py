@@ -1,7 +1,7 @@
 """Makes the outgoing frames, when a link can take them.
 
-Control messages come first, then slices, then sessions. A part of a large value has a frame of its own, if there is
-nothing else to send. While the window of a connection is full (X1), only control messages and versions (X4) are sent.
+Control messages come first, then slices, then sessions. A chunk of a large value has a frame of its own, if there is
+nothing else to send. While the window of a link is full (X1), only control messages and versions (X4) are sent.
 
 Batching needs no timers. A frame holds everything since the last one. So frames are small on an idle link and large on
 a busy one. A slice of the same `(origin, lo, head)` is encoded once, and its bytes are reused for every peer at that
@@ -41,7 +41,7 @@ _ROW_BYTES = 28
 _MEMBER_BYTES = 40  # besides its names
 _SIGNED = 8  # links per `keepalive_ms` on which a keepalive has the own row and clock
 _IDLE_ROWS = 8  # the least number of rows of idle origins in one message
-_IDLE_TURNS = 32  # messages, on any links, that together tell all idle rows
+_IDLE_TURNS = 32  # messages, on any links, that together carry all idle rows
 _OLD_MEMBERS = 4  # members named again in each message, so that peers wait for them, or learn of them again
 
 
@@ -70,7 +70,7 @@ class Outbox:
         self._correction = state.correction
         self._members = state.members
         self._counts = state.counts
-        self._turn = 0  # selects the idle rows and old members that are told next
+        self._turn = 0  # selects the idle rows and old members that are sent next
         self._basis: tuple[object, ...] = ()  # all that the last slice was made from
         self._slice = _Encoded(b"", 0, 0, [])
 
@@ -116,7 +116,7 @@ class Outbox:
         if target.control and not messages:
             messages.append(target.take())
             size += len(messages[-1])
-        receipt = target.hello.origin in target.feed.due_rows
+        has_ack = target.hello.origin in target.feed.due_rows
         if target.feed.due_rows and not target.control:
             messages.append(encode(self._rows(list(target.feed.due_rows)[:MOST_ROWS], target, reading)))
             target.feed.due_rows.clear()
@@ -128,16 +128,16 @@ class Outbox:
             size = self._between_regions(target, messages, size, room, reading)
         else:
             size = self._slices(target, messages, self._better(target, messages, size, room), room)
-        if receipt and feed.cursors.get(self._map.origin, last) < last:
-            # The receipt overtakes own writes. A peer in a confirmed `add` must know that they will follow.
+        if has_ack and feed.cursors.get(self._map.origin, last) < last:
+            # The ack overtakes own writes. A peer in a confirmed `add` must know that they will follow.
             messages.append(encode(self._rows([self._map.origin], target, reading)))
         if is_open and target.session is not None and size < room // 2:
             self._session(target, messages, size, room, reading)
-        if is_open and not messages and (values.requests or values.has_pushes):  # parts delay nothing else
+        if is_open and not messages and (values.requests or values.has_pushes):  # chunks delay nothing else
             self._part(target, messages)
 
     def _between_regions(self, link: Link, messages: list[bytes], size: int, room: int, reading: Reading) -> int:
-        """Versions ahead, and then as many slices as the window allows."""
+        """Add the versions that overtake a backlog (X4), and then as many slices as the window allows."""
         feed, values, now = link.feed, link.values, reading.mono_ns
         has_backlog = 0 < feed.behind_ns <= now - self._map.tuning.graft_delay_ms * MS
         if link.window.closed or has_backlog:  # the socket may be full before the window is
@@ -181,7 +181,7 @@ class Outbox:
         return size
 
     def lags(self, link: Link, reading: Reading) -> bool:
-        """Whether writes have been waiting for this connection."""
+        """Whether writes have been waiting for this link."""
         return versions_ahead.lag_ms(self._map, link, reading.wall_ms) >= self._map.tuning.graft_delay_ms // 2
 
     def _better(self, link: Link, messages: list[bytes], size: int, room: int) -> int:
@@ -250,7 +250,7 @@ class Outbox:
         """The next slice, as `make_slice` makes it. The bytes are reused for every peer at the same cursor."""
         lwwmap, context = self._map, self._map.context
         # The entries matter, not only the log. An item may have been replaced by a write of another origin, or removed.
-        # An old copy would bring it to a joiner that has already adopted the row that covers its removal.
+        # An old copy would deliver it to a joiner that has already adopted the row that covers its removal.
         changes = lwwmap.journal.replaced, context.last.get(lwwmap.origin, 0)
         basis = origin, lo, context.frontier[origin], flags, changes, overtaken, home
         if self._basis == basis and len(self._slice.data) <= budget + 1_024:
@@ -293,7 +293,7 @@ class Outbox:
 
         The first message on a link has all rows. Later ones have the rows of origins that have written since, and a few
         others in turn. Otherwise a hundred idle nodes would send 8 kB without news in each message. A row that does not
-        change, because its process is gone, is told once. In a cluster with many restarts, such rows would soon be the
+        change, because its process is gone, is sent once. In a cluster with many restarts, such rows would soon be the
         largest part.
 
         The message names members that were met since the last one, and a few others in turn.
@@ -352,7 +352,7 @@ class Outbox:
         return max(0, reading.wall_ms - self._correction.ms), link.times.their_ms, ago_ms
 
     def position(self, reading: Reading, said: dict[int, int]) -> tuple[list[Row], int, tuple[int, int]]:
-        """(rows except those that were `said`, clock, clear mark): how a context message or a session begins."""
+        """The start of a context message or session: (rows that differ from `said`, clock, clear mark)."""
         own = self._map.context
         own.advance(self._map.origin, self._map.clock.announce(reading.wall_ms))
         rows = own.rows(said)

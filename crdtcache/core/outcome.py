@@ -44,7 +44,7 @@ class Anew(NamedTuple):
 
 
 class Moved(NamedTuple):
-    """A write or a lease that was stamped again. `before` is the version that `entry` had until then."""
+    """A write or a touch that was stamped again. `before` is the version that `entry` had until then."""
 
     key: Key
     before: tuple[int, int]

@@ -1,6 +1,6 @@
 """How the entries of a replica outlive its process: on a disk, or in a forked child.
 
-The core knows no file. `crdtcache.storage` takes checkpoints and evicted values from here, and brings them back.
+The core knows no file. `crdtcache.storage` takes checkpoints and evicted values from here, and restores them.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ __all__ = ["Persistence"]
 
 
 class Persistence:
-    """The persistence face of one replica."""
+    """The persistence interface of one replica."""
 
     def __init__(self, state: ReplicaState, parts: Exchange) -> None:
         self._state, self._map, self._members = state, state.map, state.members
         self._memory, self._sessions = parts.memory, parts.sessions
 
     def shared(self) -> None:
-        """This process is about to fork. The child will hold all entries that are here now."""
+        """This process is about to fork. The child will have all entries that are here now."""
         self._map.shared, self._map.isolated = self._map.clock.last, False
 
     def track(self) -> None:
-        """Note changes for `checkpoint` from now on. The first one has all entries that are held now."""
+        """Note changes for `checkpoint` from now on. The first one has all entries that are stored now."""
         self._map.journal.unsaved = dict(self._map.table.entries)
 
     def untrack(self) -> None:
@@ -78,8 +78,8 @@ class Persistence:
     ) -> None:
         """Call `spill` with each value that is evicted for lack of memory. It returns whether a disk will keep it.
 
-        `ask`: called with the key of such a value if a peer wants it, or (True) this replica. Call `recalled` when the
-        disk has answered.
+        `ask` is called with the key of such a value when it is wanted, and with True if this replica wants it rather
+        than a peer. Call `recalled` when the disk has answered.
         """
         self._map.journal.spill = spill
         self._state.recalls.ask = ask
@@ -92,7 +92,7 @@ class Persistence:
 
     @recovering
     def take_back(self, key: Key, saved: Entry, reading: Reading) -> bool:
-        """Hold an evicted value again that a disk has kept. False if the key has changed since then."""
+        """Restore an evicted value that a disk has kept. False if the key has changed since then."""
         found = eviction.take_back(self._map, key, saved, reading)
         self._memory.keep(reading)
         return found

@@ -1,4 +1,4 @@
-"""What all parts of one replica share: its map, its members, its links, and values computed from all of them."""
+"""What all components of one replica share: its map, its members, its links, and values computed from all of them."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ class ReplicaState:
 
     @property
     def filling(self) -> bool:
-        """Whether a session fills this replica. Meanwhile it pulls no gaps, and fills no other replica."""
+        """Whether a session bootstraps this replica. Meanwhile it pulls no gaps, and bootstraps no other replica."""
         return any(link.session is not None and link.session.filling for link in self.links.values())
 
     def slowest_ms(self, reading: Reading) -> int | None:

@@ -26,8 +26,8 @@ STATS = (
 class Peer(NamedTuple):
     """A member as this replica sees it.
 
-    `lag_ms` tells how far the writes that are here with their values lie behind the member's clock. It is None if the
-    member is not connected or has not told its clock yet, because its latest writes are unknown.
+    `lag_ms` is how far the member's writes that have arrived here, with their values, lag behind its clock. It is None
+    if the member is not connected or has not reported its clock yet, because its latest writes are unknown.
 
     `send_lag_ms` is the age of the oldest write or value that this replica has yet to send to the member. It is None if
     the member is not connected or not ready.
@@ -35,7 +35,7 @@ class Peer(NamedTuple):
     `standing` is the opinion of the members about it: "alive", "suspect", "down" or "left". It becomes "left" once the
     node has been down for an hour, or a later process has its name.
 
-    `indirect`: it is a node of release 0.2.0 that holds only some keys. It needs no link: others forward its writes.
+    `indirect`: it is a node of release 0.2.0 that stores only some keys. It needs no link: others forward its writes.
 
     >>> [peer.name for peer in cache.peers if peer.connected]
     []
@@ -55,7 +55,7 @@ class Peer(NamedTuple):
 
 
 class Report:
-    """The reporting face of one replica. No call changes an entry or sends anything."""
+    """The reporting interface of one replica. No call changes an entry or sends anything."""
 
     def __init__(self, state: ReplicaState, parts: Exchange) -> None:
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
@@ -119,10 +119,9 @@ class Report:
         return self._memory.larger_member()
 
     def caught_up(self, coverage: float = 1.0) -> bool:
-        """Whether every connected member has told its rows, and none of its writes is missing here.
+        """Whether every connected member has sent its rows, and none of its writes is missing here.
 
-        While a session fills this replica: whether it holds at least `coverage` of the entries that the other side
-        held.
+        While a session bootstraps this replica, it is enough to store the share `coverage` of the peer's entries.
         """
         links = self._links.values()
         filling = [link.session.size for link in links if link.session is not None and link.session.filling]

@@ -25,7 +25,7 @@ from crdtcache.core.wire.frames import encode
 
 __all__ = ["Timers"]
 
-_LATE_NS = 250 * MS  # a deadline that passed so long ago shows that this process stood still
+_LATE_NS = 250 * MS  # a deadline that passed so long ago shows that this process was stalled
 _MOST_TURNS = 3
 _FILL_MS = 20_000
 
@@ -40,14 +40,14 @@ class Timers:
         self.sweeper, self.memory, self.rounds, self.joining = parts.sweeper, parts.memory, parts.rounds, parts.joining
         self.forwarding, self.sessions, self.outbox = parts.forwarding, parts.sessions, parts.outbox
         self.gossip_ns = reading.mono_ns
-        self._expected_ns = 0  # when `advance` was due; shows whether this process stood still
+        self._expected_ns = 0  # when `advance` was due; shows whether this process was stalled
         self._ran_ns = 0  # when the last frame or timer was handled
         self._stood_still = False
 
     def deadline(self) -> int | None:
         """The earliest time of the table."""
         due = min(map(call, _DUE, repeat(self)))
-        if due:  # 0 means at once, and does not tell since when
+        if due:  # 0 means at once, and does not say since when
             # Only a timer that was set ahead can be late. Others, such as the sweeper's, may begin in the past.
             timers = self.state.detector.due_ns, self.gossip_ns if self.state.links else NEVER, _pull_ns(self)
             self._expected_ns = min([at for at in timers if self._ran_ns < at < NEVER], default=0)
@@ -70,7 +70,7 @@ class Timers:
             self._stood_still = True
 
     def forgive_silence(self, now_ns: int) -> None:
-        """The stall rule: if this process stood still, it has not read yet what its peers sent meanwhile."""
+        """The stall rule: if this process was stalled, it has not read yet what its peers sent meanwhile."""
         self.note_stall(now_ns)
         if self._stood_still:
             self._stood_still = False
@@ -99,7 +99,7 @@ def _gossip(up: Timers, reading: Reading) -> None:
     """Send the context to a random peer."""
     state = up.state
     up.gossip_ns = reading.mono_ns + round(state.tuning.context_ms * state.rng.uniform(0.8, 1.2) * MS)
-    if not state.gaps:  # no write is missing here that any peer has told of
+    if not state.gaps:  # no write is missing here that any peer has announced
         for link in state.links.values():
             state.members.known[link.hello.origin].heard_out = link.gossip.told
         state.absences.widen_horizon(reading.mono_ns)
@@ -135,7 +135,7 @@ def _patience_ms(up: Timers, reading_ns: int, origin: int) -> int:
     older = [member for member in near if (member.row.generation, member.row.origin) < own]
     links = [state.links[member.link] for member in older if member.link is not None]
     if any(not link.is_ready for link in links):
-        return _FILL_MS  # that one is being filled, and a session shows no progress until its end
+        return _FILL_MS  # that one is being bootstrapped, and a session shows no progress until its end
     return turn_ms if older else turn_ms // 2 if near else turn_ms // 4  # pods of one deploy meet in that time
 
 

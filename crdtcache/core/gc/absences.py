@@ -1,7 +1,7 @@
 """What other processes may have done that is not known here yet. Expiry (D2) and collection (G1) both wait for it.
 
 A frontier proves that every write and touch of its origin up to that time is accounted for. So no clock of an absent
-member is extrapolated: time stands still at its frontier until it is back, or out of use.
+member is extrapolated: its time stops at its frontier until it is back, or out of use.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Rounds of forgetting: the replicas drop the keys of values that none of them has in memory (F1 to F4).
+"""Key GC rounds: the replicas drop the keys of values that none of them has in memory (F1 to F4).
 
     any replica     writes ROUND: a span of touch stamps that leaves the newer ghosts
-    each replica    writes NAMES: hashes of the keys in the span whose values it has. The last part says "done"
+    each replica    writes NAMES: hashes of the keys in the span whose values it has. The last batch says "done"
     each replica    forgets the unnamed entries in the span, once all members are done
 
 Rounds and names are entries under reserved keys, with a short ttl. So they reach every member as writes do, and "done"
-follows all earlier writes of its member. They have the state LOADING, of which no release tells lookups or handlers.
+follows all earlier writes of its member. They have the state LOADING, which no release shows to lookups or handlers.
 Of two rounds that begin at once, the later one wins, as with any key.
 
 Decision: a replica that knows a member to be done may forget, whatever the others do. One that misses a round learns
@@ -32,12 +32,12 @@ from crdtcache.core.table.digest import GROUPS
 __all__ = ["Rounds", "is_note"]
 
 _ROUND: Final = (b"crdtcache round",)
-_NAMES: Final = b"crdtcache names"  # with the origin of the writer, and the number of the part
+_NAMES: Final = b"crdtcache names"  # with the origin of the writer, and the number of the batch
 _SPAN: Final = struct.Struct(">QQ")  # the value of ROUND: low, high
-_HEAD: Final = struct.Struct(">QQ?")  # that of NAMES: the version of its round, done; then four bytes for each name
+_HEAD: Final = struct.Struct(">QQ?")  # the start of NAMES: its round's version, done; then four bytes a name
 _UNSPARED: Final = 1  # as the low end of a span: members are absent, and cannot be spared any longer
 _SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
-_KEY_BYTES: Final = 100  # of a usual ghost, besides its part of the index
+_KEY_BYTES: Final = 100  # of a usual ghost, besides its share of the index
 
 
 def is_note(key: Key) -> bool:
@@ -53,14 +53,14 @@ class _Round:
     low: int  # 0 if the replica that began it missed no member
     high: int
     named: dict[int, None] = field(default_factory=dict)
-    done: dict[int, int] = field(default_factory=dict)  # origin -> the stamp of its last part
-    keys: list[Key] | None = None  # of the values here that are still to be looked at, the most used last
+    done: dict[int, int] = field(default_factory=dict)  # origin -> the stamp of its last batch
+    keys: list[Key] | None = None  # of the values here that are still to be checked, the most used last
     own: list[int] = field(default_factory=list)  # the names of those in the span, the most used first
-    speak_ns: int = 0  # when they are written
+    speak_ns: int = 0  # when `own` is written
     blocked: bool = False  # it does not spare a member that is absent
     waiting: list[Key] = field(default_factory=list)  # the keys that forgetting has not come to, the earliest last
     listed: int = 0  # how many keys there were
-    group: int = 0  # of the digest: the next one to be tidied after that
+    group: int = 0  # the next group of the digest to be tidied, after the forgetting
     kept: int = 0  # the bytes of the ghosts that it has passed over
 
 
@@ -150,7 +150,7 @@ class Rounds:
         departures = [since for member in self._members(reading) if (since := self._absent_since(member, reading))]
         unheard = self._state.seeded or reading.wall_ms - stamp_ms(lwwmap.horizon.born) < lwwmap.tuning.min_dead_age_ms
         if not self._state.members.known and not lwwmap.isolated and unheard:
-            departures.append(lwwmap.horizon.born)  # members that it has not met may hold the entries of its disk
+            departures.append(lwwmap.horizon.born)  # members that it has not met may store the entries of its disk
         if not departures:
             return 0
         left = max(departures)
@@ -164,7 +164,7 @@ class Rounds:
         return self._spared
 
     def _members(self, reading: Reading) -> list[Member]:
-        """The members that may hold keys. A replica that is cut off from all of them never stops sparing."""
+        """The members that may store keys. A replica that is cut off from all of them never stops sparing."""
         members = self._state.members
         if self._state.links:
             return full_members(members.in_use(reading.mono_ns))
@@ -230,7 +230,7 @@ class Rounds:
                 self._early[key] = None
 
     def _name(self, current: _Round, reading: Reading) -> None:
-        """Look at the next values here. After the last one, write the names that no other member has written."""
+        """Check the next values here. After the last one, write the names that no other member has written."""
         table, tuning, now = self._map.table, self._map.tuning, reading.mono_ns
         if current.keys is None:
             current.keys = table.recent()
@@ -292,7 +292,7 @@ class Rounds:
             current.listed = len(current.waiting)
 
     def _forget(self, current: _Round, reading: Reading) -> None:
-        """Look at the next keys, in the order of their arrival.
+        """Check the next keys, in the order of their arrival.
 
         Decision: a list of all keys, which takes less time than one resize of their dict. Refused: the groups of the
         digest, which need no list. In their random order, each entry misses the CPU's caches several times.

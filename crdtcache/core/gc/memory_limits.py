@@ -14,7 +14,7 @@ __all__ = ["MemoryLimits", "is_larger"]
 
 
 class MemoryLimits:
-    """The memory of one replica. `due_ns`: when `compare_limits` must look whether a larger member is still there."""
+    """The memory of one replica. `due_ns`: when `compare_limits` must check whether a larger member is still there."""
 
     def __init__(self, state: ReplicaState, rounds: Rounds, zone: str) -> None:
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
@@ -41,10 +41,10 @@ class MemoryLimits:
         if crowded and sheds:
             shedding.drop_counters(lwwmap, reading, most)
         if crowded or 2 * table.budget.sizes[GHOST] > (table.budget.max_bytes or NEVER):
-            self._rounds.step(reading)  # writers must not outrun a round
+            self._rounds.step(reading)  # writers must not outrun a key GC round
 
     def is_alone(self) -> bool:
-        """Whether no other node was ever told of an entry."""
+        """Whether this replica has no seeds and knows no member, so that no entry was ever sent."""
         return not self._state.seeded and not self._members.known
 
     def met(self, member: Member, reading: Reading) -> None:
@@ -53,7 +53,7 @@ class MemoryLimits:
             self.due_ns, self._rounds.may_begin = reading.mono_ns, False
 
     def compare_limits(self, reading: Reading) -> None:
-        """F8: look whether a much larger member is still there. Without one, this replica makes room again."""
+        """F8: check whether a much larger member is still there. Without one, this replica makes room again."""
         now, tuning = reading.mono_ns, self._map.tuning
         since = now - 10 * tuning.silent_ms * MS
         near = [member for member in self._members.in_use(now) if member.link is not None or member.down_ns > since]
@@ -93,7 +93,7 @@ class MemoryLimits:
 def is_larger(member: Member, table: Table) -> bool:
     """Whether a member has more than twice the memory of `table`, and could be followed.
 
-    One of release 0.2.0 tells no limit. One without an address cannot be called. Both count as equal: beside them the
+    One of release 0.2.0 reports no limit. One without an address cannot be called. Both count as equal: beside them the
     index would grow without end.
     """
     most = table.budget.max_bytes

@@ -71,7 +71,7 @@ def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
     lives that joined after the others had pruned it.
     """
     told = link.rows.get(origin, 0)
-    # A peer that has told no rows yet agrees with nothing: on a new link, it may still lack these writes.
+    # A peer that has sent no rows yet agrees with nothing: on a new link, it may still lack these writes.
     return bool(link.rows) and (told == now or (pruned and not told))
 
 
@@ -79,10 +79,10 @@ def prune(lwwmap: LWWMap, origins: list[int], mark: int, links: Collection[Link]
     """Forget these origins: from now on, a process without a row here is accounted for up to `mark`.
 
     The cost: a process may be away until its row is pruned. Then its writes up to the mark are lost if no other node
-    had heard of them, and the entries that they had replaced are lost as well. After a split of that length, this also
-    holds for processes that began on the other side, even if all nodes there have their writes. Refused: to let such a
-    process begin anew with an empty context. Values that it had deleted and forgotten would come back, and a miss does
-    less harm.
+    had heard of them, and the entries that they had replaced are lost as well. After a partition of that length, this
+    also holds for processes that began on the other side, even if all nodes there have their writes. Refused: to let
+    such a process begin anew with an empty context. Values that it had deleted and forgotten would come back, and a
+    miss does less harm.
     """
     lwwmap.context.prune(origins, mark)
     lwwmap.log.prune(origins, mark)

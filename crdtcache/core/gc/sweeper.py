@@ -1,4 +1,4 @@
-"""Decides when to sweep: to expire entries (`map.expiry`) and to collect tombstones (`tombstone_gc`)."""
+"""Decides when to sweep: to expire entries (`map.expiry`) and to collect tombstones (`gc.tombstones`)."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ class Sweeper:
         due = self._ripe_ns if lwwmap.tombstones.deleted or lwwmap.tombstones.lapsed else NEVER
         next_ms = lwwmap.table.expiring.next_ms()
         if next_ms is not None:
-            # The wall clock may be set at any time, so this looks again after ten sweeps.
+            # The wall clock may be set at any time, so this checks again after ten sweeps.
             due = min(due, (next_ms - self.lead_ms) * MS, self.swept_ns + 10 * sweep_ns)
         return max(due, self.swept_ns + sweep_ns)
 
     def refills(self) -> bool:
-        """Whether there is anybody to ask for values that are not here. A node that is filled gets most of them."""
+        """Whether there is anybody to ask for values that are not here. A running bootstrap delivers most of them."""
         reachable = self._state.links or self._state.recalls.ask is not None
         return bool(reachable and self._state.refetch) and not self._state.filling
 
@@ -44,7 +44,7 @@ class Sweeper:
         more = (
             may_expire and expiry.expire(lwwmap, reading, self._state.absences.cutoff(reading), tuning.step_entries)[1]
         )
-        # A namespace's clear is needed until all its keys were looked at.
+        # A namespace's clear is needed until all its keys were checked.
         collected = tombstones.collect(self._state, reading) if lwwmap.tombstones and not lwwmap.clears.pending else 0
         # If a step was full, there is more to do. Continue at once, but let other threads have the lock before.
         full = more or collected >= tuning.step_entries

@@ -41,7 +41,7 @@ def collect(state: ReplicaState, reading: Reading) -> int:
                 break  # so are all that died after it
             forget = forget_early if forced else LWWMap.forget
             if (waits and not forced) or not forget(lwwmap, key, entry, reading):
-                dead.aged[key] = queue.pop(key)  # not yet, or no room for its dots: looked at again
+                dead.aged[key] = queue.pop(key)  # not yet, or no room for its dots: checked again later
                 continue
             lwwmap.journal.unsafe_gc += forced
             budget -= 1
@@ -79,6 +79,6 @@ def _heard_out(state: ReplicaState, writer: int, least: int) -> int:
         return NEVER
     if member is None:
         return least
-    # A living member without a link here has told others. They tell this replica, long before the delete is old.
+    # A living member without a link here has sent its rows to others. They pass them on, long before the delete is old.
     indirect = not (member.claim.gone or state.members.worth(writer))
     return NEVER if indirect else max(least, member.heard_out)

@@ -3,8 +3,8 @@
 Each layer imports only those above it in this list:
 
     pure         keys, counter_value
-    parts        own their state: context, log, journal, tombstones, clears, lapses, large, counters, loads, horizon
-    lwwmap       holds the parts, and is the only one to change an entry
+    components   own their state: context, log, journal, tombstones, clears, expired, large, counters, loads, horizon
+    lwwmap       owns the components, and is the only one to change an entry
     procedures   take the map: slices, bulk, expiry, eviction, clearing, shedding, checkpoint, recovery, rewind
 
 Decision: whatever removes entries works in steps with a count, because the lock is held meanwhile. One sweep over
