@@ -49,9 +49,9 @@ class Answers:
             self.say(Answered(session, window, complete))
 
     def collected(self, keys: list[Key], known: dict[Key, tuple[int, int] | None], lwwmap: LWWMap) -> None:
-        """Say GONE for what the peer holds of `keys`, if the deletes that were to be offered were collected since.
+        """Answer GONE for the peer's versions of `keys` whose tombstones were collected before they could be offered.
 
-        The scenario `collected-amid-a-session` shows this. `known`: as in `offer_of`.
+        The scenario `collected-amid-a-session` shows this. `known` has the versions that the peer stores.
         """
         theirs = {key: known.get(key) for key in keys if key not in lwwmap.table.entries} if known else {}
         gone = [(key, *version) for key, version in theirs.items() if version and lwwmap.context.covers(*version)]
@@ -80,7 +80,7 @@ def offer_of(
 ) -> tuple[Offer, list[Key]]:
     """Offers the current entries of `keys`, as many as fit, and returns the other keys.
 
-    `known` has the versions that the peer holds. An entry with such a version is sent without its value.
+    `known` has the versions that the peer stores. An entry with such a version is sent without its value.
     """
     entries: list[tuple[Key, Entry]] = []
     get, inline, most = lwwmap.table.entries.get, lwwmap.tuning.inline_bytes, lwwmap.tuning.window_entries

@@ -97,7 +97,7 @@ class Sessions:
     def open(self, link: Link, reading: Reading, *, differs: bool = False, rows: bool = False) -> None:
         """Ask for a session, unless one is running, a BUSY is being waited out, or entries are missing here.
 
-        `rows`: the peer is to tell what it accounts for, even if the maps are equal.
+        `rows`: the peer is to send its rows, even if the maps are equal.
         """
         if link.session is not None or reading.mono_ns < link.repairs.retry_ns or self._is_removing():
             return
@@ -126,7 +126,7 @@ class Sessions:
         link.say(encode(wire.Open(number, lasts, own.slowest_ms, own.clear_mark, root, own.size)))
 
     def _is_removing(self) -> bool:
-        """Whether a clear or a round is removing entries. The digest is worth no comparison meanwhile."""
+        """Whether a clear or a key GC round is removing entries. Comparing digests is useless meanwhile."""
         return bool(self._map.clears.pending) or self._map.horizon.forgetting
 
     def _ready(self, number: int, reading: Reading, their_ms: int = 0) -> wire.Ready:
@@ -150,7 +150,7 @@ class Sessions:
         session = link.session
         if session is not None and session.opener:
             if session.phase is Phase.ASKED and self._map.origin < link.hello.origin:
-                return  # both asked at once: the smaller origin's session is held
+                return  # both asked at once: the smaller origin's session runs
             link.session = None  # so that this one is not answered
         lwwmap = self._map
         busy = self._is_removing() or self._too_many(link, reading) or self._taken(link, message, reading)
@@ -185,13 +185,13 @@ class Sessions:
         return link.repairs.opens > _MOST_OPENS
 
     def _taken(self, link: Link, message: wire.Open, reading: Reading) -> bool:
-        """Whether enough sessions are running: one incoming, two to fill joiners, none while this node is filled."""
+        """Whether enough sessions are running: one incoming, two for joiners, none during an own bootstrap."""
         incoming = sum(o.session is not None and not o.session.opener for o in self._links.values() if o is not link)
         is_small = 4 * len(self._map.table.entries) < message.size
         pulls = self._gaps and (is_small or self._gaps.fills)  # perhaps from a neighbour (X3)
         waits = self._gaps.values_follow or self._outbox.lags(link, reading)
         if self._remote(link) and not link.needs_session and (pulls or waits):
-            return True  # the session would send what slices are about to bring
+            return True  # the session would send what slices are about to deliver
         joins = 16 * message.size < len(self._map.table.entries)
         return incoming > joins or (self._state.filling and not (link.session is not None and link.session.filling))
 
@@ -309,7 +309,7 @@ class Sessions:
 
     def _on_list(self, session: Session, message: wire.List, reading: Reading) -> None:
         """Treat listed entries as offers without values. An entry that would be taken is asked for instead."""
-        lwwmap, slowest = self._map, self._state.slowest_ms(reading)  # once: it looks at all members
+        lwwmap, slowest = self._map, self._state.slowest_ms(reading)  # once: it scans all members
         entries = lwwmap.table.entries
         lately = range((slowest or reading.wall_ms) - lwwmap.tuning.max_drift_ms, reading.wall_ms + 1)
         session.comparison.listed(message.nodes, dict(message.entries))
@@ -363,7 +363,7 @@ class Sessions:
         return gone, list(better)
 
     def brought(self, keys: list[Key], by: Session | None = None) -> None:
-        """Tell all running sessions but one that new entries of these keys are here: their peers were not asked."""
+        """Notify all running sessions except `by` of new entries of these keys, which their peers have not seen."""
         for link in self._links.values() if keys else ():
             if link.session is not None and link.session is not by:
                 link.session.brought(keys)
@@ -371,7 +371,7 @@ class Sessions:
     # ---- the end --------------------------------------------------------------------------------------------------
 
     def settle(self, link: Link, reading: Reading) -> None:
-        """The end, once both sides have offered all and are answered: C3 if it was complete."""
+        """End the session once both sides' offers are all answered. Adopt the peer's rows if it was complete (C3)."""
         session = link.session
         if session is None or not session.done or session.rows is None:
             return
@@ -425,7 +425,7 @@ class Sessions:
 
 
 def _is_news(mine: Entry, listed: Entry, lately: range) -> bool:
-    """Whether the peer that listed this version must be told of a newer lease, or that the entry is dead.
+    """Whether the peer that listed this version must be sent a newer expiry, or that the entry is dead.
 
     An entry that has expired `lately` (Unix ms) dies there by itself. One that is dead before its expiry was deleted.
     """

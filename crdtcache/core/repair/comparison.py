@@ -13,7 +13,7 @@ from crdtcache.core.wire.messages import List, Message, Nodes, Turn, Want
 
 __all__ = ["Comparison"]
 
-_SHARE = 4  # if one side holds less than this part of the other's entries, nothing is listed
+_SHARE = 4  # if one side stores less than 1/_SHARE of the other's entries, nothing is listed
 _WIDE = 256  # children in a message about a node with many entries below it: two levels at once
 
 
@@ -32,12 +32,12 @@ class Comparison:
         self._charged = 0  # leaves that the nodes of this turn are expected to differ in
         self._wanted: deque[Key] = deque()
         self.streams: dict[int, None] = {}
-        self._untold: list[int] = []  # of the streams, those that the peer is to be told of
+        self._untold: list[int] = []  # the streams that are not yet announced to the peer
         self._spoke = False  # NODES or LIST was sent in this turn
-        self.found: dict[Key, tuple[int, int] | None] = {}  # to be offered; the version that the peer holds, if known
+        self.found: dict[Key, tuple[int, int] | None] = {}  # to be offered; the version that the peer stores, if known
 
     def compare(self, message: Nodes) -> None:
-        """Take in the sums of the peer. Branches that differ are looked at in the next turn."""
+        """Take in the sums of the peer. Branches that differ are examined in the next turn."""
         self._answering(message.nodes)
         fan = len(message.counts) // max(1, len(message.nodes))
         for i, (total, count) in enumerate(zip(message.sums, message.counts, strict=True)):
@@ -70,7 +70,7 @@ class Comparison:
         return fits
 
     def _answering(self, nodes: tuple[int, ...]) -> None:
-        """Check that the peer was told the sums of these nodes, and has not spoken of them yet.
+        """Check that the peer was sent the sums of these nodes, and has not answered them yet.
 
         Without this check, a message of one kilobyte that repeats the root kept a replica busy for a minute.
         """
@@ -81,12 +81,12 @@ class Comparison:
             del self._told[node]
 
     def stream_all(self) -> None:
-        """Let both sides offer all they hold, because their sums cannot be compared."""
+        """Let both sides offer all their entries, because their sums cannot be compared."""
         self.streams[ROOT] = None
         self._untold.append(ROOT)
 
     def listed(self, nodes: tuple[int, ...], keys: dict[Key, Entry]) -> None:
-        """The peer has listed what it holds below `nodes`: offer what is not in it."""
+        """The peer has listed its entries below `nodes`: offer what is not in it."""
         self._answering(nodes)
         self._listing += len(nodes)
         self._their_lists += len(nodes)
@@ -103,12 +103,12 @@ class Comparison:
             self._wanted.append(key)
 
     def find(self, keys: list[Key], version: tuple[int, int] | None = None) -> None:
-        """The peer lacks these entries. It holds `version`, which is an older one, or has an older lease."""
+        """The peer lacks these entries. It stores `version`, which is older or has an older expiry stamp."""
         if self._notes():
             self.found.update((key, version) for key in keys)
 
     def _notes(self) -> bool:
-        """Whether more can be noted: as much as both may list comes to, whatever the peer lists and wants."""
+        """Whether more keys can be noted. The limit is what both sides may list, whatever the peer sends."""
         most = 2 * self._tuning.session_leaves * 16 * self._tuning.list_entries
         full = len(self.found) + len(self._wanted) >= most
         self.limited = self.limited or full

@@ -1,20 +1,20 @@
-"""The last task of a replica that leaves: another member must hold everything that is here.
+"""The last task of a replica that leaves: another member must store everything that is here.
 
-A member has everything if it accounts for the last write of each process that is known here. This replica may hold
+A member has everything if it accounts for the last write of each process that is known here. This replica may store
 entries for which it does not account itself, such as those of a killed process. Then a session must have left no
-difference, too. A member that is still being filled answers BUSY. So it never counts.
+difference, too. A member that is still being bootstrapped answers BUSY. So it never counts.
 
 The next replica of a host accounts for the entries a moment after it got them. This replica waits for that, but not
 longer than a second, because that node may lack a write that is lost everywhere.
 
-Two replicas that leave at the same time must not rely on each other. So each one first tells its peers that it leaves,
-and waits as long as an answer may take.
+Two replicas that leave at the same time must not rely on each other. So each one first notifies its peers that it
+leaves, and waits as long as an answer may take.
 
 Large values follow their writes. So the replica also waits while others fetch them from it.
 
 Beside a much larger member, only that one counts. It may have got writes from a third member that had evicted their
-values. So it is told which values are here, and fetches those that it lacks. That takes a second, in which the index
-here goes on growing, so it is left out if there is no third member.
+values. So it is sent the keys of the values here, and fetches those that it lacks. That takes a second, in which the
+index here goes on growing, so it is left out if there is no third member.
 
 Decision: the leaving replica asks for a comparison and sends nothing by itself. The session moves what is missing, and
 equal maps cost one round trip.
@@ -36,7 +36,7 @@ from crdtcache.core.wire.messages import InUse, Leaving
 
 __all__ = ["Handover"]
 
-_PATIENCE_NS = 1_000_000_000  # for the next request of a part of a large value, and for a link that was lost
+_PATIENCE_NS = 1_000_000_000  # for the next request of a chunk of a large value, and for a link that was lost
 _MOST_NAMED = 1_024
 _SUCCESSOR_NS = 4_000_000_000  # for a follower to look for other replicas, become one, and connect
 
@@ -51,13 +51,13 @@ class Handover:
 
     def reset(self) -> None:
         """Forget the progress of a handover: the driver has stopped, and may start again."""
-        # Link -> when its peer was told, and how many sessions had compared the maps on it by then.
+        # Link -> when its peer was notified, and how many sessions had compared the maps on it by then.
         self._told: dict[int, tuple[int, int]] = {}
         self._equal_ns: dict[int, int] = {}  # link -> when a later session had left no difference
         self._unaccounted: bool | None = None  # whether some entries here are beyond all that this replica accounts for
-        self._answers = -1  # of the requests for parts of large values
+        self._answers = -1  # the last seen count of answered requests for chunks
         self._answered_ns = 0
-        self._named = False  # whether a larger member was told which values are here
+        self._named = False  # whether a larger member was sent the keys of the values here
         self._successor_ns = 0  # until when a follower may connect as a replica
 
     def await_successor(self, reading: Reading) -> None:
@@ -78,7 +78,7 @@ class Handover:
         return (self._state.seeded and not self._book.resolved) or self._book.hopeful(reading.mono_ns)
 
     def full_members(self) -> int:
-        """The number of connected members that hold all keys, and are not about to leave."""
+        """The number of connected members that store all keys, and are not about to leave."""
         return sum(not link.peer.leaves for link in full_links(self._links.values()))
 
     @recovering
@@ -117,10 +117,12 @@ class Handover:
         known = self._state.members.known
         larger = [link for link in staying if link.is_ready and is_larger(known[link.hello.origin], lwwmap.table)]
         links = larger or staying or links
-        if (heir := next((link for link in links if self._has_all(link, lwwmap.context.last, now)), None)) is not None:
+        if (
+            successor := next((link for link in links if self._has_all(link, lwwmap.context.last, now)), None)
+        ) is not None:
             if larger and lwwmap.journal.evicted and len(known) > 1 and not self._named:
                 self._named, self._answered_ns = True, now
-                self._state.say(heir, InUse(self._recent()))
+                self._state.say(successor, InUse(self._recent()))
             return True
         self._state.rng.shuffle(links)  # one that is busy must not be asked for ever
         for link in links:
@@ -135,7 +137,7 @@ class Handover:
         return keys[: bisect_right(list(accumulate(len(key_bytes(key)) for key in keys)), self._map.tuning.frame_bytes)]
 
     def _tell(self, links: list[Link], now_ns: int) -> None:
-        """Tell the peers on new links that this replica leaves."""
+        """Notify the peers on new links that this replica leaves."""
         for link in links:
             if link.number not in self._told:
                 self._told[link.number] = now_ns, link.repairs.compared

@@ -7,9 +7,10 @@
     OFFERING    Both sides offer what they found the other to lack, in windows, a few unanswered at a time.
 
 If one side has less than a quarter of the other's entries below a node, nothing is listed there. Both sides offer all
-they hold below it. So one session fills a joiner. The most recently used values go first, the others in the order of
-the tree. If the link is cut, the branches that were sent before are nearly equal, and the next session sends little of
-them. If the entries take half of either side's limit, all values go first, because the joiner needs their order (V3).
+their entries below it. So one session bootstraps a joiner. The most recently used values go first, the others in the
+order of the tree. If the link is cut, the branches that were sent before are nearly equal, and the next session sends
+little of them. If the entries take half of either side's limit, all values go first, because the joiner needs their
+order (V3).
 Refused: a sixteenth instead of a quarter. During a cut, the joiner receives enough new writes in every branch to have
 it listed. (1e6 entries then take 183 s, and 40 s without a cut.)
 
@@ -55,13 +56,13 @@ EXPECTED: dict[Phase, tuple[type[wire.InSession], ...]] = {
 }
 """The messages that each phase expects. Others belong to an earlier session and are ignored."""
 
-_FIRST = 64  # this part of a map is sent to a joiner first: the entries that were used last
-_FILLING = 4  # times as many windows are in flight while a joiner is filled: new writes to it may wait
-_SCANNED = 4_096  # of the dead, looked at for one window
+_FIRST = 64  # 1/_FIRST of a map is sent to a joiner first: the entries that were used last
+_FILLING = 4  # the factor on windows in flight during a bootstrap, in which new writes to the joiner may wait
+_SCANNED = 4_096  # the entries that are scanned for one window
 
 
 def needs_order(budget: Budget, their_max_bytes: int) -> bool:
-    """V3: whether a joiner with this limit, 0 if it tells none, may soon evict some of the values here."""
+    """V3: whether a joiner with this limit, 0 if it reports none, may soon evict some of the values here."""
     return budget.is_filled(4) or 0 < their_max_bytes <= 2 * budget.bytes
 
 
@@ -90,13 +91,13 @@ class Session:
         self._their_max_bytes = their_max_bytes
         self.phase = Phase.ASKED
         self.rows: list[wire.Row] | None = None
-        self.prune_mark = 0  # the peer's, as of then
-        self._known: dict[int, int] = {}  # up to where the peer had accounted for each origin, as of then
+        self.prune_mark = 0  # the peer's prune mark, as of its first message
+        self._known: dict[int, int] = {}  # up to where the peer had accounted for each origin, in that message
         self._theirs: tuple[int, ...] = ()  # the origins that the peer will adopt
-        self.size = 0  # entries that the peer held when it began
+        self.size = 0  # entries that the peer stored when it began
         self.active_ns = now_ns
         self.complete = True  # nothing in it was parked, rejected or left unapplied
-        self.filling = False  # this side holds much less than the peer, and is being filled
+        self.filling = False  # this side stores much less than the peer, and is being bootstrapped
         self.moved = 0  # entries offered, here and there
         self.sent_bytes = 0
         self.their_end = False
@@ -109,7 +110,7 @@ class Session:
     # ---- comparing ------------------------------------------------------------------------------------------------
 
     def agree(self, adopts: tuple[int, ...]) -> None:
-        """Both want it: say so, with the origins that are to be adopted here at its end."""
+        """Both sides want the session: queue READY, with the origins whose rows are adopted here at its end."""
         self.own = self.own._replace(adopts=adopts)
         self.answers.say(self.own)
         self.phase = Phase.COMPARING
@@ -126,7 +127,7 @@ class Session:
         """Another peer has sent new entries of these keys since the own first message (C3).
 
         This session's peer may know that such a value was deleted, and the rows to be adopted may cover that delete. So
-        the value is offered to the peer. After the offers have begun it is too late: the session is held again.
+        the value is offered to the peer. After the offers have begun it is too late: the session is repeated.
         """
         if self.rows is None:
             self.comparison.found.update(dict.fromkeys(keys))  # judged as soon as the rows are here
@@ -145,7 +146,7 @@ class Session:
         return entry[STAMP] <= self._known.get(entry[ORIGIN], self.prune_mark)
 
     def turn(self, message: wire.Turn) -> None:
-        """It is our turn; after the last one both offer."""
+        """The peer's turn has ended. After the last turn, both sides begin to offer."""
         self.comparison.turn(message)
         if message.last:
             self._offering()

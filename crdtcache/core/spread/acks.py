@@ -16,11 +16,11 @@ from crdtcache.core.wire.messages import HasFollowers, Receipt, Slice
 
 __all__ = ["Owed", "AckBook"]
 
-_MOST_ASKING = 256  # origins of followers whose receipts are kept
+_MOST_ASKING = 256  # origins of followers whose acks are kept
 
 
 class Owed(NamedTuple):
-    """A receipt for the writes of `origin` until `upto` that waits for the followers here. `asker`: a link."""
+    """An ack of `origin`'s writes up to `upto` that waits for the followers here. `asker` is the request's link."""
 
     origin: int
     upto: int
@@ -28,7 +28,7 @@ class Owed(NamedTuple):
 
 
 class AckBook:
-    """The receipts that one replica has got, owes and passes on. `followed`: it has followers."""
+    """The acks that one replica has received, owes and forwards. `followed` is true if it has followers."""
 
     def __init__(self, state: ReplicaState, forwarding: Forwarding) -> None:
         self._state, self._map, self._members = state, state.map, state.members
@@ -37,8 +37,8 @@ class AckBook:
         self._receipts: dict[int, dict[int, int]] = {}
         # Origin -> the last slice that requested rows and was forwarded: its end, and the link on which it came.
         self._asked: dict[int, tuple[int, int]] = {}
-        self._passed: dict[tuple[int, int], int] = {}  # the last receipts for others: (member, origin) -> how far
-        self._short: dict[int, tuple[int, int]] = {}  # receipts that end before a large value: origin -> end, link
+        self._passed: dict[tuple[int, int], int] = {}  # the last acks for others: (member, origin) -> how far
+        self._short: dict[int, tuple[int, int]] = {}  # acks that end before a large value: origin -> end, link
         self.followed = False
         self.owed: dict[int, Owed] = {}  # by origin
         self.on_owed: Callable[[], None] = _nothing
@@ -67,7 +67,11 @@ class AckBook:
                 self._ready[number] = None
 
     def _ask_for(self, origin: int) -> None:
-        """As `ask`, for a follower. Its next stamp is a multiple of `STEP`, so the numbers before it are free."""
+        """Request acks for a follower's writes.
+
+        Each request needs a greater stamp. The follower's next one is a multiple of `STEP`, so those before it are
+        free.
+        """
         context = self._map.context
         if origin not in context.frontier:
             return
@@ -85,20 +89,20 @@ class AckBook:
         `shown`: their followers must show it, too (N7).
         """
         stamp, origin = version
-        told = self._receipts.get(origin, {}).items()
+        acked = self._receipts.get(origin, {}).items()
         has = [k for k in self._links.values() if k.rows.get(origin, 0) >= stamp and not (shown and k.peer.followed)]
         linked = [link.hello.origin for link in has if not link.values.is_taking(origin, stamp)]
-        return list(dict.fromkeys([*linked, *(member for member, upto in told if upto >= stamp)]))
+        return list(dict.fromkeys([*linked, *(member for member, upto in acked if upto >= stamp)]))
 
     def known_of(self, origin: int) -> dict[int, int]:
-        """The writes that a member has accounted for, as far as it has told: origin -> stamp."""
+        """The writes that a member has accounted for, as far as it has reported: origin -> stamp."""
         link, own = self._state.link_to(origin), self._map.origin
         return link.rows if link is not None else {own: self._receipts.get(own, {}).get(origin, 0)}
 
     # ---- the other members ----------------------------------------------------------------------------------------
 
     def is_new_request(self, part: Slice, link: Link) -> bool:
-        """Whether a slice brings a request that was not passed on yet. If so, receipts go back through `link`."""
+        """Whether a slice carries a request that was not passed on yet. If so, acks go back through `link`."""
         # A writer whose row was pruned has ended long ago. It waits for no answer.
         waits = part.ack and part.origin in self._map.context.frontier
         if not waits or part.hi <= self._asked.get(part.origin, (0, 0))[0]:
@@ -109,9 +113,9 @@ class AckBook:
         return True
 
     def answer(self, origin: int, asker: Link) -> None:
-        """A caller at `origin` waits. Send it this member's row, and without a link a receipt through `asker`.
+        """A caller at `origin` waits. Send it this member's row, and without a link an ack through `asker`.
 
-        N7: with followers, the receipt goes in any case, and only when they show the writes (`confirm`).
+        N7: with followers, the ack goes in any case, and only when they show the writes (`confirm`).
         """
         link = self._forwarding.link_of.get(origin)
         if link is not None:
@@ -134,7 +138,7 @@ class AckBook:
             self._state.say(link, Receipt(self._map.origin, owed.origin, owed.upto))
 
     def set_followed(self, *, followed: bool) -> None:
-        """Tell the peers whether there are followers here. It reaches each one before any later row."""
+        """Announce to the peers whether there are followers here. The message reaches each one before any later row."""
         if followed != self.followed:
             self.followed = followed
             for link in self._links.values():
@@ -146,14 +150,14 @@ class AckBook:
             link.say(encode(HasFollowers(any=True)))
 
     def parted(self, member: Member) -> None:
-        """The link to `member` is lost. It may wait for this replica's row, so another member gets a receipt for it."""
+        """The link to `member` is lost. It may wait for this replica's row, so another member gets an ack for it."""
         origin, links = member.row.origin, self._links.values()
         if links and origin in self._map.context.last and not member.claim.gone:
             link = max(links, key=lambda link: link.rows.get(origin, 0))  # most likely, it still has a link to it
             self._send_or_owe(origin, link)
 
     def fetched(self) -> None:
-        """A part of a large value has come. Complete the receipts that have waited for that value."""
+        """A chunk of a large value has come. Complete the acks that have waited for that value."""
         for origin, (upto, number) in list(self._short.items()):
             link = self._state.link_to(origin) or self._links.get(number)
             if link is None:
@@ -177,17 +181,17 @@ class AckBook:
         return min([self._map.context.frontier.get(origin, 0), *before])
 
     def take(self, receipt: Receipt) -> None:
-        """A receipt for this replica, or for another member without a link to its sender. Then it is forwarded.
+        """An ack for this replica, or for another member without a link to its sender. Then it is forwarded.
 
         It is forwarded once. Otherwise members that take each other for the asker would send it round for ever.
         """
         member, origin, upto = receipt
         if origin == self._map.origin or origin in self._receipts:
             if member in self._members.known:
-                told = self._receipts.setdefault(origin, {})
-                told[member] = max(upto, told.get(member, 0))
-                if len(told) > len(self._members.known):
-                    self._receipts[origin] = {each: upto for each, upto in told.items() if each in self._members.known}
+                acked = self._receipts.setdefault(origin, {})
+                acked[member] = max(upto, acked.get(member, 0))
+                if len(acked) > len(self._members.known):
+                    self._receipts[origin] = {each: upto for each, upto in acked.items() if each in self._members.known}
             return
         link = self._forwarding.link_of.get(origin) or self._links.get(self._asked.get(origin, (0, 0))[1])
         news = upto > self._passed.get((member, origin), 0)

@@ -18,7 +18,7 @@ class Backlog:
         self._state, self._map, self._links = state, state.map, state.links
 
     def caught_up(self) -> bool:
-        """Whether every connected member has told its rows, and none of its writes is missing here."""
+        """Whether every connected member has sent its rows, and none of its writes is missing here."""
         return not self._state.gaps and all(
             k.rows and (k.hello.partial or not k.too_old) and (k.session is None or k.session.rows is None)
             for k in self._links.values()

@@ -2,10 +2,10 @@
 
 own write        sent on the links of all targets, from a cursor that began when they became targets
 slice received   the part that moved the frontier is sent on to the targets of this member
-pulled           the same. This member takes the place of the one that should have sent the writes.
+pulled           the same. This member stands in for the one that should have sent the writes.
 
 Decision: a forwarded origin has a cursor on a link only while some of its writes are to be sent. The next slice sets it
-again, to the old frontier. The child is at the same place if it has received everything before. If not, it sees a gap
+again, to the old frontier. The child is at the same stamp if it has received everything before. If not, it sees a gap
 and pulls. So there is no state about children to maintain. If a gateway changes, only the view changes, and nothing
 is handed over.
 """
@@ -87,18 +87,20 @@ class Forwarding:
         wanted = self._targets(own, Role.WRITER)
         targets = self._keep_gateways(own, wanted)
         self._kept = {
-            member: None for member, tell in targets.items() if tell is Delivery.GATEWAY is not wanted.get(member)
+            member: None
+            for member, delivery in targets.items()
+            if delivery is Delivery.GATEWAY is not wanted.get(member)
         }
         for member, link in self.link_of.items():
-            tell = targets.get(member)
-            if tell is link.feed.carries:
+            delivery = targets.get(member)
+            if delivery is link.feed.carries:
                 continue
-            link.feed.carries = tell
-            link.feed.gateway[own] = tell is Delivery.GATEWAY
-            if tell is not None and link.start_ns < now_ns:  # a new link begins with all rows anyway
+            link.feed.carries = delivery
+            link.feed.gateway[own] = delivery is Delivery.GATEWAY
+            if delivery is not None and link.start_ns < now_ns:  # a new link begins with all rows anyway
                 link.feed.due_rows[own] = None
                 self._ready[link.number] = None
-            if tell in (Delivery.COPY, Delivery.GATEWAY):
+            if delivery in (Delivery.COPY, Delivery.GATEWAY):
                 # It begins at the end of the log, with a row. The peer pulls the earlier writes that it lacks.
                 link.feed.cursors.setdefault(own, context.frontier[own])
             elif link.feed.cursors.get(own, 0) >= context.last.get(own, 0):
@@ -164,24 +166,28 @@ class Forwarding:
         return targets
 
     def drained(self, link: Link, reading: Reading) -> None:
-        """A connection has no backlog. If its peer was a gateway only for that backlog, its successor takes over."""
+        """A link has no backlog. If its peer was a gateway only for that backlog, its successor takes over."""
         if link.hello.origin in self._kept:
             self.changed(reading)
 
     def pass_ahead(self, ahead: Ahead, role: Role, *, news: bool) -> None:
         """X4: forward versions within the region, along the path of their slices."""
-        for member, tell in self._targets(ahead.origin, role).items() if news or role is Role.GATEWAY else ():
+        for member, delivery in self._targets(ahead.origin, role).items() if news or role is Role.GATEWAY else ():
             link = self.link_of[member]
-            if tell is not Delivery.ROW and link.hello.region == self._spread.region and link.waiting < _MOST_WAITING:
+            if (
+                delivery is not Delivery.ROW
+                and link.hello.region == self._spread.region
+                and link.waiting < _MOST_WAITING
+            ):
                 link.say(encode(ahead))
                 self._ready[link.number] = None
 
     def detour_ahead(self, ahead: Ahead, source: Link) -> None:
         """X4, W6: forward versions to the regions for which the peer of `source` has asked. Their slices follow."""
         regions = self.detours.requested(source, ahead.origin)
-        for member, tell in self._spread.onward(ahead.origin, regions, self.link_of).items():
+        for member, delivery in self._spread.onward(ahead.origin, regions, self.link_of).items():
             link = self.link_of[member]
-            if tell is Delivery.GATEWAY and link.window.size and link.waiting < _MOST_WAITING:
+            if delivery is Delivery.GATEWAY and link.window.size and link.waiting < _MOST_WAITING:
                 link.say(encode(ahead))
                 self._ready[link.number] = None
 
@@ -197,17 +203,17 @@ class Forwarding:
         elif role is Role.GATEWAY and source is not None and (regions := self.detours.requested(source, origin)):
             targets = targets | self._spread.onward(origin, regions, self.link_of)
         last = self._map.context.last.get(origin, 0)
-        for member, tell in targets.items():
+        for member, delivery in targets.items():
             link = self.link_of[member]
             if link.rows.get(origin, 0) >= last and not ask:
                 continue
-            if tell is Delivery.ROW or (role is Role.JOINED and not ask):
+            if delivery is Delivery.ROW or (role is Role.JOINED and not ask):
                 link.feed.due_rows[origin] = None
             else:
                 if ask:
                     link.feed.asks[origin] = None
                 link.feed.cursors.setdefault(origin, since)
-                link.feed.gateway[origin] = tell is Delivery.GATEWAY
+                link.feed.gateway[origin] = delivery is Delivery.GATEWAY
             self._ready[link.number] = None
 
 

@@ -95,12 +95,12 @@ class Gaps:
 
     @property
     def values_follow(self) -> bool:
-        """Whether slices are to bring the values of some ghosts."""
+        """Whether slices are expected to deliver the values of some ghosts."""
         return any(gap.ahead for gap in self._wanted.values())
 
     @property
     def fills(self) -> bool:
-        """Whether slices are to bring all writes of some origin."""
+        """Whether slices are expected to deliver all writes of some origin."""
         return any(gap.is_fill for gap in self._wanted.values())
 
     def ages_ms(self, now_ns: int) -> dict[int, int]:
@@ -226,7 +226,7 @@ class Gaps:
         pushes = any(link.hello.origin == origin and not link.too_old for link in others)
         if pushes or gap.fed:
             return max(patience_ms(origin), self.turn_ms)
-        # A recent write on an old connection is no backlog of a joiner or of a partition. The gateway has failed.
+        # A recent write on an old link is no backlog of a joiner or of a partition. The gateway has failed.
         is_recent = reading.wall_ms - stamp_ms(gap.target) < self.turn_ms
         is_settled = reading.mono_ns - far.start_ns > self._tuning.silent_ms * MS
         return patience_ms(origin) // (_TURN_DELAYS if is_recent and is_settled and not gap.ahead else 1)
@@ -249,7 +249,7 @@ class Gaps:
 
 
 def _has(link: Link, origin: int, beyond: int) -> bool:
-    """Whether the peer can send the writes of `origin` after `beyond`, as far as it has told."""
+    """Whether the peer can send the writes of `origin` after `beyond`, as far as it has reported."""
     if origin in link.too_old and compat.closes_gaps(link, origin):
         return False  # a session with the peer, or its new origin, closes the gap
     return link.rows.get(origin, 0) > max(beyond, compat.offered(link, origin))

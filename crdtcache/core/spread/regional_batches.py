@@ -1,7 +1,7 @@
 """H2: the entries of regional loads cross to other regions in batches.
 
-They tell another region nothing that a reader there waits for: a ghost, an announcement, the creation of a guard. But
-each would take a frame, which costs more than the entry. So they wait a moment for any other frame. An invalidation
+They carry nothing to another region that a reader there waits for: a ghost, an announcement, the creation of a guard.
+But each would take a frame, which costs more than the entry. So they wait a moment for any other frame. An invalidation
 never waits, and takes them along.
 
 Decision: a fifth of `max_drift`. Two regions may create the guard of a key within half of it without invalidating each

@@ -59,7 +59,7 @@ class Role(IntEnum):
 
 
 class Delivery(IntEnum):
-    """The form in which a member is told of writes."""
+    """The form in which a member is notified of writes."""
 
     ROW = 0  # only that there are new ones
     COPY = 1
@@ -97,7 +97,7 @@ class Topology:
         return _orders(self._regions[region])[group]
 
     def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
-        """The members of `linked` that this replica tells of writes of `origin`, and in which form."""
+        """The members of `linked` that this replica notifies of writes of `origin`, and in which form."""
         group = group_of(origin)
         told: dict[int, Delivery] = {}
         order, below = self._tree(group)

@@ -1,7 +1,7 @@
 """X4: sends the versions of a backlog ahead of its values, so that another region stops serving what was replaced.
 
-Versions cost bytes and triple the work of the receiver. Without limits on both they can sustain an overload, and a
-connection that is half in use never recovers. Where a limit holds them back, deletes still overtake by themselves.
+Versions cost bytes and triple the work of the receiver. Without limits on both they can sustain an overload, and a link
+that is half in use never recovers. Where a limit holds them back, deletes still overtake by themselves.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _SCANNED = 8_192  # records of the log that are searched for deletes at a time
 
 
 def lag_ms(lwwmap: LWWMap, link: Link, wall_ms: int) -> int:
-    """The age of the oldest write that is still to be sent on a connection, or whose large value is; 0 for none."""
+    """The age of the oldest write that is still to be sent on a link, or whose large value is; 0 for none."""
     ages = [_age_ms(lwwmap, origin, cursor, wall_ms) for origin, cursor in link.feed.cursors.items()]
     return max([0, *ages, *(wall_ms - stamp_ms(stamp) for stamp, _ in link.values.unpushed())])
 
@@ -40,7 +40,7 @@ def earn(link: Link, size: int) -> None:
 
 
 def overtake(lwwmap: LWWMap, link: Link, reading: Reading) -> Iterator[tuple[bytes, int]]:
-    """The encoded AHEAD messages that are due on a full connection, each with its number of entries."""
+    """The encoded AHEAD messages that are due on a full link, each with its number of entries."""
     feed, tuning, now_ms = link.feed, lwwmap.tuning, reading.wall_ms
     room = tuning.frame_bytes // 4
     for origin, cursor in list(feed.cursors.items()):

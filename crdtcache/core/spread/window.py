@@ -4,7 +4,7 @@ The sender puts a MARK into some frames, and the peer returns it. So the limit a
 queue, of which the own kernel knows nothing. It counts the bytes of frames and assumes no rate, so it holds with
 compression, too. A peer that returns no mark is of an earlier release, and has no limit.
 
-Source: FAST TCP (Wei, Jin, Low and Hegde, 2006), whose constant step gives equal shares to connections with a common
+Source: FAST TCP (Wei, Jin, Low and Hegde, 2006), whose constant step gives equal shares to links with a common
 bottleneck. As in BBR, the best recent sample counts: a busy host delays some marks, and a queue delays all.
 """
 
@@ -26,7 +26,7 @@ _EPOCH_MS = 10_000  # an older measurement says little about the route
 
 
 class Window:
-    """The bytes in flight on one connection. `size` is 0 until the peer has returned a mark, and then `first`."""
+    """The bytes in flight on one link. `size` is 0 until the peer has returned a mark, and then `first`."""
 
     def __init__(self, first: int) -> None:
         self.size = 0
@@ -46,12 +46,12 @@ class Window:
 
     @property
     def full(self) -> bool:
-        """Whether parts of large values and sessions must wait."""
+        """Whether chunks of large values and sessions must wait."""
         return 0 < self.size <= (self._sent - self._arrived) * (3 if self._drain_ns else 1)
 
     @property
     def closed(self) -> bool:
-        """Whether slices must wait, too. A few pass a full window, so that they do not wait for parts to arrive."""
+        """Whether slices must wait, too. A few pass a full window, so that they do not wait for chunks to arrive."""
         return self.full and self._excess >= self._step
 
     def frame_bytes(self) -> int:
@@ -100,7 +100,7 @@ class Window:
     def _measure(self, took_ms: int, reading: Reading) -> None:
         """Keep the least round trip. A longer route looks like a queue, so each epoch begins by draining the queue.
 
-        Epochs follow the wall clock. So all connections of a bottleneck drain it at once, and see the bare route.
+        Epochs follow the wall clock. So all links of a bottleneck drain it at once, and see the bare route.
         """
         self._least_ms = min(self._least_ms or took_ms, took_ms)
         epoch, self._epoch = self._epoch, reading.wall_ms // _EPOCH_MS

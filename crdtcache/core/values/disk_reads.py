@@ -1,7 +1,7 @@
 """Requests of peers for evicted values that only the own disk has.
 
 The disk needs some time. Such a request waits here until the disk has answered, and is then answered like any other
-(`fetches`). By then the value is in memory again, or the peer is told that it is not here.
+(`fetches`). By then the value is in memory again, or the peer is answered that it is not here.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class DiskReads:
         self._count = 0
 
     def request(self, link: Link, fetch: Fetch) -> None:
-        """A peer requests a part of a value."""
+        """A peer requests a chunk of a value."""
         entry = self._map.table.entries.get(fetch.key)
         evicted = entry is not None and entry[STATE] == GHOST and entry[:2] == fetch[1:3]
         comes = self._fetches.bytes_here(fetch.key) is not None

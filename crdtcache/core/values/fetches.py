@@ -1,15 +1,15 @@
-"""Fetches the values of ghosts from other members, part by part (L1, L3, L6).
+"""Fetches the values of ghosts from other members, chunk by chunk (L1, L3, L6).
 
-    receiver -> source   FETCH FETCH FETCH     as many parts as the `pace` of the link allows
+    receiver -> source   FETCH FETCH FETCH     as many chunks as the `pace` of the link allows
     source -> receiver   PART                  when there is nothing else to send
     receiver -> source   FETCH(length 0)       the receiver has the value now
 
-If the member that told of the write does not have the value, the nearest other one is asked. A caller may also want
+If the member that announced the write does not have the value, the nearest other one is asked. A caller may also want
 the value of a ghost that was evicted (`bring`). Then the members of the own region are asked in turn, the nearest
 first, and after them all others at once (L7). If no other one has the value, the slow ones are asked again, with more
 patience.
 
-Decision: the receiver decides which parts it needs, and from which member. A source keeps no state but the requests
+Decision: the receiver decides which chunks it needs, and from which member. A source keeps no state but the requests
 that it has not answered. So a transfer goes on with another source after a link is lost.
 """
 
@@ -37,9 +37,9 @@ _MOST_LOST = 4_096
 _MOST_ABSENT = 16_384
 _ABSENT_NS = 60_000 * MS  # a busy disk may have denied a value that it has
 _LEAST_POLL = 256  # bytes that a member is asked for when many are asked at once
-_ROUNDS = 3  # of asking all members, after which an awaited value counts as lost
+_ROUNDS = 3  # rounds of asking all members, after which an awaited value counts as lost
 _MOST_ROUNDS = 8
-_SLOWEST = 3  # the pause between two rounds is doubled so often
+_SLOWEST = 3  # the pause between two rounds is doubled at most this many times
 
 
 class _Denial(NamedTuple):
@@ -61,14 +61,14 @@ class Fetches:
     def __init__(
         self, lwwmap: LWWMap, members: Members, links: dict[int, Link], ready: dict[int, None], region: str
     ) -> None:
-        self.answers = 0  # requests for parts that were answered
+        self.answers = 0  # requests for chunks that were answered
         self._map = lwwmap
         self._members = members
         self._links = links
         self._ready = ready
         self.region = region
         self._transfers: dict[Key, Transfer] = {}
-        self._begun: dict[Key, Transfer] = {}  # those of which parts were requested
+        self._begun: dict[Key, Transfer] = {}  # those of which chunks were requested
         self._lost: dict[Key, tuple[int, int]] = {}  # versions that no member had; one may come back with them on disk
         self._absent: dict[Key, _Denial] = {}
         self.due_ns = NEVER  # when `look` has something to do
@@ -132,7 +132,7 @@ class Fetches:
         self._choose(key, transfer, now_ns)
 
     def _choose(self, key: Key, transfer: Transfer, now_ns: int) -> None:
-        """Select the next source: the member that told of the write, else the nearest."""
+        """Select the next source: the member that announced the write, else the nearest."""
         for number in [each for each in transfer.polled if each in transfer.refused or each not in self._links]:
             del transfer.polled[number]
         if transfer.polled:
@@ -160,7 +160,7 @@ class Fetches:
         else:
             link.values.fetches[key] = None
             if not transfer.teller and not transfer.upto and not link.values.pace.owes_many:
-                self._request(key, transfer, link, now_ns)  # a caller waits: before the parts of other values
+                self._request(key, transfer, link, now_ns)  # a caller waits: before the chunks of other values
             self._ask(link, now_ns)
         self.due_ns = min(self.due_ns, self._next_ns(transfer))
 
@@ -173,7 +173,7 @@ class Fetches:
         return self._members.round_trip_ms(link.hello.origin) < transfer.within_ms
 
     def _poll(self, key: Key, transfer: Transfer, links: list[Link]) -> None:
-        """Request the first part on all `links`. It is short enough that all answers take about two usual parts."""
+        """Request the first chunk on all `links`. It is short enough that all answers take about two usual chunks."""
         inline = self._map.tuning.inline_bytes
         length = min(inline, max(_LEAST_POLL, 2 * inline // len(links)))
         for link in self._links.values():
@@ -247,7 +247,7 @@ class Fetches:
     # ---- requesting -----------------------------------------------------------------------------------------------
 
     def _ask(self, link: Link, now_ns: int) -> None:
-        """Request as many parts as the link should carry."""
+        """Request as many chunks as the link should carry."""
         while link.values.fetches and link.values.pace.may_ask(self._members.round_trip_ms(link.hello.origin)):
             key = next(iter(link.values.fetches))
             transfer = self._transfers.get(key)
@@ -270,7 +270,7 @@ class Fetches:
                 del link.values.fetches[key]
 
     def _request(self, key: Key, transfer: Transfer, link: Link, now_ns: int) -> bool:
-        """Request the next part of a value on this link. False if all were requested."""
+        """Request the next chunk of a value on this link. False if all were requested."""
         part = transfer.next_part(link.values.pace.part_bytes(self._map.tuning.inline_bytes))
         if part is None:
             return False
@@ -300,12 +300,12 @@ class Fetches:
         return needs <= free or not self._begun
 
     def _restart(self, key: Key, transfer: Transfer) -> None:
-        """Drop all parts."""
+        """Drop all chunks."""
         transfer.restart()
         self._begun.pop(key, None)
 
     def part(self, link: Link, part: Part, reading: Reading) -> None:
-        """A part has come, or the answer that the value is not there."""
+        """A chunk has come, or the answer that the value is not there."""
         key, now_ns = part.key, reading.mono_ns
         link.values.pace.owed -= 1
         transfer = self._transfers.get(key)
@@ -349,7 +349,7 @@ class Fetches:
         self._ask(link, now_ns)
 
     def pushed(self, link: Link, part: Part, reading: Reading) -> bool:
-        """Take a part that the peer has sent unasked (X5). False if its value is not expected from there."""
+        """Take a chunk that the peer has sent unasked (X5). False if its value is not expected from there."""
         key, transfer = part.key, self._transfers.get(part.key)
         if transfer is None or (transfer.version, transfer.source, transfer.upto) != (
             part[1:3],
@@ -378,7 +378,7 @@ class Fetches:
             self._choose(key, transfer, now_ns)
 
     def _finish(self, key: Key, transfer: Transfer, link: Link, reading: Reading) -> None:
-        """All parts are here."""
+        """All chunks are here."""
         try:
             value = value_of(transfer.kind, transfer.content(), transfer.proof)
         except ValueError:  # two processes have used one identity, or a member lies
@@ -408,7 +408,7 @@ class Fetches:
     # ---- answering ------------------------------------------------------------------------------------------------
 
     def request(self, link: Link, fetch: Fetch) -> None:
-        """A peer requests a part. Answer when the link has nothing else to send."""
+        """A peer requests a chunk. Answer when the link has nothing else to send."""
         link.values.note_request(fetch)
         if not fetch.length:
             if not fetch.offset:  # otherwise it declines a push
@@ -422,7 +422,7 @@ class Fetches:
             transfer is not None
             and transfer.version == fetch[1:3]
             and not transfer.part(fetch.offset, 1)
-            # No circle of members waits for each other: each waits for the one that told it, or has a part already.
+            # No circle of members waits for each other: each waits for its announcer, or has a chunk already.
             and transfer.source not in (None, link.number)
             and (transfer.source == transfer.teller or transfer.got)
         ):
@@ -437,7 +437,7 @@ class Fetches:
         self._ready[link.number] = None
 
     def _follow(self, transfer: Transfer, *, ends: bool = False) -> None:
-        """Answer the requests for parts that are here now, in their order; all of them if the transfer ends."""
+        """Answer the requests for chunks that are here now, in their order; all of them if the transfer ends."""
         while transfer.followers and (ends or transfer.part(transfer.followers[0][1].offset, 1)):
             number, fetch = transfer.followers.popleft()
             link = self._links.get(number)
@@ -473,7 +473,7 @@ class Fetches:
                 self._begin(key, link.number, now_ns)
 
     def dropped(self, link: Link, now_ns: int) -> None:
-        """A link is gone. Request its parts elsewhere."""
+        """A link is gone. Request its chunks elsewhere."""
         for key, transfer in list(self._transfers.items()):
             transfer.take_back(link)
             if transfer.source == link.number and key in self._transfers:

@@ -1,11 +1,11 @@
 """Decides how many bytes of large values may be on their way on one link, so that they delay no small write.
 
-A link carries frames in order. If many parts wait somewhere in the network, each write waits behind them. So the time
-between a request and its part is compared with the least such time. If it is longer by more than `_DELAY_NS`, parts
-wait, and fewer bytes are requested. A slow link also has smaller parts, because a write waits for at least one.
+A link carries frames in order. If many chunks wait somewhere in the network, each write waits behind them. So the time
+between a request and its chunk is compared with the least such time. If it is longer by more than `_DELAY_NS`, chunks
+wait, and fewer bytes are requested. A slow link also has smaller chunks, because a write waits for at least one.
 
-The network and busy hosts delay single parts for other reasons. Parts that wait behind others delay all. So the
-quickest part of each round counts.
+The network and busy hosts delay single chunks for other reasons. Chunks that wait behind others delay all. So the
+quickest chunk of each round counts.
 
 Between regions the sender has a window (X1), which does this job. Then the requests only have to keep it full.
 
@@ -18,29 +18,29 @@ from crdtcache.core.clock import MS
 
 __all__ = ["FetchPace"]
 
-_DELAY_NS = MS // 2  # parts may wait for so long on their way, or for a quarter of the least time
+_DELAY_NS = MS // 2  # chunks may wait for so long on their way, or for a quarter of the least time
 _BYTES_PER_MS = 12_500  # a link is taken to carry 100 Mbit/s, until it was measured
 _LEAST_PART = 4_096  # smaller ones cost more time than they save
 _FEWEST, _MOST = 2 * _LEAST_PART, 8_000_000  # bytes on their way
 _MOST_OWED = 512  # requests without an answer; a peer that has 1,024 closes the link
-_ROUND = 8  # parts in a round, at least
+_ROUND = 8  # chunks in a round, at least
 _SPELL_NS = 30_000 * MS  # the least time is measured again after this, as the route may change
 
 
 class FetchPace:
-    """The parts that were requested on one link."""
+    """The chunks that were requested on one link."""
 
     def __init__(self) -> None:
         self.waiting = 0  # bytes that were requested and have not come
-        self.owed = 0  # requests without an answer, also of parts that were requested elsewhere since
-        self.heard_ns = 0  # when the last part came, or when the first was requested
+        self.owed = 0  # requests without an answer, also of chunks that were requested elsewhere since
+        self.heard_ns = 0  # when the last chunk came, or when the first was requested
         self.window = 0  # the most bytes that may wait
         self._former = 0  # the window before the least time was measured again
-        self._grows = True  # quickly, until parts wait for the first time
+        self._grows = True  # the window doubles, until chunks wait for the first time
         self._least_ns = 0
-        self._measured_ns = 0  # when that was measured
+        self._measured_ns = 0  # when the least time was measured
         self._since_ns = 0  # when this round began
-        self._answers = self._came = 0  # parts that were requested and came in this round, and their bytes
+        self._answers = self._came = 0  # chunks that were requested and came in this round, and their bytes
         self._quickest_ns = 0
         self._follows = False  # the sender has a window
 
@@ -49,29 +49,29 @@ class FetchPace:
         self.window, self._follows = min(_MOST, max(_FEWEST, 2 * window)), True
 
     def may_ask(self, round_trip_ms: int) -> bool:
-        """Whether one more part may be requested now."""
+        """Whether one more chunk may be requested now."""
         if not self.window:
             self.window = min(_MOST, max(_FEWEST, round_trip_ms * _BYTES_PER_MS))
         return self.waiting < self.window and not self.owes_many
 
     @property
     def owes_many(self) -> bool:
-        """Whether the peer has too many requests to answer. It may stand still while others are asked instead."""
+        """Whether the peer has too many requests to answer. It may be stalled while others are asked instead."""
         return self.owed >= _MOST_OWED
 
     def part_bytes(self, most: int) -> int:
-        """The length of the next part to be requested, at most `most`."""
+        """The length of the next chunk to be requested, at most `most`."""
         return min(most, max(_LEAST_PART, self.window // (4 if self._follows else 8)))
 
     def asked(self, length: int, now_ns: int) -> None:
-        """A part is requested."""
+        """A chunk is requested."""
         if not self.waiting:
             self.heard_ns = now_ns
         self.waiting += length
         self.owed += 1
 
     def answered(self, length: int, asked_ns: int, now_ns: int) -> None:
-        """The part that was requested at `asked_ns` has come."""
+        """The chunk that was requested at `asked_ns` has come."""
         self.waiting -= length
         self.heard_ns = now_ns
         if asked_ns < self._since_ns or self._follows:
@@ -88,7 +88,7 @@ class FetchPace:
     def _judge(self, now_ns: int) -> None:
         """Change the window at the end of a round."""
         if self.window <= _FEWEST or not self._least_ns:
-            # Hardly any part waits for another one. So this is what the way and both hosts take.
+            # Hardly any chunk waits for another one. So this is what the way and both hosts take.
             self._least_ns, self._measured_ns = self._quickest_ns, now_ns
             self._grows = True
             self.window, self._former = max(self.window, self._former), 0

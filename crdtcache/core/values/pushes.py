@@ -4,7 +4,7 @@
     sender -> receiver   PUSH PUSH PUSH          when no slice is to be sent
     receiver -> sender   FETCH(length 0)         it has the value, or (offset 1) declines the rest
 
-If the sender withdraws its promise, the receiver declines, or the connection ends, `fetches` requests what is missing.
+If the sender withdraws its promise, the receiver declines, or the link ends, `fetches` requests what is missing.
 
 Decision: a push that has begun is finished, even if the key is written again. The receiver shows it as the former value
 (L2), and the next push has the latest version. Refused: to start over with each write. A value that is rewritten faster
@@ -28,7 +28,7 @@ __all__ = ["Pushes"]
 
 _PROMISED = 254  # the kind of a push that promises a value; ABSENT withdraws the promise
 _DECLINED = 1  # the offset of a FETCH that ends a push
-_MOST_PROMISED = 512  # on one connection; further values are requested
+_MOST_PROMISED = 512  # on one link; further values are requested
 
 
 class Pushes:
@@ -53,7 +53,7 @@ class Pushes:
         return promises
 
     def next_chunk(self, link: Link, length: int) -> Push:
-        """The next message of a connection that has something to push, with at most `length` bytes of a value."""
+        """The next message of a link that has something to push, with at most `length` bytes of a value."""
         values, table = link.values, self._map.table
         self._fetches.answers += 1
         if values.outgoing is None:

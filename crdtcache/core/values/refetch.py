@@ -5,7 +5,7 @@ comes from a disk, and the process before this one had less room. The own disk i
 
 Decision: in batches, latest writes first. If nothing of a whole batch is found, the rest is most likely gone, too. So
 the members are not asked for it before another one is connected. Refused: to ask for each evicted value that others may
-have. Then each node would bring back what it has just evicted.
+have. Then each node would refetch what it has just evicted.
 """
 
 from __future__ import annotations

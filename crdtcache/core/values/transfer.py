@@ -1,4 +1,4 @@
-"""The parts of one large value: which are here, which were requested, and which are missing."""
+"""The chunks of one large value: which are here, which were requested, and which are missing."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ class Transfer:
         self.kind = 0
         self.teller = teller  # the link on which the write came; 0: a caller wants the value
         self.within_ms: int | None = None  # the longest that a caller waits for another region; None: no caller waits
-        self.polled: dict[int, int] = {}  # link -> bytes, of the first parts that were requested from all at once
+        self.polled: dict[int, int] = {}  # link -> bytes, of the first chunks that were requested from all at once
         self.far_ns: int | None = None  # since when the value is awaited from another region
-        self.heard_ns = 0  # when the last part came, or when a member was selected
-        self.source: int | None = None  # the link on which parts are requested; None: no member has the value now
+        self.heard_ns = 0  # when the last chunk came, or when a member was selected
+        self.source: int | None = None  # the link on which chunks are requested; None: no member has the value now
         self.refused: dict[int, None] = {}  # the links to peers that do not have the value, or did not answer in time
         self.slow: dict[int, None] = {}  # those that did not answer in time
-        self.patient = False  # these are asked again, and have more time
+        self.patient = False  # the slow peers are being asked again, with more time
         self.rounds = 0  # how often all members have refused, since one was connected
-        self.due_ns = 0  # when they are asked again
-        self.upto = 0  # all parts before this offset were requested once
-        self.missing: list[tuple[int, int]] = []  # (offset, length) of parts to be requested again
+        self.due_ns = 0  # when the members are asked again
+        self.upto = 0  # all chunks before this offset were requested once
+        self.missing: list[tuple[int, int]] = []  # (offset, length) of chunks to be requested again
         self.asked: dict[int, tuple[int, int, int]] = {}  # offset -> length, link, when
         # Not joined at the end: for 8 MB, that held up all other work for 9 ms.
         self._content = BytesIO()
         self._whole = 0  # all bytes before this offset are here
-        self._ahead: dict[int, int] = {}  # offset -> length, of parts after it
+        self._ahead: dict[int, int] = {}  # offset -> length, of chunks after it
         self.got = 0  # the bytes that are here
-        self.followers: deque[tuple[int, Fetch]] = deque()  # link and request, for parts that are not here yet
+        self.followers: deque[tuple[int, Fetch]] = deque()  # link and request, for chunks that are not here yet
 
     def left(self, links: Collection[Link]) -> list[Link]:
         """The links to peers that may have the value: at last, once, those that did not answer in time."""
@@ -50,7 +50,7 @@ class Transfer:
         return left
 
     def add(self, offset: int, data: bytes) -> None:
-        """A part is here."""
+        """A chunk is here."""
         if not self.got:
             self._content = BytesIO(bytes(self.size or 0))  # which takes no memory until it is written
         self._content.seek(offset)
@@ -67,27 +67,27 @@ class Transfer:
         return self._content.read(min(length, here))
 
     def content(self) -> bytes:
-        """All parts in one."""
+        """All chunks in one."""
         return self._content.getvalue()
 
     def restart(self) -> None:
-        """Drop all parts."""
+        """Drop all chunks."""
         self._ahead.clear()
         self.missing.clear()
         self.got = self._whole = self.upto = 0
 
     def next_part(self, length: int) -> tuple[int, int] | None:
-        """(offset, length) of the next part to be requested. None if all were."""
+        """(offset, length) of the next chunk to be requested. None if all were."""
         if self.missing:
             return self.missing.pop()
         offset = self.upto
         if offset and (self.size is None or offset >= self.size):
-            return None  # without an announcement, the first part tells the size
+            return None  # without an announcement, the first chunk gives the size
         self.upto += length
         return offset, length
 
     def take_back(self, link: Link) -> None:
-        """Request the parts again that are on their way on this link."""
+        """Request the chunks again that are on their way on this link."""
         for offset, (length, number, _) in list(self.asked.items()):
             if number == link.number:
                 del self.asked[offset]
