@@ -73,7 +73,7 @@ class Suspicion:
         return True
 
     def restart(self, now_ns: int) -> None:
-        """Begin again, because this process stood still. It could not hear the suspect meanwhile."""
+        """Begin again, because this process was stalled. It could not hear the suspect meanwhile."""
         self._start_ns = now_ns
 
     @property

@@ -1,4 +1,4 @@
-"""One connection to a member: its greeting, when it was last heard, and its queue of control messages.
+"""One link to a member: its handshake, when it was last heard, and its queue of control messages.
 
 Control messages are few and wait as encoded bytes. Their size is counted. A peer that does not read them loses the
 link.
@@ -20,31 +20,31 @@ _HEAD_BYTES = 48  # the memory that a queued message takes besides its bytes
 class PeerFault(Exception):
     """Fault: the peer's, which broke a rule of the protocol or has a wrong clock.
 
-    State: nothing of the message was applied. Do: close the connection with this reason.
+    State: nothing of the message was applied. Do: close the link with this reason.
     """
 
 
 class JoinStage(IntEnum):
-    """How far a replica has come. It tells each linked replica that is not ready either, and all of READY."""
+    """A replica's progress toward readiness. Peers that are not ready are sent each stage; all are sent READY."""
 
-    SEARCHING = 0  # it may still find a ready member, or is being filled by one
-    EXHAUSTED = 1  # it has no place left to look, and would found the cluster
+    SEARCHING = 0  # it may still find a ready member, or is being bootstrapped by one
+    EXHAUSTED = 1  # it has no address left to try, and would found the cluster
     REFUSED = 2
     READY = 3
 
 
 @dataclass(slots=True)
 class Notices:
-    """What the peer has said of itself, in its greeting or since."""
+    """What the peer has said of itself, in its handshake or since."""
 
     stage: int  # a `JoinStage`
     reaches: bool | None = None  # whether its call to the own advertised address was answered here
     leaves: bool = False  # it hands over what it has, and will leave
-    followed: bool = False  # it has followers, so only its receipts say that a write is shown there
+    followed: bool = False  # it has followers, so only its `Receipt` messages say that a write is shown there
 
 
 class ControlLink:
-    """One connection to a member. `our_dial` tells whether this side opened it."""
+    """One link to a member. `our_dial` says whether this side opened it."""
 
     def __init__(self, number: int, hello: Hello, now_ns: int, *, our_dial: bool) -> None:
         self.number = number

@@ -1,10 +1,10 @@
 """Corrects the wall clock of this replica if the clocks of its peers show that it is wrong.
 
-Clocks are compared as *lines*. A line is wall ms minus the own monotonic ms. It is constant while both clocks run well.
-A peer's line comes with each context message. The message also has the monotonic time that the peer last heard from
-here. So the round trip is known, and a late message does not look like a slow clock.
+Clocks are compared by their offset (`ClockLine`): wall ms minus the own monotonic ms. It is constant while both clocks
+run well. A peer's offset comes with each context message. The message also has the monotonic time that the peer last
+heard from here. So the round trip is known, and a late message does not look like a slow clock.
 
-    the own line jumps           the time continues by monotonic time until peers have confirmed the jump
+    the own offset jumps         the time continues by monotonic time until peers have confirmed the jump
     3 clocks or more, own too    if off by more than max_drift / 2 from the median of the plain clocks: use the median
     2 clocks                     the younger generation takes over the time of the older one, as it was when they met
     they agree within half of it the correction ends
@@ -43,9 +43,10 @@ def plausible(wall_ms: int) -> bool:
 
 
 class ClockLine(NamedTuple):
-    """A peer's clock: as it is (`plain`), as the peer corrects it (`used`), and the greatest error of both.
+    """One measurement of a peer's clock, as an offset from the own monotonic clock.
 
-    `moved`: the clock has jumped since it is known.
+    `plain` is the offset of its uncorrected clock. `used` includes the peer's own correction. `error_ms` bounds the
+    error of both at `since_ns`. `moved` is true if the clock has jumped since it was first measured.
     """
 
     plain: int
@@ -67,10 +68,11 @@ class ClockLine(NamedTuple):
 
 
 class Correction:
-    """The correction of the own clock. `reason` tells why the clock is suspect; "" if it is not.
+    """The correction of the own clock. `reason` says why the clock is suspect; "" if it is not.
 
-    `holds`: there are peers to ask. `state` is `(line, ms)`: the own line as last seen, and the ms to add to the wall
-    clock. It is one tuple, because many threads read the clock without a lock. So each sees and replaces a whole one.
+    `holds` is true while there are peers to compare with. `state` is `(line, ms)`: the own offset as last seen, and the
+    ms to add to the wall clock. It is one tuple, because many threads read the clock without a lock. So each sees and
+    replaces a whole one.
     """
 
     __slots__ = ("_half", "holds", "jumped_ns", "reason", "state")
@@ -79,7 +81,7 @@ class Correction:
         self.state = (line_of(*reading), 0)
         self.reason = ""
         self.holds = False
-        self.jumped_ns = 0  # when the own line last jumped
+        self.jumped_ns = 0  # when the own offset last jumped
         self._half = max_drift_ms // 2
 
     @property

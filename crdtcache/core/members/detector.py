@@ -7,13 +7,13 @@ X hears of it                                              X is alive in a highe
 X does not refute until `Suspicion` ends                   X is down: CLAIMS to all
 X stops in the normal way                                  X has left: CLAIMS to all
 
-When a claim changes, it is told once on every link. All claims that matter are told on a new link. So a member that was
+When a claim changes, it is sent once on every link. All claims that matter are sent on a new link. So a member that was
 away hears what others say about it. No member declares another one down while it hears it.
 
 In a large cluster, a member leaves it to others to watch those that it needs no link to. They name them meanwhile. It
 asks about one that no peer has named as connected for `gc_hold_ms`, because it may have missed the claims.
 
-If a timer fires late, *this* process stood still (`stalled`). It could not hear the others meanwhile, so all doubts and
+If a timer fires late, *this* process was stalled (`stalled`). It could not hear the others meanwhile, so all doubts and
 suspicions begin again.
 
 Decision: no pings. A link without other traffic carries a keepalive each `keepalive_ms`. So each member is probed by
@@ -68,7 +68,7 @@ class Detector:
         self._rng = rng
         self._region = region
         self._watched: dict[int, Member] = {}  # members that are not gone
-        self._news: dict[int, None] = {}  # origins with a claim that is to be told
+        self._news: dict[int, None] = {}  # origins with a claim that is to be sent
         self._forgot_ns = 0
 
     # ---- about this replica ---------------------------------------------------------------------------------------
@@ -86,7 +86,7 @@ class Detector:
             self._due(now_ns)
 
     def leave(self) -> None:
-        """This replica is about to stop. Tell all members at once. `back` revokes it."""
+        """This replica is about to stop. Notify all members at once. `back` revokes it."""
         self._say(self.own._replace(standing=Standing.LEFT))
         self._tell()
 
@@ -102,7 +102,7 @@ class Detector:
     # ---- events ---------------------------------------------------------------------------------------------------
 
     def met(self, member: Member, link: ControlLink, now_ns: int) -> None:
-        """A link is up. Tell the peer all claims that matter, those about itself included."""
+        """A link is up. Send the peer all claims that matter, those about itself included."""
         member.vouched_ns, member.asked_ns = now_ns, 0
         if not member.claim.gone:
             self._watched[member.row.origin] = member
@@ -132,16 +132,16 @@ class Detector:
             member.vouched_ns, member.asked_ns = now_ns, 0
 
     def correct(self, link: ControlLink, named: Iterable[int]) -> None:
-        """A peer names these members as in use. Tell it which of them have left.
+        """A peer names these members as in use. Report to it which of them have left.
 
-        It may have heard of one only after it was told that this one had left.
+        It may have heard of one only after the report that this one had left.
         """
         known = self._members.known
         left = [o for o in named if o in known and known[o].claim.standing == Standing.LEFT]
         self._send(left, [link])
 
     def stalled(self, now_ns: int) -> None:
-        """This process stood still, and could not hear the others meanwhile."""
+        """This process was stalled, and could not hear the others meanwhile."""
         for member in self._watched.values():
             member.vouched_ns, member.asked_ns = now_ns, 0
             if member.suspicion is not None:
@@ -170,7 +170,7 @@ class Detector:
             member.vouched_ns, member.asked_ns = at, 0
 
     def told(self, link: ControlLink, claims: Claims, now_ns: int) -> None:
-        """A peer tells its claims."""
+        """Merge the claims that a peer has sent."""
         for origin, generation, incarnation, standing, witness in claims.statements:
             # Ignore standings of later versions, and numbers so great that the accused member could not exceed them.
             if standing > Standing.LEFT or max(generation, incarnation + (standing > Standing.ALIVE)) > MOST:
@@ -181,12 +181,12 @@ class Detector:
                 continue
             member = self._members.known.get(origin)
             if member is None:
-                continue  # a peer names a member before it tells claims about it
+                continue  # a peer names a member before it sends claims about it
             if claim > member.claim:
                 self._believe(member, claim, now_ns)
                 self._due(now_ns)
             elif claim < member.claim and member.claim.standing == Standing.LEFT:
-                # The peer did not know the member yet when it was told that the member had left.
+                # The peer did not know the member yet when it got the report that the member had left.
                 self._send([origin], [link])
             if witness and member.suspicion is not None and claim == member.claim:
                 member.suspicion.confirm(link.hello.origin)
@@ -205,7 +205,7 @@ class Detector:
     # ---- timers ---------------------------------------------------------------------------------------------------
 
     def look(self, now_ns: int) -> None:
-        """Ask about silent members, suspect those that no member hears, judge the suspects, and tell what is new."""
+        """Ask about silent members, suspect those that no member hears, judge the suspects, and send the new claims."""
         if now_ns < self.due_ns:
             return
         self.due_ns = NEVER

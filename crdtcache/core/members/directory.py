@@ -40,7 +40,7 @@ class Directory:
         member = self.members.known.get(row.origin)
         down_ns = now_ns - min(row.down_ms, self._tuning.forget_ms) * MS  # later it is forgotten anyway
         # A report gets older while it travels, by less than `max_frame_age`. So a difference within that is ignored.
-        # Otherwise two members that tell each other about a third one would wait for it for ever.
+        # Otherwise two members that send each other reports of a third one would wait for it for ever.
         slack = self._tuning.max_frame_age_ms * MS if row.down_ms else 0
         if member is not None and member.link is None and down_ns > member.down_ns + slack:
             member.down_ns = down_ns
@@ -78,9 +78,9 @@ class Directory:
         member.row, member.link, member.max_bytes = row, link, hello.max_bytes
         member.claim = max(member.claim, Claim(row.generation, 0, Standing.ALIVE))
         self.members.note_generation(row)
-        # A greeting is at most as old as the dial that it answers. A greeting from a node that dialled here may have
+        # A handshake is at most as old as the dial that it answers. A handshake from a node that dialled here may have
         # waited long in a busy process: when 44 processes began at once on one host, one clock was set back by 5 s.
-        # Such a greeting still counts as a reading with a great error. If the own clock jumps before the next frame,
+        # Such a handshake still counts as a reading with a great error. If the own clock jumps before the next frame,
         # there must be another clock to compare it with.
         entry = self.book.addresses.get(dialed or "")
         since_ns = entry.calling_ns if entry is not None else 0
@@ -100,7 +100,7 @@ class Directory:
         return member
 
     def introduce(self, hello: Hello, calling: str | None) -> Hello:
-        """The own greeting, with what the other side needs to tell a stranger. `calling`: the dialled address."""
+        """The own HELLO, with what the other side needs to recognize a stranger. `calling`: the dialled address."""
         entry = self.book.addresses.get(calling or "")
         member = self.members.known.get(entry.origin) if entry is not None and not entry.seed else None
         on_one_machine = is_localhost(hello.advertise)

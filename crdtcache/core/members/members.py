@@ -38,8 +38,8 @@ class Member:
     asked_ns: int = 0  # when others were asked whether they hear it; 0: not asked
     witness: bool = False  # this replica has asked others, and none of them hears it
     round_trip_ms: int = 0
-    max_bytes: int | None = None  # as in its greeting; None: it was never linked
-    heard_out: int = 0  # an own stamp of it: all that it had accounted for by then is accounted for here
+    max_bytes: int | None = None  # its memory limit, from its handshake; None: it was never linked
+    heard_out: int = 0  # G3: all that it had accounted for at this stamp of its own is accounted for here
 
     def __post_init__(self) -> None:
         self.claim = Claim(self.row.generation, 0, Standing.ALIVE)
@@ -143,7 +143,7 @@ class Members:
         """Forget members that are gone for longer than `forget_ms`.
 
         If there are too many members, the ones that were lost first go as well. Of those that have left, only the last
-        ones are kept. A service that replaces its workers has thousands of them, and this replica looks at all members
+        ones are kept. A service that replaces its workers has thousands of them, and this replica scans all members
         many times a second.
         """
         gone = sorted((m.down_ns, o) for o, m in self.known.items() if m.link is None)
@@ -160,7 +160,7 @@ class Members:
         self.latest = {name: generation for name, generation in self.latest.items() if name in names}
 
     def rows(self, now_ns: int, members: Iterable[Member]) -> list[MemberRow]:
-        """These members as peers are told of them. So peers can meet them, and wait for those that are down."""
+        """The descriptions of these members for a peer, so that it can dial them, and wait for those that are down."""
         return [
             member.row
             if member.link is not None

@@ -1,4 +1,4 @@
-"""P1 to P4: a replica that stood still is behind until a peer has answered it, and it has that peer's writes.
+"""P1 to P4: a replica that was paused is behind until a peer has answered it, and it has that peer's writes.
 
 Decision: only messages of wire version 2, so that a peer of release 0.2.0 answers as well.
 """
@@ -18,17 +18,17 @@ __all__ = ["PAUSE_NS", "Pauses"]
 
 
 PAUSE_NS = 1_500 * MS
-"""A replica that has not run for so long stood still. A busy interpreter or a garbage collection rarely takes that."""
+"""A replica that has not run for so long was paused. A busy interpreter or a garbage collection rarely takes that."""
 
 _BEAT_NS = 700 * MS  # a replica with links runs more often anyway, for its context messages
 _LOOK_NS = 20 * MS  # while it is behind
 
 
 class Pauses:
-    """Whether one replica is behind after a pause.
+    """Detects pauses of one replica, and tracks whether it is still behind after one.
 
-    `tell`: sends the replica's rows on a link, and then a message. `missing`: notes the writes that are missing now,
-    and returns a function that says whether they have come.
+    The callback `tell` sends the replica's rows on a link, and then a message. The callback `missing` notes the writes
+    that are missing now, and returns a function that says whether they have come.
     """
 
     def __init__(
@@ -43,11 +43,11 @@ class Pauses:
         self._links = links
         self._tell = tell
         self._missing = missing
-        self._ran_ns = NEVER  # of the last `look`; NEVER: there is no peer to fall behind
+        self._ran_ns = NEVER  # the time of the last `look`; NEVER: there is no peer to fall behind
         self._behind = False
         self._paused_ns = self._resumed_ns = 0  # the last pause
-        self._asked: dict[int, None] = {}  # links, since then
-        self._has_come: Callable[[Reading], bool] | None = None  # of P4
+        self._asked: dict[int, None] = {}  # the links that were probed since that pause
+        self._has_come: Callable[[Reading], bool] | None = None  # P4: whether the writes that were missing have arrived
 
     def is_behind(self, now_ns: int) -> bool:
         """Whether the entries may be those of before a pause. Any thread may ask, without the lock."""
@@ -84,7 +84,7 @@ class Pauses:
         return in_vain or (self._has_come is not None and self._has_come(reading))
 
     def _is_answered(self, now_ns: int) -> bool:
-        """P3."""
+        """P3: whether enough peers have answered since the pause."""
         tuning = self._members.tuning
         end_ns = self._resumed_ns + (tuning.silent_ms + tuning.dial_timeout_ms) * MS
         answered = [link for link in self._links.values() if not link.probes]

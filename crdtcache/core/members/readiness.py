@@ -1,4 +1,6 @@
-"""R1 to R4: when a replica that has just started is ready. A ready member has filled it, or it founds the cluster.
+"""R1 to R4: when a replica that has just started is ready.
+
+A ready member has bootstrapped it, or it founds the cluster.
 
 A member of release 0.2.0 counts as ready, because it does not say otherwise.
 """
@@ -24,8 +26,9 @@ _LOOK_NS = 100 * MS
 class Joining:
     """The readiness of one replica. It is ready until its driver calls `begin`.
 
-    `has_all`: whether the replica has every write that its peers have named; its second argument says that it has
-    waited long. `tell`: sends the replica's rows on a link, and then a message. `missing`: as in `Pauses`.
+    `has_all` returns whether the replica has every write that its peers have named; its second argument says that it
+    has waited long. `tell` sends the replica's rows on a link, and then a message. `missing` notes the writes that are
+    missing now, and returns a function that says whether they have come.
     """
 
     def __init__(
@@ -39,13 +42,13 @@ class Joining:
         self.pauses = Pauses(directory, links, tell, missing)
         self.stage = JoinStage.READY
         self.due_ns = NEVER  # when `look` has something to do
-        self.only_doubts = False  # the seeds have nothing more to tell, so the driver's reasons against R2 matter
+        self.only_doubts = False  # the seeds lead to no further member, so the driver's reasons against R2 matter
         self._members, self._book = directory.members, directory.book
         self._links = links
         self._has_all = has_all
         self._tell = tell
         self._missing = missing
-        # By the link of each ready member: whether the writes have come that were missing when it had told its rows.
+        # By the link of each ready member: whether the writes have come that were missing when it had sent its rows.
         self._filled: dict[int, Callable[[Reading], bool]] = {}
         self._begun = False
         self._doubts: dict[str, None] = {}
@@ -55,7 +58,7 @@ class Joining:
 
     @property
     def ready(self) -> bool:
-        """Whether the replica was filled, or has founded the cluster."""
+        """Whether the replica was bootstrapped, or has founded the cluster."""
         return self.stage is JoinStage.READY
 
     def begin(self, *, seeded: bool = True) -> None:
@@ -67,7 +70,7 @@ class Joining:
         self.pauses.reset()
 
     def begin_again(self, former: str) -> None:
-        """This replica takes the place of `former`, a member that was killed, and must be filled."""
+        """This replica succeeds `former`, a member that was killed, and must be bootstrapped."""
         was_ready = self.ready
         self.begin()
         self._former = former if was_ready else None
@@ -86,12 +89,12 @@ class Joining:
             self.due_ns = 0
 
     def met(self, link: ControlLink, reading: Reading) -> None:
-        """A link is up. The stage may have changed since the greeting."""
+        """A link is up. The stage may have changed since the handshake."""
         if self._begun and (self.ready or (link.hello.joining and self.stage is not JoinStage.SEARCHING)):
             self._tell(link.number, encode(Progress(self.stage)), reading)
 
     def has_source(self) -> bool:
-        """Whether a ready member that holds all keys is linked."""
+        """Whether a ready member that stores all keys is linked."""
         return any(map(_is_source, self._links.values()))
 
     def is_hopeless(self) -> bool:
@@ -101,7 +104,7 @@ class Joining:
         return self.stage is JoinStage.REFUSED and not open_seeds and not hopes
 
     def look(self, reading: Reading) -> None:
-        """Apply the rules, and tell a new stage to the peers."""
+        """Apply the rules, and announce a new stage to the peers."""
         pause_ns = self.pauses.look(reading)
         if self.ready:
             return
@@ -142,7 +145,7 @@ class Joining:
         return JoinStage.READY if in_vain or agreed else JoinStage.EXHAUSTED
 
     def _note_sources(self) -> None:
-        """Note what each ready member has, once it has told its rows. Forget that when its link ends."""
+        """Note what each ready member has, once it has sent its rows. Forget that when its link ends."""
         self._filled = {
             number: self._filled.get(number) or self._missing()
             for number, link in self._links.items()

@@ -9,8 +9,8 @@
 A seed is shared if it stands for many nodes, as a virtual IP or a load balancer does. It shows by an answer from a node
 that is at another address. One answer does not say which other nodes are behind it.
 
-A dial may be a probe: both sides greet and hang up. A second link to a member would replace the first one, and a
-stranger at a former member's address must not learn of this replica.
+A dial may be a probe: both sides complete the handshake and hang up. A second link to a member would replace the first
+one, and a stranger at a former member's address must not learn of this replica.
 
 `Tuning` has the numbers. To reconnect faster, lower `redial_ms`.
 """
@@ -39,7 +39,7 @@ PATIENT = 4
 _BURST = 64  # dials that may begin within `redial_ms`; peers can invent thousands of addresses
 _QUICK_DIALS = 5  # of an address, in about `redial_ms`, before it takes turns with others
 _VACANT_DIALS = 1  # per `redial_ms`, about, of all members at whose address nothing listens
-_SILENT_DIALS = 4  # the same of all other members that are down
+_SILENT_DIALS = 4  # per `redial_ms`, about, of all other members that are down
 _OTHERS = 8  # members without use for a link that a replica without any link dials at a time
 
 
@@ -66,11 +66,11 @@ class Contact:
     seed: bool = False
     own: bool = False  # the address is that of this replica
     shared: bool = False  # the node that answered last is at another address
-    answers: int = 0  # since the driver started
+    answers: int = 0  # answers at this address since the driver started
     recalls: int = 0  # answers of a shared seed since the replica is ready
     vacant: bool = False  # at the last dial, no process listened there
-    refusing: bool = False  # at the last dial, a node of another cluster did
-    refused_ns: int | None = None  # when one last did
+    refusing: bool = False  # at the last dial, a node of another cluster answered
+    refused_ns: int | None = None  # when such a node last answered
     vouched: bool = False  # a peer had a link to the member when it named it, and this replica has had none yet
     probed: bool = False  # the last dial was a probe, and the member answered
 
@@ -87,7 +87,7 @@ class AddressBook:
         self.addresses: dict[str, Contact] = {}
         self.next_call_ns = NEVER  # no address is due before this, so the book is not read earlier
         self.resolved = False  # the names of the seeds have been looked up
-        self.searching = False  # the replica is not ready (`joining`)
+        self.searching = False  # the replica is not ready (`readiness`)
         # When the last member that is gone is due to be dialled: of those that were lost, of those that have left.
         self._last_slow_ns = [0, 0]
         self._burst_ns = 0  # when the current `redial_ms` of dials ends

@@ -38,5 +38,5 @@ class Buckets(dict[int, dict[Key, None]]):
         count = len(keys)
         if not count:
             del self[number]
-        elif not count & (count - 1) and keys.__sizeof__() > _SPARSE_BYTES * count:  # looked at when it has halved
+        elif not count & (count - 1) and keys.__sizeof__() > _SPARSE_BYTES * count:  # checked when it has halved
             self[number] = dict.fromkeys(iter(keys))

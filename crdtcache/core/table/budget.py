@@ -81,7 +81,7 @@ class Budget(ABC):
     @property
     @abstractmethod
     def pin_bytes(self) -> int:
-        """The part of `value_bytes` that these take."""
+        """The share of `value_bytes` that the pinned values take."""
 
     @abstractmethod
     def reserve(self, size: int) -> None:
@@ -148,7 +148,7 @@ class PythonBudget(Budget):
             self.sizes[state if state <= COUNT else LOADING] += size
 
     def recount(self, key: Key, entry: Entry, old: Entry | None) -> int:
-        """Account for `entry` in the place of `old`. Returns by how many bytes the table has grown."""
+        """Account for `entry` replacing `old`. Returns by how many bytes the table has grown."""
         state, before = entry[STATE], self.bytes
         if old is not None and old[STATE] == state:
             size = weight(entry[VALUE]) - weight(old[VALUE])

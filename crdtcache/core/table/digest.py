@@ -1,7 +1,7 @@
 """A tree of sums over all versions. Two replicas compare it branch by branch to find where their maps differ.
 
 The top bits of a key's hash choose one of 65,536 buckets. Above them are levels of 16-ary sums. A visible entry adds a
-64-bit hash to the sum of its bucket. The hash covers the key, the version and the lease. A bucket also counts its
+64-bit hash to the sum of its bucket. The hash covers the key, the version and the expiry. A bucket also counts its
 entries, tombstones included.
 
 The nodes are numbered as in a heap. The root is 1, the children of n are 16 n to 16 n + 15, and 65,536 to 131,071 are
@@ -85,11 +85,11 @@ class Tree(ABC):
 
     @abstractmethod
     def span(self, low: int, high: int) -> tuple[int, int]:
-        """As `node`, for the buckets from `low` to below `high`."""
+        """(sum of the visible entries, count of all entries) of the buckets from `low` to below `high`."""
 
     @abstractmethod
     def keys_of_group(self, group: int) -> list[Key]:
-        """The keys that are held now in one of the 4,096 groups, in the order of their arrival, as a copy."""
+        """The keys that are stored now in one of the 4,096 groups, in the order of their arrival, as a copy."""
 
     def tidy(self, groups: range) -> None:  # noqa: B027 - a tree may have nothing to do
         """Release what these groups still hold of keys that `Table.drop` has forgotten."""
@@ -169,7 +169,7 @@ class Digest(Tree):
 
     def change(self, key: Key, old: Entry | None, new: Entry | None) -> None:
         """Follow a change of one entry."""
-        # The most common keys and leases are inlined, because every `set` comes here.
+        # The most common keys and expiries are inlined, because every `set` comes here.
         content = key.encode() if key.__class__ is str else _content(key)
         seed = self.seed
         bucket = hash64(content, seed) >> BUCKET_SHIFT
@@ -193,7 +193,7 @@ class Digest(Tree):
             self._unlist(bucket)
 
     def add(self, entries: Sequence[tuple[Key, Entry]]) -> None:
-        """Follow new live entries with their first lease. As `change`, for many of them."""
+        """Add many new live entries that were never touched. The batch form of `change`."""
         seed, sums, groups, counts = self.seed, self.sums, self._groups, self._counts
         total = self.total
         contents = contents_of([key for key, _ in entries])
@@ -288,7 +288,7 @@ class Digest(Tree):
         listed = self._groups[group]
         if listed is not None and self._stale[group] * 2 > len(listed) + 8:
             self._groups[group] = self._map(listed)
-            self._stale[group] = 1  # the map still holds this key
+            self._stale[group] = 1  # the map still stores this key
 
     def _map(self, listed: list[Key]) -> list[Key]:
         """Those keys of a group that have an entry. One that was forgotten and has come again keeps its later place."""

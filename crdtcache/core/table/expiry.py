@@ -1,4 +1,4 @@
-"""The keys in the order of their expiry, so that no sweep looks at keys that are not due."""
+"""The keys in the order of their expiry, so that no sweep visits keys that are not due."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ class Wheel(Expiring):
         while (slot := self._near.first()) is not None and slot << _NEAR <= now_ms:
             keys = self._near.keys[slot]
             later: dict[Key, None] = {}
-            while keys and (most is None or len(ready) < most):  # a step looks at no more keys than it takes
+            while keys and (most is None or len(ready) < most):  # a step checks no more keys than it takes
                 key, _ = keys.popitem()
                 expires = expires_of(key)
                 if 0 < expires <= now_ms:
@@ -139,5 +139,5 @@ class Wheel(Expiring):
             del self._far.keys[far]
 
     def first_slots(self) -> tuple[int | None, int | None]:
-        """As `Expiring.first_slots`."""
+        """The numbers of the first near slot and of the first far slot."""
         return self._near.first(), self._far.first()

@@ -113,14 +113,14 @@ class Lru:
             self._unused_bytes += weight(entry[VALUE])
 
     def enter_all(self, entries: Sequence[tuple[Key, Entry]], value_bytes: int) -> None:
-        """As `enter`, for new keys that others have written."""
+        """Add new keys that other nodes have written to the unused group. The batch form of `enter`."""
         unused = self.unused
         for key, entry in entries:
             unused[key] = entry
         self._unused_bytes += value_bytes
 
     def grew(self, count: int, size: int) -> None:
-        """So many values are new or much larger, and take `size` more bytes."""
+        """`count` values are new or much larger, and take `size` more bytes."""
         self._new += count
         most = self._budget.max_bytes
         if self._new >= _AGING or (most is not None and size > most // (16 * _AGING)):  # that counts as `_AGING` values
@@ -133,7 +133,7 @@ class Lru:
         return entry is not None
 
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
-        """As `Table.inherit`."""
+        """Order values from another table, so that each is evicted before those that came earlier (V3)."""
         for key in keys:
             if key not in self.unused:
                 continue
@@ -143,7 +143,7 @@ class Lru:
             (self.old if used else self.unused).move_to_end(key, last=False)
 
     def hide(self, key: Key, evicted: bool = False) -> bool:  # noqa: ARG002 - for other policies
-        """Take a key out of the groups. Returns whether it was in one. `evicted`: a ghost takes its place."""
+        """Take a key out of the groups. Returns whether it was in one. `evicted`: a ghost replaces it."""
         return self.old.pop(key, None) is not None or self.young.pop(key, None) is not None or self._drop_unused(key)
 
     def forget_all(self, keys: Iterable[Key]) -> None:

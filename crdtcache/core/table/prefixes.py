@@ -1,4 +1,4 @@
-"""Finds the keys that begin with a name and a colon, without a look at all others.
+"""Finds the keys that begin with a name and a colon, without scanning all others.
 
 The index has a level for each depth of names that was asked for: "tenant:" has depth 1, "tenant:acme:" depth 2. A level
 sorts the keys into buckets by a hash of their beginning. A bucket may hold keys of other names, too.
@@ -58,12 +58,12 @@ class Prefixes:
         del self.waiting[-count:]
 
     def below(self, begin: str) -> list[Key]:
-        """The keys of all entries whose text begins with `begin`. Without a colon in it, this looks at all."""
+        """The keys of all entries whose text begins with `begin`. Without a colon in it, this scans all keys."""
         keys = self.candidates(begin)
         return [key for key in keys if (key if key.__class__ is str else self._text_of(key)).startswith(begin)]
 
     def candidates(self, begin: str) -> Collection[Key]:
-        """The keys that `below` looks at: one bucket, or all keys while its level is being built."""
+        """The keys that `below` checks: one bucket, or all keys while its level is being built."""
         self.prepare(begin)
         bucket = self.bucket(begin)
         return self._entries if bucket is None else bucket

@@ -54,12 +54,12 @@ class Sieve(Lru):
         super().enter(key, entry, used)
 
     def enter_all(self, entries: Sequence[tuple[Key, Entry]], value_bytes: int) -> None:  # noqa: ARG002 - none is unused
-        """As `Lru.enter_all`."""
+        """Add new keys that other nodes have written."""
         for key, entry in entries:
             self.enter(key, entry, used=False)
 
     def hide(self, key: Key, evicted: bool = False) -> bool:
-        """As `Lru.hide`."""
+        """Take a key out of the order. Returns whether it was shown. `evicted`: a ghost replaces it."""
         if evicted:
             self._note_evicted(key)
         else:
@@ -71,12 +71,12 @@ class Sieve(Lru):
         return super().hide(key)
 
     def forget_all(self, keys: Iterable[Key]) -> None:
-        """As `Lru.forget_all`."""
+        """Drop the eviction records of these keys, which have no entry any more."""
         for key in keys:
             self._evicted.pop(key, None)
 
     def hide_all(self) -> None:
-        """As `Lru.hide_all`."""
+        """Take every key out of the order, and drop the eviction records."""
         self._ahead.clear()
         self._passed.clear()
         self._evicted, self._noted = {}, 0
@@ -89,7 +89,7 @@ class Sieve(Lru):
         self._noted += 1
 
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
-        """As `Lru.inherit`."""
+        """Order values from another table (V3): used ones count as used here, and the others go first."""
         for key in keys:
             if used:
                 self.promote(key)
@@ -126,6 +126,6 @@ class Sieve(Lru):
         self._ahead, self._passed = self._passed, OrderedDict()
 
     def check(self) -> None:
-        """As `Lru.check`."""
+        """Raise AssertionError unless the groups agree, and the hand reaches every key."""
         super().check()
         assert {*self.young, *self.old} == {*self._ahead, *self._passed}, "keys that the hand does not reach"

@@ -43,13 +43,13 @@ def no_text(_key: Key) -> str:
 
 
 class Table(ABC):
-    """Holds entries in any state, and shows the live ones to lookups. Its methods change it; its attributes are views.
+    """Stores entries in any state, and shows the live ones to lookups. Its methods change it; its attributes are views.
 
     ==========  ======================================================================================================
-    `entries`   every entry that is held
+    `entries`   every stored entry
     `young`     the values that were used lately, and `old` those used before; both can be read without the lock
     `sums`      the sums of counters, which lookups find, and which are neither among the entries nor ever evicted
-    `former`    earlier values that lookups find in the place of a ghost
+    `former`    earlier values that lookups find instead of a ghost
     `budget`    bytes and limits
     `digest`    the tree of sums; a table without a `seed` has none
     `expiring`  the keys by expiry
@@ -87,18 +87,18 @@ class Table(ABC):
 
     @abstractmethod
     def replace(self, key: Key, entry: Entry | None, old: Entry | None, used: bool = True, /) -> None:
-        """Replace `old`, the entry that is held, by `entry`. None: forget the key.
+        """Replace `old`, the stored entry, by `entry`. None: forget the key.
 
         `used`: this process has written the entry, or has asked for it.
         """
 
     @abstractmethod
     def add(self, entries: Sequence[tuple[Key, Entry]]) -> None:
-        """As `replace`, for many live entries of new keys, with their first lease, that others have written."""
+        """Store many live, untouched entries of new keys that other nodes have written. A batch form of `replace`."""
 
     @abstractmethod
     def drop(self, keys: Sequence[Key]) -> tuple[list[int], list[Entry]]:
-        """As `replace` by None, for many ghosts without a `former` value. Returns their `keyhash64`, and the ghosts."""
+        """Forget many ghosts that have no `former` value. Returns their `keyhash64`, and the ghosts."""
 
     @abstractmethod
     def rebuild(self, shows: Callable[[Key, Entry], bool] | None) -> None:
@@ -111,7 +111,7 @@ class Table(ABC):
 
     @abstractmethod
     def shown(self, key: Key) -> Entry | None:
-        """The entry that a lookup of `key` finds. It may have expired since it was last looked at."""
+        """The entry that a lookup of `key` finds. It may have expired since it was last checked."""
 
     @abstractmethod
     def keys(self) -> list[Key]:
@@ -119,7 +119,7 @@ class Table(ABC):
 
     @abstractmethod
     def show(self, key: Key, entry: Entry) -> None:
-        """Show a live entry, as one that was just used. In the place of a ghost, the first such entry stays."""
+        """Show a live entry, as one that was just used. Over a ghost, the first such entry stays as `former`."""
 
     def show_sum(self, key: Key, entry: Entry | None) -> Entry | None:
         """Show `entry` for a key that is hidden otherwise, and never evict it. None: end that, and return it."""
@@ -172,7 +172,7 @@ class Table(ABC):
 
     @abstractmethod
     def promote(self, key: Key) -> Entry | None:
-        """As `shown`, and it counts as a use."""
+        """The entry that a lookup of `key` finds. Unlike `shown`, this counts as a use."""
 
     @abstractmethod
     def is_used(self, key: Key) -> bool:

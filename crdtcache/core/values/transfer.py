@@ -27,7 +27,7 @@ class Transfer:
         self.heard_ns = 0  # when the last chunk came, or when a member was selected
         self.source: int | None = None  # the link on which chunks are requested; None: no member has the value now
         self.refused: dict[int, None] = {}  # the links to peers that do not have the value, or did not answer in time
-        self.slow: dict[int, None] = {}  # those that did not answer in time
+        self.slow: dict[int, None] = {}  # the links in `refused` that did not answer in time
         self.patient = False  # the slow peers are being asked again, with more time
         self.rounds = 0  # how often all members have refused, since one was connected
         self.due_ns = 0  # when the members are asked again

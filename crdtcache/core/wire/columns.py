@@ -1,7 +1,7 @@
 """Entries and slices on the wire. They travel as columns.
 
-The stamps are in one `bin`, the origins are indices into a table, and leases are sent only if they differ from the
-entry's own. This takes 10 bytes per entry besides key and value. Rows would take about 60.
+The stamps are in one `bin`, the origins are indices into a table, and touch stamps are sent only if they differ from
+the entry's own. This takes 10 bytes per entry besides key and value. Rows would take about 60.
 
 Decision: an entry is never skipped. If its state is unknown, it is kept as it is. If it cannot be parsed, the whole
 frame is refused.
@@ -169,7 +169,7 @@ def decode_column(column: object, count: int) -> array[int]:
 
 
 def _one_write(part: tuple[Any, ...], limits: Limits) -> Slice | None:
-    """As `decode_slice`, for a valid slice of one live write without a request for receipts. Otherwise None."""
+    """Fast path of `decode_slice`: a valid slice of one live write that requests no ack. Otherwise None."""
     match part:
         case (
             _, origin, lo, hi, last, (at, by), (), (key,),
