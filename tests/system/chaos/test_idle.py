@@ -56,11 +56,15 @@ async def test_a_thousand_expiries_a_second_move_no_entry(remote_crew, network, 
 
     await eventually(arrived, within=2)
     await trio.sleep(1)
-    grown, bytes_ = await watched(network, nodes, seconds + sized(3, 10))
+    grown, bytes_ = await watched(network, nodes, seconds + sized(3, 10) + 4)  # D2: entries die 3 s after expiry
     for node in grown:
         assert {name: node[name] for name in _MOVED} == dict.fromkeys(_MOVED, 0)
         # A busy machine begins to watch when the first have expired.
         assert -node["visible"] >= sized(1, seconds * rate), "too few have died meanwhile"
-    assert [node["visible"] for node in await stats(*nodes)] == [0, 0]
+
+    async def all_have_died():
+        assert [node["visible"] for node in await stats(*nodes)] == [0, 0]
+
+    await eventually(all_have_died, within=10)
     assert bytes_ <= 2_000
     figure(f"{seconds * rate:,} expiries in {seconds} s: no entry moved, {bytes_:.0f} bytes/s sent by each node")
