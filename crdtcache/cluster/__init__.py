@@ -1,1 +1,1 @@
-"""The other nodes of the cluster, as this node sees them: status, receipts, repair, and waiting."""
+"""The other nodes of the cluster, as this node sees them: status, acks, repair, and waiting."""

@@ -1,10 +1,10 @@
 """Waiting until other nodes have the writes of this one.
 
-The node asks all members how far they have accounted for its writes (`AckBook.ask`). Members that relay the
-question also relay the answers. A node counts only after its answer, although it may have the write before.
+The node asks all members how far they have accounted for its writes (`AckBook.ask`). Members that relay the request
+also relay the acks. A node counts only after its ack, although it may have the write before.
 
-Decision: the wait looks at what the replica knows (`process.wait`). The replica keeps no record of it, so a write
-without a waiter pays nothing, and a wait that fails leaves nothing behind.
+Decision: the wait polls what the replica knows (`process.wait`). The replica keeps no record of it, so a write without
+a waiter pays nothing, and a wait that fails leaves nothing behind.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ __all__ = ["Reach", "Receipts", "Replicated", "Stalled", "check_reach"]
 Reach = Literal["one", "region", "majority", "regions", "all"] | int
 """How far a write is to get before a wait is over; a number: so many other nodes."""
 
-_ASK_S = 0.25  # the first time after which it is asked again; then twice as long, and so on
+_ASK_S = 0.25  # the delay before the first repeated request for acks; each further one doubles it
 
 
 class Replicated(NamedTuple):
@@ -48,12 +48,12 @@ class Replicated(NamedTuple):
     why: str = ""
 
     def __bool__(self) -> bool:
-        """As `ok`. A plain tuple would be true after a timeout, too."""
+        """True if `ok`. A plain tuple would be true after a timeout, too."""
         return self.ok
 
 
 Stalled = dict[int, list[Version]]
-"""The members and followers that have let a wait time out, each with the writes that it owes a receipt for."""
+"""The members and followers that have let a wait time out, each with the writes that it owes an ack for."""
 
 
 def check_reach(to: object) -> None:
@@ -63,16 +63,17 @@ def check_reach(to: object) -> None:
 
 
 class Receipts:
-    """One wait: call `step` until it returns True or the time is over, then `result`.
+    """One wait for acks: call `step` until it returns True or the time is over, then `result`.
 
-    `versions`: returns the last write of each origin that is waited for; None while they are not known. `asks_for`:
-    these are of this replica or of its followers, so the members can be asked. `stalled`: shared by the waits that pass
-    over stalled nodes. A node is awaited again when its receipt has come.
+    `versions` returns the last awaited write of each origin, or None while they are not known. `asks_for` means that
+    these are writes of this replica or of its followers, so the members can be asked for acks. `stalled` is shared by
+    the waits that skip stalled nodes. A skipped node is awaited again once its ack has arrived.
 
-    "region" and "all" promise that readers see the writes. So they also wait for followers: those of `showing` but for
-    the `caller`, and through their receipts those of the members. All other waits count only nodes that store them.
+    "region" and "all" promise that readers see the writes. So they also wait for followers: for those of `barriers`
+    except the `caller`, and, through the members' acks, for the members' followers. All other waits count only nodes
+    that store the writes.
 
-    `commit`: as `Saver.commit`. A follower takes over from the disk if its upstream crashes, and would show the old
+    `commit` is `Saver.commit`. A follower takes over from the disk if its upstream crashes, and would show the old
     value again. So if no other replica has the writes, those two waits last until the disk has them.
     """
 
@@ -105,13 +106,13 @@ class Receipts:
         self._ask_at, self._asks = self._began, 0
         self._acked: list[Peer] = []
         self._missing: list[Peer] = []
-        self._lagging: list[Identity] = []  # followers here
-        self._passed = True  # the barrier, but for those
+        self._lagging: list[Identity] = []  # followers of this replica that have not passed the barrier
+        self._passed = True  # whether the clock has passed the barrier
         self._saved = True
         self._theirs: list[Version] | None = None
 
     def step(self) -> bool:
-        """Look which nodes have the write, and ask again from time to time. Returns whether it is enough."""
+        """Check which nodes have the write, and repeat the request from time to time. Returns whether to stop."""
         with self._lock:
             self._look()
             if self.is_enough() or self._is_futile():
@@ -129,9 +130,9 @@ class Receipts:
         return False
 
     def has_their_writes(self) -> bool:
-        """After the last `step`: whether the writes that the members had made before their receipts are here.
+        """After the last `step`: whether the writes that the members had made before their acks are here.
 
-        A receipt overtakes them if they fill more than a frame, or travel through other members.
+        An ack overtakes them if they fill more than a frame, or travel through other members.
         """
         with self._lock:
             if self._theirs is None:
@@ -207,7 +208,7 @@ class Receipts:
         return f"not yet heard from {', '.join([*silent, *(follower.name for follower in self._lagging)])}"
 
     def is_enough(self) -> bool:
-        """Whether enough nodes had the write at the last look."""
+        """Whether enough nodes had the write at the last check."""
         acked, missing = self._acked, self._missing
         if self._versions is None or self._lagging or not self._passed or not self._saved:
             return False

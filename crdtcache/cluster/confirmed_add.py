@@ -1,7 +1,7 @@
-"""An `add` with one winner: write, wait for the receipts of the region, and look whose write has won.
+"""An `add` with one winner: write, wait for the acks of the region, and check whose write has won.
 
-A rival that wrote the key did so before it received this node's write, or its own check would have failed. So its
-write is older than its receipt, and arrives with it. Both nodes then see both writes and rank them alike.
+A rival that wrote the key did so before it received this node's write, or its own check would have failed. So its write
+is older than its ack, and arrives with it. Both nodes then see both writes and rank them alike.
 
 A value is written as a load is (`map.loads`), as of a time before now. So it never replaces a concurrent `set`, and
 it never removes the increments that a third node has made to a rival's number.
@@ -14,7 +14,7 @@ only if a member then fails to answer.
 The winner's value is pinned (`table.pins`), because a second winner follows once it is forgotten.
 
 Decision: no message of its own, so nodes of earlier releases take part as voters. A member that does not answer in time
-is passed over: each side of a split has a winner.
+is skipped: each side of a split has a winner.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def bid_count(
 class Election:
     """The wait of one candidate: call `step` until it returns True or the time is over, then `result`.
 
-    `receipts` begins a wait for the region. `change` runs a function under the lock, as `State.change_now`.
+    `receipts` begins a wait for the acks of the region. `change` runs a function under the lock.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The cluster as a follower sees it (`view.Cluster`): its upstream does the work, in `local.Local`."""
+"""The cluster as a follower sees it (`view.Cluster`): its upstream does the work, in `replica_view`."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ __all__ = ["FollowerView"]
 
 T = TypeVar("T")
 
-_TAKEOVER_S: Final = 3.0  # by then, another replica has the place of one that has ended
-_UNDO_NS: Final = 60_000_000_000  # for so long a late reply to an `add` is expected
-_FILL_S: Final = 10.0  # the longest that lookups wait for that one to be filled
+_TAKEOVER_S: Final = 3.0  # by then, another replica has taken over from one that has ended
+_UNDO_NS: Final = 60_000_000_000  # how long a late reply to an `add` is still expected
+_FILL_S: Final = 10.0  # the longest that lookups wait for the new replica to bootstrap
 
 
 class FollowerView:
-    """`successor` is set when this process has become a replica. Waits that have begun here then go on there."""
+    """A follower's view. If this process becomes a replica, `successor` is set, and open waits continue there."""
 
     def __init__(self, line: Connection, run: Run, change: Changer) -> None:
         self.successor: Cluster | None = None
@@ -41,7 +41,7 @@ class FollowerView:
         self.follows_process = False
         self.line, self.lock, self.clock = line, line.lock, line.clock
         self._run, self._change = run, change
-        self._unsure_s: float | None = None  # since when it has found itself without a current, ready upstream
+        self._unsure_s: float | None = None  # since when it has had no current, ready upstream
         self._began_s = now()
 
     def peers(self, *, fresh: bool = True) -> list[Peer]:
@@ -55,23 +55,23 @@ class FollowerView:
         return [peer._replace(connected=False, lag_ms=None, send_lag_ms=None) for peer in others]
 
     def voters(self) -> list[int]:
-        """A follower leaves such handlers to the replicas, as long as it has one. A deputy stands in for its own."""
+        """Who may run `scope="one"` handlers: the replicas, while it has one. A deputy stands in for its upstream."""
         attachment = self.line.attachment
         if attachment.host.get("deputy"):
             return [peer.origin for peer in attachment.peers if peer.connected and (peer.address or not peer.indirect)]
         return [] if attachment.welcomed else [self.line.follower.origin]
 
     def digest(self) -> int:
-        """That of the upstream, after the writes of this process; 0 without one."""
+        """The upstream's digest, after the writes of this process; 0 without an upstream."""
         return int(self.line.inquire("digest") or 0)
 
     def count(self) -> int:
-        """That of the upstream; without one, of the values that are held here."""
+        """The upstream's number of values; without an upstream, the number cached here."""
         told = self.line.inquire("count", lists=True)
         return len(self._held("")) if told is None else int(told)
 
     def keys(self) -> list[Key]:
-        """Those of the upstream; without one, those that are held here."""
+        """The upstream's keys; without an upstream, those cached here."""
         told = self.line.inquire("keys", "", False, lists=True)
         return self._held("") if told is None else list(told)
 
@@ -81,7 +81,7 @@ class FollowerView:
         return self._held(prefixes) if told is None else list(told)
 
     def known_keys(self) -> list[Key] | None:
-        """Those of the upstream; None without one."""
+        """The upstream's keys, with those of evicted values; None without an upstream."""
         told = self.line.inquire("keys", "", True, lists=True)
         return None if told is None else list(told)
 
@@ -97,7 +97,7 @@ class FollowerView:
             return [key for key in follower.table.keys() if text_of(key).startswith(prefixes)]  # noqa: SIM118
 
     def trace(self, key: Key) -> Trace:
-        """The state of `key` at the upstream; without one, the entry that is held here."""
+        """The state of `key` at the upstream; without one, the entry that is cached here."""
         told = self.line.inquire("trace", key)
         if told is None:
             entry = self.line.follower.table.entries.get(key)
@@ -106,7 +106,7 @@ class FollowerView:
         return Trace(entry, Version(*mark), seen, [Peer(*each[: len(Peer._fields)]) for each in peers], evicted, here)
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:
-        """Those that the upstream has noted."""
+        """The conflicts that the upstream has recorded."""
         return [(key, Version(*kept), Version(*lost)) for key, kept, lost in self.line.inquire("conflicts") or ()]
 
     def conditions(self) -> list[str]:
@@ -129,7 +129,7 @@ class FollowerView:
         return ready
 
     def _unsure_for(self) -> float:
-        """For how many seconds it has not been ready, as far as anybody has looked."""
+        """For how many seconds it has not been ready, counted from the first check that noticed it."""
         since_s = self._unsure_s = self._unsure_s or now()  # another thread may find it ready meanwhile
         return now() - since_s
 
@@ -138,7 +138,7 @@ class FollowerView:
         return driver.refusal if driver is not None else ""
 
     def note_frames(self) -> None:
-        """Frames have come. If it is ready again, the next loss of its upstream counts from its own beginning."""
+        """Note that frames have arrived. If it is ready again, reset the time since it lost its upstream."""
         if self._unsure_s is not None:
             self._is_ready()
 
@@ -186,7 +186,7 @@ class FollowerView:
 
     def is_settled(self) -> bool:
         """Whether a key that was not found is missing."""
-        with self.lock:  # a takeover stops the line long before it has a successor
+        with self.lock:  # a takeover stops the connection long before it sets the successor
             successor, running = self.successor, self.line.running
         if successor is not None:
             return successor.is_settled()
@@ -197,7 +197,7 @@ class FollowerView:
         return not self.line.attachment.was_ready or self._unsure_for() >= _FILL_S
 
     def is_authoritative(self) -> bool:
-        """Whether the upstream answers, and says that it is."""
+        """Whether the upstream answers, and reports that it is authoritative."""
         with self.lock:  # as above
             successor, running = self.successor, self.line.running
         if successor is not None:
@@ -211,7 +211,7 @@ class FollowerView:
     # ---- waits ----------------------------------------------------------------------------------------------------
 
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Wait[Replicated]:
-        """As `Node.wait_replicated`. The upstream stores the writes, so it counts as one node.
+        """Wait for acks of writes. The upstream stores the writes, so it counts as one node.
 
         The replica process of this host does not: it is lost together with its workers.
         """
@@ -238,14 +238,14 @@ class FollowerView:
         return _Asking(self, "replicated", arguments, seconds, result, again, skips=skips)
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:
-        """As `Node.wait_seen`. The changes of the held keys come before the reply."""
+        """Wait until the upstream has seen `version`. Changes of cached keys arrive before its reply."""
         logged = self.line.follower.logged
         if version.origin == logged.origin and version.stamp <= logged.stamp:
             return Done(True)
         return _Asking(self, "seen", version, seconds, lambda told, _: bool(told), lambda to: to.seen(version, seconds))
 
     def repair(self, peer: str | None, seconds: float) -> Wait[RepairReport]:
-        """As `Node.repair`, at the upstream."""
+        """Let the upstream run a repair."""
         began = now()
 
         def result(told: Any, _sent: bool) -> RepairReport:
@@ -256,11 +256,11 @@ class FollowerView:
     def elect(
         self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
     ) -> Wait[bool]:
-        """As `Node.add` with `confirm="region"`: the upstream is the candidate. Without its word, nobody wins."""
+        """Run a confirmed add with the upstream as the candidate. Without its reply, the add loses."""
         follower = self.line.follower
 
         def undo() -> None:
-            """A win that comes too late would leave a lock that no process holds."""
+            """Undo a win that comes too late, which would leave a lock that no process holds."""
             reading = self.clock.reading()
             if not counter and not 0 < expires_at <= reading.wall_ms:
                 follower.delete(key, reading)
@@ -280,11 +280,11 @@ class FollowerView:
 
 
 class _Asking(Generic[T]):
-    """A wait that the upstream makes.
+    """A wait that runs on the upstream.
 
-    `result` gets its reply or None, and whether the call was sent. `again` begins the same wait at the successor.
-    `skips`: it ends at once while the upstream is stalled. `undo`: the call changes something, so it is sent only
-    once; this takes the change back if the reply is too late.
+    `result` gets the reply or None, and whether the call was sent. `again` begins the same wait on the successor. With
+    `skips`, the wait ends at once while the upstream is stalled. `undo` marks a call with side effects, which is sent
+    only once; it reverts the change if the reply is too late.
     """
 
     def __init__(
@@ -312,7 +312,7 @@ class _Asking(Generic[T]):
 
     def step(self) -> bool:
         self._line.exchange()
-        with self._cluster.lock:  # a takeover ends the call and names the successor in one turn
+        with self._cluster.lock:  # a takeover ends the call and sets the successor in one critical section
             successor, call = self._cluster.successor, self._call
             ended = call.done or self._is_futile()
         if self._next is None and successor is not None and call.result is None and not call.error:

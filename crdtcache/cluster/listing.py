@@ -15,8 +15,8 @@ from crdtcache.process.clocks import TimeSource
 __all__ = ["Swept", "keys_below", "keys_in", "scan"]
 
 _GROUPS: Final = 1 << GROUP_BITS
-_LOOKED: Final = 1_000  # keys that one call of `scan` looks at, at least, though none of them has a value here
-_FEW: Final = 5_000  # up to so many values, a look at each is cheaper than an index, which each write must maintain
+_LOOKED: Final = 1_000  # the least number of keys that one `scan` examines before it returns with fewer than `count`
+_FEW: Final = 5_000  # up to this many values, scanning all is cheaper than an index, which each write must maintain
 
 
 class Swept:

@@ -1,4 +1,4 @@
-"""Whether a node is behind after a pause, at the price of one look at the clock. The rule is in `core.members.pauses`.
+"""Whether a node is behind after a pause, at the cost of one clock read. The rule is in `core.members.pauses`.
 
 The calling thread must find that out by itself, because it may run before the network thread does.
 """
@@ -29,7 +29,7 @@ class PauseDetector:
         self._current_s = 0.0  # when it was last found not to be behind; Unix time, which includes a suspension
 
     def is_behind(self) -> bool:
-        """Whether the node stood still, and has not caught up yet. Takes no lock."""
+        """Whether the node was paused, and has not caught up yet. Takes no lock."""
         at = time.time()
         if 0.0 <= at - self._current_s < _TRUSTED_S:
             return False

@@ -24,7 +24,7 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[str]:
     if budget.max_bytes is None:
         return found
     limit = f"max_bytes={budget.max_bytes}"
-    far_above = 4 * budget.bytes > 5 * budget.max_bytes  # a round takes a moment, and writes go on meanwhile
+    far_above = 4 * budget.bytes > 5 * budget.max_bytes  # a key GC round takes a moment, and writes go on meanwhile
     if far_above and not budget.evicts() and not has_many_counters(budget):
         found.append(
             f"{limit} is exceeded: {budget.sizes[GHOST]} bytes are keys of evicted values, which other members have in "

@@ -1,6 +1,6 @@
 """Whether a node can serve, for probes and for `wait_ready`. The rule itself is in `core.members.readiness`.
 
-A node that has been ready stays ready while it runs, also without peers, because it still holds their entries.
+A node that has been ready stays ready while it runs, also without peers, because it still stores their entries.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from crdtcache.process.clocks import TimeSource
 
 __all__ = ["Readiness"]
 
-_FILL_S = 10.0  # the longest that Redis clients are refused because peers fill the node
+_FILL_S = 10.0  # the longest that Redis clients are refused while the node bootstraps
 
 
 class Readiness:
@@ -57,7 +57,9 @@ class Readiness:
             self._former, self._begun = None, True
 
     def take_over(self, former: str, *, was_ready: bool) -> None:
-        """The node was a follower, and is to be filled. `was_ready`: its upstream was, so it knows the members.
+        """Note that the node was a follower, and must bootstrap.
+
+        `was_ready`: its upstream was, so it knows the members.
 
         `former`: that upstream, if it was killed. Others learn only later that it has ended.
         """
@@ -80,7 +82,7 @@ class Readiness:
             replica = self._replica
             up = [peer for peer in replica.report.peers() if peer.connected]
             joined = replica.joining.ready if driver is not None else not self._has_seeds
-            rows = replica.map.context.frontier  # a peer has no row here until a session has brought its entries
+            rows = replica.map.context.frontier  # a peer has no row here until a session has transferred its entries
             whole = all(peer.origin in rows or peer.indirect for peer in up)
             settled = (
                 not up or self._has_seeds or (whole and replica.report.caught_up())
@@ -93,21 +95,21 @@ class Readiness:
             )
 
     def can_serve(self) -> bool:
-        """Whether lookups find what the peers hold. Once the node was ready, this is so as long as it runs.
+        """Whether lookups find what the peers store. Once the node was ready, this is so as long as it runs.
 
-        Under steady writes some are always on their way, so `is_ready` changes many times a second.
+        Under steady writes some are always in flight, so `is_ready` changes many times a second.
         """
         driver = self._run.driver
         return self.is_ready() or (self._was_ready and driver is not None and driver.running)
 
     def is_settled(self) -> bool:
-        """Whether a key that is not here is missing. After a takeover, that is so only once the node is filled."""
+        """Whether a key that is not here is missing. After a takeover, that is so only after the bootstrap."""
         if self._takes_over and (not self._run.running or not self.is_filling()):
             self._takes_over = self._former is not None
         return not self._takes_over
 
     def is_authoritative(self) -> bool:
-        """As `Cluster.is_authoritative`. A node that cannot reach any member is so, as each side of a split is."""
+        """Whether locks may rely on lookups. True for a node that reaches no member, as on each side of a split."""
         if self._run.driver is None:
             return True
         if not self._begun or self.pause_detector.is_behind():

@@ -4,7 +4,7 @@ Replicas find and repair most gaps at once. A comparison of the whole map is rar
 peer may end early, because the peer is busy or the link is lost. Then the next peer has its turn, and the first one is
 asked again while there is time.
 
-Decision: one peer after the other, and the wait looks at the replica. So the protocol needs no message for it.
+Decision: one peer after the other, and the wait polls the replica. So the protocol needs no message for it.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ __all__ = ["RepairReport", "Repairing"]
 class RepairReport(NamedTuple):
     """The result of `Node.repair`. `ok`: whether at least one peer was compared with, and all that were asked.
 
-    `peers`: their number. `received`, `sent`: entries exchanged meanwhile, ordinary writes included. `elapsed`:
-    seconds.
+    `peers` is their number. `received` and `sent` count the entries exchanged meanwhile, ordinary writes included.
+    `elapsed` is in seconds.
 
     >>> cache.repair()
     RepairReport(ok=False, peers=0, received=0, sent=0, elapsed=...)
@@ -54,7 +54,7 @@ class Repairing:
         self._clock = clock
         self._driver = driver
         self._began = now()
-        #: the link to the first of those to come, and how many had compared on it before the session asked for here
+        #: The link to the next peer, and its count of comparisons before the session that was requested here.
         self._asked: tuple[int, int] | None = None
         self._done = self._failed = 0
         with lock:
@@ -62,7 +62,7 @@ class Repairing:
             self._before = replica.report.stats()
         if peer is not None and not up:
             raise ValueError(f"repair({peer!r}): no peer of that name is connected")
-        self._to_come = [each.origin for each in up if not each.indirect]  # partial members of 0.2.0 hold no sessions
+        self._to_come = [each.origin for each in up if not each.indirect]  # partial members of 0.2.0 run no sessions
 
     def step(self) -> bool:
         """Go on with the next peer. Returns whether all have been compared with."""

@@ -38,7 +38,9 @@ class Changer(Protocol):
 
 
 class ReplicaView:
-    """`upstream` is set once the replica has followers. `former`: this process as a follower, before it took over.
+    """A replica's view.
+
+    `upstream` is set once it has followers. `former` is this process's state as a follower, before it took over.
 
     `commit`: `Saver.commit`, if the replica has a disk.
     """
@@ -96,12 +98,12 @@ class ReplicaView:
             return keys_in(self._replica, prefixes)
 
     def known_keys(self) -> list[Key]:
-        """As `keys`, with those of evicted values."""
+        """The keys of the values in memory, and of evicted values."""
         with self._lock:
             return keys_below(self._replica, "", known=True)
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
-        """As `listing.scan`."""
+        """The next cursor, and about `count` keys that begin with `prefix`. See `listing.scan`."""
         with self._lock:
             return scan(self._replica, cursor, count, prefix)
 
@@ -127,12 +129,12 @@ class ReplicaView:
             return [*isolation_of(self._replica, reading.mono_ns), *pressure_of(self._replica, reading.wall_ms)]
 
     def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
-        """As `Node.wait_ready`."""
+        """Begin the wait of `Node.wait_ready`."""
         readiness, wanted = self.readiness, (min_peers, coverage)
         return Until(partial(readiness.is_ready, *wanted), readiness.is_refused, partial(readiness.result, *wanted))
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
-        """As `Node.wait_seen`."""
+        """Begin the wait of `Node.wait_seen`."""
 
         def has_seen() -> bool:
             with self._lock:
@@ -141,11 +143,11 @@ class ReplicaView:
         return Until(has_seen)
 
     def repair(self, peer: str | None, seconds: float) -> Repairing:  # noqa: ARG002 - as above
-        """As `Node.repair`."""
+        """Begin the wait of `Node.repair`."""
         return Repairing(self._replica, self._lock, self._clock, self._driver, peer)
 
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Receipts:  # noqa: ARG002
-        """As `Node.wait_replicated`."""
+        """Begin the wait of `Node.wait_replicated`."""
         check_reach(to)
         with self._lock:
             own = version is None or (self.former is not None and version.origin in self.former.versions)
@@ -200,7 +202,7 @@ class ReplicaView:
         counter: bool,
         pin: bool = True,
     ) -> Wait[bool]:
-        """As `Node.add` with `confirm="region"`."""
+        """Begin the election of `Node.add` with `confirm="region"`."""
         return self._elect(None, self._change, key, value, expires_at, counter, pin)
 
     def _elect(
@@ -234,7 +236,7 @@ class ReplicaView:
     # ---- the calls of followers, under the lock ---------------------------------------------------------------------
 
     def services(self) -> dict[str, Service]:
-        """By the names that `followed.Followed` and the mapping use."""
+        """The calls that followers may make, by the names that `FollowerView` and the mapping use."""
         replica = self._replica
         return {
             "sync": lambda _: self._swept(lambda: True, lambda: not replica.map.clears.pending),
@@ -278,7 +280,11 @@ class ReplicaView:
     def _replicated_for(
         self, served: FollowerState, version: tuple[int, int] | None, logged: tuple[int, int], to: Any, skips: bool
     ) -> Wait[object]:
-        """`logged`: the follower's last set or delete. An earlier upstream may have had it. This replica counts."""
+        """Wait for acks on behalf of a follower.
+
+        This replica counts as one node. `logged` is the follower's last set or delete, which may have gone to an
+        earlier upstream.
+        """
         check_reach(to)
         check_numbers(*logged, *(version or ()), bits=64)
         replica, earlier = self._replica, Version(*logged)

@@ -49,7 +49,7 @@ def answer(node: Any, loads: Loads, request: object) -> dict[str, Any]:
 
 
 def _node(node: Any, _request: dict[str, Any]) -> dict[str, Any]:
-    """`full_node`: the name of the node that holds all keys for this one, or ""."""
+    """`full_node`: the name of the node that stores all keys for this one, or ""."""
     host = node.status()["host"] or {}
     return {
         "name": node.name,

@@ -1,6 +1,6 @@
 """How a node looks from outside: one line, a table, JSON, and a sentence about a key.
 
-Decision: these functions get what the replica says under the lock, and change nothing. So looking at a node cannot
+Decision: these functions get what the replica reports under the lock, and change nothing. So inspecting a node cannot
 break it.
 """
 
@@ -206,11 +206,11 @@ def sentence(
 ) -> str:
     """One sentence that explains why `key` is here, or is missing.
 
-    `mark`: the version of the last clear. `seen`: how many of `peers` have the entry. `own`, `cluster`, `region`: those
-    of this node. `evicted`: how many values were evicted here. `here`: how many bytes have come of a value
-    that is on its way, or None. `largest`: the limit of this node in bytes. `unreadable`: why this value cannot be
-    read, or "". `filling`: its peers may have entries that are not here yet.
-    `refused`: when and why this node could not store the last result.
+    `mark` is the version of the last clear. `seen` is how many of `peers` have the entry. `own`, `cluster` and `region`
+    describe this node. `evicted` is how many values were evicted here. `here` is how many bytes of a value in transit
+    have arrived, or None. `largest` is this node's limit for a value, in bytes. `unreadable` is why the value cannot be
+    read, or "". `filling` means that the node is bootstrapping, so peers may have entries that are not here yet.
+    `refused` is when and why this node could not store the last result.
     """
 
     def written(version: tuple[int, int]) -> str:

@@ -25,9 +25,9 @@ class Trace(NamedTuple):
 
 
 class Cluster(Protocol):
-    """`local.Local` and `cluster.follower_view.Followed`. Call the methods without the lock of the node.
+    """The interface of `ReplicaView` and `FollowerView`. Call the methods without the lock of the node.
 
-    A wait ends with its caller's time. `seconds` tells that to an upstream.
+    A wait ends at its caller's timeout. `seconds` passes that timeout to an upstream.
     """
 
     def peers(self, *, fresh: bool = True) -> list[Peer]:
@@ -47,7 +47,7 @@ class Cluster(Protocol):
         ...
 
     def keys(self) -> list[Key]:
-        """The keys of those values. A follower whose upstream does not answer has only those that it holds."""
+        """The keys of those values. A follower whose upstream does not answer has only those that it caches."""
         ...
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
@@ -55,11 +55,11 @@ class Cluster(Protocol):
         ...
 
     def known_keys(self) -> list[Key] | None:
-        """As `keys`, with those of evicted values. None if the upstream does not answer."""
+        """The keys of `keys`, and those of evicted values. None if the upstream does not answer."""
         ...
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
-        """A part of `keys`, as in `listing.scan`."""
+        """The next cursor, and about `count` keys that begin with `prefix`. See `listing.scan`."""
         ...
 
     def trace(self, key: Key) -> Trace:
@@ -71,33 +71,33 @@ class Cluster(Protocol):
         ...
 
     def conditions(self) -> list[str]:
-        """A line for each lack of memory."""
+        """A line for each lack of memory, and for being cut off."""
         ...
 
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Wait[Replicated]:
-        """As `Node.wait_replicated`. `skips`: its `skip_stalled`."""
+        """Begin the wait of `Node.wait_replicated`. `skips` is its `skip_stalled`."""
         ...
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:
-        """As `Node.wait_seen`."""
+        """Begin the wait of `Node.wait_seen`."""
         ...
 
     def repair(self, peer: str | None, seconds: float) -> Wait[RepairReport]:
-        """As `Node.repair`."""
+        """Begin the wait of `Node.repair`."""
         ...
 
     def elect(
         self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
     ) -> Wait[bool]:
-        """As `Node.add` with `confirm="region"`."""
+        """Begin the election of `Node.add` with `confirm="region"`."""
         ...
 
     def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
-        """As `Node.wait_ready`. The result may raise `JoinRefused`."""
+        """Begin the wait of `Node.wait_ready`. The result may raise `JoinRefused`."""
         ...
 
     def can_serve(self) -> bool:
-        """Whether lookups find what the cluster holds. Once that was so, it is as long as the node runs."""
+        """Whether lookups find what the cluster stores. Once true, it stays true as long as the node runs."""
         ...
 
     def is_filling(self) -> bool:
@@ -105,7 +105,7 @@ class Cluster(Protocol):
         ...
 
     def is_behind(self) -> bool:
-        """Whether what is held may be old, because the process stood still. It ends by itself. Cheap."""
+        """Whether local entries may be stale, because the process was paused. It ends by itself. Cheap."""
         ...
 
     def is_settled(self) -> bool:
@@ -113,7 +113,7 @@ class Cluster(Protocol):
         ...
 
     def is_authoritative(self) -> bool:
-        """Whether a lock or a session may rely on what lookups find: the replica answers, and is not being filled.
+        """Whether a lock or a session may rely on what lookups find: the replica answers, and is not bootstrapping.
 
         Unlike `is_settled`, it does not turn true because time has passed without an answer.
         """

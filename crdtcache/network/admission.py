@@ -1,7 +1,7 @@
-"""Greets on new connections, in both directions, and says why one was refused.
+"""Runs the handshake on new connections, in both directions, and reports why one was refused.
 
-An exception in a greeting ends that connection only. All refused strangers share one line in `status()` and one warning
-a minute. It has an address and words of this package, so a stranger cannot write into the log.
+An exception in a handshake ends that connection only. All refused strangers share one line in `status()` and one
+warning a minute. It has an address and words of this package, so a stranger cannot write into the log.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from crdtcache.tuning import LARGEST_FRAME, Tuning
 
 __all__ = ["Admission", "Admitted", "knock"]
 
-# A greeting may take this many times `silent_ms`. If forty workers start on two cores, giving up only adds work.
+# A handshake may take this many times `silent_ms`. If forty workers start on two cores, giving up only adds work.
 _PATIENCE = 3
 
 _log = logging.getLogger("crdtcache")
@@ -45,10 +45,10 @@ class Admitted(NamedTuple):
 
 
 class Admission:
-    """Greets for one node. Belongs to the thread of the driver.
+    """Runs the handshakes of one node. Belongs to the thread of the driver.
 
-    `met`: is called with each connection before this node says what it is; its address may come from there.
-    `connect`: makes another connection to an address, or says why there is none. `compress`: as in `Node`.
+    `met` is called with each connection before this node sends its HELLO, whose address may come from that connection.
+    `connect` opens another connection to an address, or returns why it cannot. `compress` is the argument of `Node`.
     """
 
     def __init__(
@@ -65,7 +65,8 @@ class Admission:
         compress: bool,
     ) -> None:
         self.refused: dict[str, str] = {}  # by called address: why the two do not belong together
-        self.streams: weakref.WeakSet[trio.abc.Stream] = weakref.WeakSet()  # all that were greeted on and are open
+        # the open connections on which a handshake has begun
+        self.streams: weakref.WeakSet[trio.abc.Stream] = weakref.WeakSet()
         self.strangers = Strangers()
         self._replica = replica
         self._lock = lock
@@ -90,11 +91,14 @@ class Admission:
             return self._replica.links.directory.book.timeout_ms(address) / 1_000
 
     def _handshake_s(self, address: str, usual_ms: int) -> float:
-        """How long a greeting at `address` may take. It has two round trips, so it grows twice as fast as a dial."""
+        """How long a handshake at `address` may take. It has two round trips, so it grows twice as fast as a dial."""
         return (usual_ms - 2 * self._tuning.dial_timeout_ms) / 1_000 + 2 * self.dial_s(address)
 
     async def call(self, stream: trio.abc.Stream, address: str, advice: Callable[[], str]) -> Admitted | str:
-        """Greet the node at `address`, which was dialled. Returns why if there is no link. `advice` ends a refusal."""
+        """Run the handshake with the dialled `address`.
+
+        Returns the link or why there is none. `advice` is appended to a refusal.
+        """
 
         def introduce(connection: trio.abc.Stream) -> Hello:
             self._met(connection)
@@ -110,7 +114,7 @@ class Admission:
             there = ends(stream)[1]
             with trio.move_on_after(limit_s):
                 link, own, hello = await self._knock(stream, address, introduce, excuses)
-                # The core compares texts, and one address has many.
+                # The core compares addresses as text, and one address has many spellings.
                 admitted = _checked(link, own, hello._replace(at=address) if hello.at == there else hello, address)
         except Refused as refused:
             who = "this node refused" if refused.here else "this node was refused by"
@@ -163,7 +167,7 @@ class Admission:
                 self.agrees(address, "is connected now, or no peer any more")
 
     async def probe(self, stream: trio.abc.Stream, address: str, *, quietly: bool = False) -> Hello | None:
-        """The greeting of the node of this cluster that answers on a new connection, which is closed again.
+        """The HELLO of the node of this cluster that answers on a new connection, which is closed again.
 
         `quietly`: a node of another cluster is to log no refusal.
         """
@@ -194,7 +198,7 @@ class Admission:
         return await knock(stream, self._own(), note, self._connect, address, excuses)
 
     async def answer(self, stream: trio.abc.Stream, stranger: Stranger) -> Admitted | None:
-        """Greet the caller of an accepted connection; None if it is no member, and is closed."""
+        """Run the handshake on an accepted connection. None if the caller is no member; it is then disconnected."""
         admitted, failure = None, ""
         self.streams.add(stream)
         try:
@@ -269,7 +273,7 @@ async def knock(
     address: str,
     excuses: Collection[bytes] = (),
 ) -> tuple[FrameStream, Hello, Hello]:
-    """Greet as the caller, with one secret after the other. After an exception, no connection is left open."""
+    """Run the caller's handshake with each secret in turn. After an exception, no connection is left open."""
     untried = list(credentials.choices or (credentials,))
     while True:
         choice = untried.pop(0)

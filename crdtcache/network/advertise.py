@@ -2,7 +2,7 @@
 
 A container behind NAT advertises an address that means nothing outside of it. Its own calls to the seeds work, so all
 looks healthy until the seeds stop. Therefore both ends of a link to a seed call the address that the other advertises,
-and tell it the result.
+and report the result to it.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def learn_own_address(replica: Replica, lock: AbstractContextManager[object], st
 class Reach:
     """Checks the advertised addresses of peers, and reports on the own one. Belongs to the thread of the driver.
 
-    `ask`: returns the greeting of the node at an address, or None.
+    `ask`: returns the HELLO of the node at an address, or None.
     """
 
     def __init__(

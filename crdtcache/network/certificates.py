@@ -98,7 +98,7 @@ def _signed(key: Ed25519PrivateKey, name: x509.Name, authority: Ed25519PrivateKe
 
 @contextmanager
 def _file(content: bytes) -> Iterator[str]:
-    """A path to `content`, which `ssl` wants for a key: in memory where the system can, so no disk ever holds it."""
+    """A path to `content`, which `ssl` wants for a key: in memory where the system can, so no disk ever stores it."""
     number = -1
     if hasattr(os, "memfd_create") and Path("/proc/self/fd").exists():
         with suppress(OSError):  # a container may forbid it

@@ -31,7 +31,7 @@ SHORTEST = 1_024
 
 _MARK = b"\xc1"
 _LEVEL = 1  # higher levels gain 2 % on values of this size, in up to four times the time
-_GAIN = 16  # bytes that a compressed value must save, to pay for its place in the list
+_GAIN = 16  # bytes that a compressed value must save, to pay for its item in the list
 _BATCHES = "multi_compress_to_buffer" in zstandard.backend_features  # builds against the system's libzstd lack it
 
 # Where the messages with entries have their keys, by the type's number. The columns of the entries come next.

@@ -38,7 +38,7 @@ class _Kind:
     def __init__(self) -> None:
         self.cases: dict[str, tuple[str, float]] = {}
         self.forgotten = 0  # cases beyond the most that are kept
-        self.warned: dict[str, None] = {}  # the subjects of which a warning has told
+        self.warned: dict[str, None] = {}  # the subjects that a warning has reported
         self.warned_s = -inf
         self.silent = 0  # cases that began since then without a warning
 

@@ -120,7 +120,7 @@ class Control:
         self._connections.add(connection)
         try:
             threading.Thread(target=self._converse, args=(connection,), name=_THREAD, daemon=True).start()
-        except (RuntimeError, MemoryError):  # the system gives no thread
+        except (RuntimeError, MemoryError):  # the system refused a new thread
             self._connections.discard(connection)
             connection.close()
 

@@ -44,9 +44,9 @@ from crdtcache.tuning import Tuning
 
 __all__ = ["Driver"]
 
-_TURN_NS = 5_000_000  # of merging before other tasks run
-_SHORT_BYTES = 256  # that a reader sends by itself
-_FUTILE_NS = 1_000_000  # of work for one read that changed nothing; after more, its link rests
+_TURN_NS = 5_000_000  # the longest time of merging before other tasks run
+_SHORT_BYTES = 256  # the most bytes that a reader sends by itself
+_FUTILE_NS = 1_000_000  # if a read takes longer and changes nothing, its link pauses
 
 _log = logging.getLogger("crdtcache")
 
@@ -54,10 +54,10 @@ _log = logging.getLogger("crdtcache")
 class Driver:
     """Runs one replica on trio. All methods except `wake`, `flush` and `soon` belong to the thread of `run`.
 
-    `lock` guards the replica. `deliver` gets every event, outside the lock, in the thread of `run`. `control` and
-    `clients`: the ports for the `crdtcache` command and for other programs. `tick`: called often. `take_follower`: gets
-    the connection of each follower. `waiters`: callers that wait for answers of peers. `listener`: arguments of
-    `Listener`.
+    `lock` guards the replica. `deliver` gets every event, outside the lock, in the thread of `run`. `control` is the
+    socket for the `crdtcache` command. `clients` are the ports for other programs. `tick` is called often.
+    `take_follower` gets the connection of each follower. `waiters` are the callers that wait for answers of peers.
+    `listener` has the arguments of `Listener`.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class Driver:
         self._rest()
 
     def _rest(self) -> None:
-        """The state of a driver that does not run."""
+        """Reset the driver to its stopped state."""
         self.asleep = False  # at least one writer sleeps, and no wake-up is on its way
         self._nursery: trio.Nursery | None = None
         self._token: trio.lowlevel.TrioToken | None = None
@@ -136,7 +136,7 @@ class Driver:
             self._send(urgent=False)
 
     def flush(self) -> None:
-        """As `wake`, for a caller that is about to wait for the answer. If possible, its own thread sends."""
+        """Wake the writers for a caller that is about to wait for the answer. If possible, its own thread sends."""
         self._send(urgent=True)
 
     def _send(self, *, urgent: bool) -> None:
@@ -214,7 +214,7 @@ class Driver:
         if nursery is None or self._leaving:  # everything is handed over already
             return
         end = trio.current_time() + seconds
-        await self.clients.stop()  # or they would be told of writes that no peer gets
+        await self.clients.stop()  # or clients would get replies for writes that no peer gets
         await hand_over(self._replica, self._lock, self._clock, self._wake_ready, seconds)
         if not self._has_disk:
             warn_if_last(self._replica, self._lock)
@@ -331,7 +331,7 @@ class Driver:
 
     @trio.lowlevel.enable_ki_protection
     async def _read(self, connection: PeerConnection) -> None:
-        """Give the frames of one link to the replica. If they change nothing, the link rests as long as they took."""
+        """Give the frames of one link to the replica. If they change nothing, the link pauses as long as they took."""
         held = self._replica.map
         try:
             while True:
@@ -363,7 +363,7 @@ class Driver:
     def _wake_ready(self) -> None:
         """Wake the sleeping writers that have something to send. Most messages need no answer.
 
-        A short answer, such as a receipt, is sent at once. Waking its writer would take three turns of the loop.
+        A short answer, such as an ack, is sent at once. Waking its writer would take three iterations of the loop.
         """
         with self._lock:
             ready = self._replica.ready()

@@ -30,7 +30,7 @@ class FrameTooLong(LinkLost):
 
 
 class Splitter:
-    r"""Cuts a stream of bytes into frames. It holds at most one unfinished frame and one read.
+    r"""Cuts a stream of bytes into frames. It buffers at most one unfinished frame and one read.
 
     >>> splitter = Splitter(limit=100)
     >>> splitter.feed(joined([b"one", b"two"]) + b"\0")

@@ -1,4 +1,4 @@
-"""The greeting of a new connection: both ends prove that they belong together, and introduce themselves.
+"""The handshake of a new connection: both ends prove that they belong together, and introduce themselves.
 
     caller                                          listener
     OPENING {magic, kind, tag}  ->                                  26 bytes, always
@@ -13,7 +13,7 @@ that of TLS. The tag is no proof, because an attacker on the path can copy it; t
 fields with fixed types, so nothing can be nested. Unknown fields at its end are skipped. A refusal has four letters,
 and this file has the text for them. So both logs explain it, and neither contains a stranger's words.
 
-Decision: the caller speaks first. If the listener did, it would tell its name and region to every port scanner.
+Decision: the caller speaks first. If the listener did, it would reveal its name and region to every port scanner.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ _OTHERS = {b"HTTP": "HTTP", b"SSH-": "SSH", b"-ERR": "Redis"}  # the first bytes
 
 
 class NotAPeer(Exception):
-    """Fault: the other side's. Its bytes are no greeting of this protocol. Never leaves `network/`.
+    """Fault: the other side's. Its bytes are no handshake of this protocol. Never leaves `network/`.
 
     State: nothing was believed.
     Do: close the link; a stranger gets no answer.
@@ -96,7 +96,7 @@ class Refused(JoinRefused):
 
 
 def check_hello(own: Hello) -> None:
-    """Raises `ConfigError` for names that no greeting can carry."""
+    """Raises `ConfigError` for names that no handshake can carry."""
     for field in ("cluster", "name", "region", "zone", "advertise"):
         text: str = getattr(own, field)
         if len(text) > _TEXT:
@@ -115,7 +115,7 @@ async def greet(
 ) -> tuple[FrameStream, Hello, Hello]:
     """Open a link on a new connection; returns it, the HELLO that was sent, and that of the other side.
 
-    `introduce` makes the HELLO when it is due, because it holds the time. `excuses`: the refusals that a caller
+    `introduce` makes the HELLO when it is due, because it carries the time. `excuses`: the refusals that a caller
     expects, and answers with SORRY.
 
     Raises `Refused` (configurations differ), `NotAPeer` (not this protocol) and `LinkLost`. The caller limits the time,

@@ -27,7 +27,7 @@ async def hand_over(
     rouse: Callable[[], None],
     seconds: float,
 ) -> None:
-    """Wait for less than `seconds`, and log what could not be handed over. `rouse` sends what the replica has to say.
+    """Wait for less than `seconds`, and log what could not be handed over. `rouse` wakes the writers.
 
     Up to 0.6 s are spent waiting for a first link, because a process may write and end at once. If all dials have
     failed for a second, it does not wait.

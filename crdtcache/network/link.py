@@ -4,7 +4,7 @@ The length is checked against a limit as soon as its four bytes are here, before
 bytes cost at most one read. The kernel's buffer of unsent bytes is kept small if the system allows it. Otherwise a new
 frame would wait behind a megabyte of old ones, and the priorities of the core would have no effect.
 
-Decision: the splitter is a plain object, apart from the stream. So a test can cut its input at every place. Refused:
+Decision: the splitter is a plain object, apart from the stream. So a test can cut its input at every byte. Refused:
 `receive_exactly` for header and body. It costs two more trips through the scheduler per frame, also in a batch of small
 frames.
 """
@@ -67,7 +67,7 @@ class Layer(trio.abc.HalfCloseableStream):
 
 
 async def read_some(stream: trio.abc.Stream) -> bytes | bytearray:
-    """As `stream.receive_some`. A socket is read only when it is readable.
+    """Read as `stream.receive_some` does, but from a socket only when it is readable.
 
     Trio tries the read first. On an idle link that fails each time, and costs half as much as the frame that follows.
     """
@@ -86,9 +86,9 @@ async def read_some(stream: trio.abc.Stream) -> bytes | bytearray:
 class FrameStream:
     """Frames over one stream. One task may receive and one may send at a time.
 
-    `limit` is the greatest accepted frame in bytes. It may be raised when the peer is trusted.
-    `direct`: whether `send_now` can be used. It needs a socket, with or without a layer.
-    `compression`: that of the values in both directions, if the handshake has agreed on it.
+    `limit` is the greatest accepted frame in bytes. It may be raised when the peer is trusted. `direct` is whether
+    `send_now` can be used, which needs a socket, with or without a layer. `compression` compresses values in both
+    directions, if the handshake has agreed on it.
     """
 
     __slots__ = ("_below", "_layer", "_ready", "_splitter", "compression", "direct", "stream", "traffic", "unsent")
@@ -189,7 +189,7 @@ class FrameStream:
         return True
 
     async def finish(self) -> None:
-        """Tell the other side that nothing follows. The link can still receive."""
+        """Close the sending direction. The link can still receive."""
         if isinstance(self.stream, trio.abc.HalfCloseableStream):
             with contextlib.suppress(*_NETWORK):
                 await self.stream.send_eof()
@@ -229,7 +229,7 @@ def tune(stream: trio.abc.Stream) -> None:
 
 
 class PeerConnection:
-    """A link that is up, and the bell that wakes its writer."""
+    """A link that is up, with the state of its writer task."""
 
     __slots__ = ("link", "made", "name", "number", "parked_writer", "reason", "scope")
 

@@ -1,11 +1,11 @@
-"""Opens new links: it listens, dials, and resolves the names of seeds. The driver gets each link after its greeting.
+"""Opens new links: it listens, dials, and resolves the names of seeds. The driver gets each after its handshake.
 
 in:  accept -> greet -.
                        > a link and its HELLO, handed to the driver
 out: call   -> greet -'          the core decides which address to call
 
-Connections without a greeting are limited in number, time and bytes. A further one closes the oldest. A member greets
-within milliseconds.
+Connections that have not completed the handshake are limited in number, time and bytes. A further one evicts another
+(`quotas`). A member completes its handshake within milliseconds.
 
 All workers of one service want the same port. The first one gets it. The others listen at free ports and call the
 first. When it ends, another worker inherits the port, so that a seed with this port always finds a node.
@@ -45,7 +45,7 @@ from crdtcache.tuning import Tuning
 __all__ = ["Listener", "OnLink"]
 
 OnLink: TypeAlias = Callable[[Admitted, str | None], None]
-"""Takes a greeted link, and the address that was called; None if the link was accepted."""
+"""Takes a link after its handshake, and the address that was called; None if the link was accepted."""
 
 _MOST_RESOLVERS = 4  # threads, including those that wait for a dead name server
 _INHERIT_S = 1.0  # between two checks whether a taken port is free
@@ -174,7 +174,7 @@ class Listener:
         return None if isinstance(stream, str) else await self._admission.probe(stream, str(address)) is not None
 
     async def ask(self, address: str) -> Hello | None:
-        """The greeting of the node of this cluster at `address`, if there is one. No link comes of it."""
+        """The HELLO of the node of this cluster at `address`, if there is one. No link comes of it."""
         stream = await self._connect(address)
         return None if isinstance(stream, str) else await self._admission.probe(stream, address, quietly=True)
 
@@ -254,7 +254,10 @@ class Listener:
             self._nursery.cancel_scope.cancel()
 
     def abandon(self) -> None:
-        """Close every socket of this process. Trio is not told, because it runs elsewhere (see `Driver.abandon`)."""
+        """Close every socket of this process.
+
+        Trio is not notified, because it runs elsewhere (see `Driver.abandon`).
+        """
         for each in (*self._listeners, *self._admission.streams):
             if isinstance(each, trio.SocketListener | trio.SocketStream):
                 close_here(each.socket)
@@ -381,7 +384,7 @@ class Listener:
             addresses += self._near
             if addresses != known:
                 known = addresses
-                # Another worker of pytest-xdist may have the port that both were told to use.
+                # Another worker of pytest-xdist may have the port that both are configured to use.
                 seeds = [each for each in addresses if not WORKER or await self._is_ours(each) is not False]
                 with self._lock:
                     self._replica.links.learn_seeds(seeds, self._clock.reading())

@@ -31,7 +31,7 @@ class NotRunning(OSError):
 def ask(path: Path, request: dict[str, Any], timeout_s: float = 5.0) -> dict[str, Any]:
     """The answer of the node with the control socket `path`.
 
-    Raises `NotRunning`, PermissionError if others could serve there in its place, and ValueError if it refused.
+    Raises `NotRunning`, PermissionError if others could impersonate it, and ValueError if it refused.
     """
     for answered in follow(path, request, timeout_s):
         return answered
@@ -96,9 +96,9 @@ def choose(name: str | Path | None, cluster: str | None = None) -> Path:
 
 
 def connected(name: str | Path | None, cluster: str | None = None) -> list[tuple[Path, _Found]]:
-    """As `running`, without the nodes for which another one of them holds all keys.
+    """The nodes of `running`, without the nodes for which another one of them stores all keys.
 
-    Raises `ConfigError` if the nodes are not connected: they may hold different entries.
+    Raises `ConfigError` if the nodes are not connected: they may store different entries.
     """
     found = running(name, cluster)
     here = {node["name"] for _, node in found}

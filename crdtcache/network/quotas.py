@@ -1,6 +1,6 @@
-"""Which connections may wait for their greeting, and which one makes way for the next.
+"""Limits the connections that wait for their handshake, and chooses which one to close for the next.
 
-A connection makes way first if its greeting has failed. Then follows the oldest connection of the address that has the
+A connection whose handshake has failed is closed first. Then follows the oldest connection of the address that has the
 most. A silent connection counts as eight, because a member speaks as soon as it is connected. So 2,000 silent
 connections a second do not keep out a member that needs 320 ms for each round trip, even from the same address.
 
@@ -18,15 +18,15 @@ from crdtcache.process.system import open_files
 __all__ = ["Stranger", "Strangers"]
 
 _MOST = 128
-_SHARE = 8  # an address from which a member has come may have so many times as much
-_SILENT = 8  # so many times as much does a connection weigh that has said nothing yet
+_SHARE = 8  # an address from which a member has come may have this many times as many connections
+_SILENT = 8  # the weight of a connection that has sent nothing yet
 _MOST_KNOWN = 1_024
 _AT_ONCE = 20  # failed connections that are closed without delay, and so many more in each second
 _HOLD_S = 1.0  # how long a further one is kept
 
 
 class Stranger:
-    """A connection that has not greeted yet. Cancelling `scope` closes it."""
+    """A connection that has not completed its handshake. Cancelling `scope` closes it."""
 
     __slots__ = ("failed", "scope", "source", "spoke")
 
@@ -34,11 +34,11 @@ class Stranger:
         self.source = source
         self.scope = trio.CancelScope()
         self.spoke = False  # its first bytes were those of a node of this cluster
-        self.failed = False  # its greeting has failed, and `hold` keeps it waiting
+        self.failed = False  # its handshake has failed, and `hold` keeps it waiting
 
 
 class Strangers:
-    """All accepted connections that have not greeted yet."""
+    """All accepted connections that have not completed their handshake."""
 
     def __init__(self) -> None:
         self._waiting: dict[Stranger, None] = {}  # the oldest first
@@ -52,7 +52,7 @@ class Strangers:
         return len(self._waiting)
 
     def enter(self, source: str) -> Stranger:
-        """A place for a new connection from `source`; closes another one if there is none left."""
+        """Register a new connection from `source`. At the limit, close another one."""
         if len(self._waiting) >= self._most:
             first = max(self._waiting, key=self._weight)  # the first of equals: the oldest
             first.scope.cancel()
@@ -67,7 +67,7 @@ class Strangers:
         return stranger.failed, self._of[stranger.source] / share * (1 if stranger.spoke else _SILENT)
 
     def leave(self, stranger: Stranger) -> None:
-        """The connection has greeted or is closed. May be called twice."""
+        """Forget a connection that has completed its handshake or is closed. May be called twice."""
         if stranger in self._waiting:
             del self._waiting[stranger]
             self._of[stranger.source] -= 1
@@ -82,7 +82,7 @@ class Strangers:
             del self._known[next(iter(self._known))]
 
     async def hold(self) -> None:
-        """After a failed greeting: wait if there were many, so that a caller costs little if it tries again at once."""
+        """After a failed handshake: wait if there were many, so that a caller that retries at once costs little."""
         now = trio.current_time()
         self._failures = max(0.0, self._failures - _AT_ONCE * (now - self._failed_s)) + 1
         self._failed_s = now

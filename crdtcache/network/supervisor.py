@@ -54,7 +54,7 @@ class Supervisor:
         first = now - self._failed_s > _STEADY_S
         self._failed_s = now
         self._pause_s = _FIRST_S if first else min(2 * self._pause_s, _LONGEST_S)
-        with suppress(Exception):  # there may be no memory left to say it
+        with suppress(Exception):  # there may be no memory left to log it
             text = "the network of this node failed and is started again"
             self._driver.conditions.begin("network", text, lasts_s=PASSING_S, error=error)
         return self._pause_s * rng.uniform(0.8, 1.2)

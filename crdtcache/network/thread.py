@@ -61,8 +61,8 @@ class NetworkThread:
         """Start the thread, and wait at most `timeout` seconds until it has tried to listen. Does nothing if it runs.
 
         `timeout`: None to wait for nothing; the thread then tries until it can listen. Raises `ConfigError` if it can
-        never listen with these arguments, and RuntimeError or MemoryError if the system gives no thread; then nothing
-        was started.
+        never listen with these arguments, and RuntimeError or MemoryError if the system refuses a new thread; then
+        nothing was started.
         """
         if self.running:
             return
@@ -96,7 +96,10 @@ class NetworkThread:
             raise failures[0] if failures else ConfigError(f"the node did not listen within timeout={timeout:g} s")
 
     def close(self, timeout: float = 10.0) -> None:
-        """Say goodbye and end the thread; returns after at most `timeout` seconds. Calling it again does nothing."""
+        """Leave the cluster and end the thread; returns after at most `timeout` seconds.
+
+        Calling it again does nothing.
+        """
         thread = self._thread if self._pid == os.getpid() and self._thread is not threading.current_thread() else None
         if thread is not None:
             self._goodbye_s = timeout - min(0.6 * timeout, 1.2)  # the rest is for a thread that is slow to end

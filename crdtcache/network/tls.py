@@ -2,9 +2,9 @@
 
 The standard library's `ssl` does all the cryptography. Both ends show a certificate, and TLS 1.3 is the only version.
 
-Decision: a stream of our own over `ssl.MemoryBIO` instead of `trio.SSLStream`. That one never sends the alert that
-tells why a certificate was refused, so the other side's log could not explain it. It also returns at most one record of
-16 KiB per read. This one decrypts everything that has come.
+Decision: a stream of our own over `ssl.MemoryBIO` instead of `trio.SSLStream`. That one never sends the alert that says
+why a certificate was refused, so the other side's log could not explain it. It also returns at most one record of 16
+KiB per read. This one decrypts everything that has come.
 """
 
 from __future__ import annotations
@@ -104,8 +104,8 @@ class TlsStream(Layer):
     async def handshake(self) -> None:
         """Agree on keys and check certificates. The caller limits the time. A client must send something next.
 
-        Raises `ssl.SSLError` (the other side has been told why), `FrameTooLong` if the other side does not speak TLS,
-        and `LinkLost`.
+        Raises `ssl.SSLError` (the other side has been sent the reason), `FrameTooLong` if the other side does not speak
+        TLS, and `LinkLost`.
         """
         first = True
         while True:
@@ -119,7 +119,7 @@ class TlsStream(Layer):
                     await self._flush()
                 raise
             else:
-                return  # the client's last part leaves with its first data, which saves both sides a turn
+                return  # the client's last flight leaves with its first data, which saves both sides a wakeup
             data = await self._take()
             if first and data[0] not in _RECORDS:
                 raise FrameTooLong(int.from_bytes(data[:HEADER].ljust(HEADER), "big"), 0)
@@ -157,7 +157,7 @@ class TlsStream(Layer):
         await self.stream.send_all(encrypted)
 
     def encode_now(self, data: bytes) -> bytes | None:
-        """As `encrypted`, in a thread that holds the lock of a node, and so must not wait for `unforked`."""
+        """Encrypt `data` in a thread that holds the lock of a node, and so must not wait for `unforked`."""
         try:
             return self.encrypted(data) if unforked.acquire(blocking=False) else None
         except ssl.SSLError:
@@ -209,7 +209,7 @@ class TlsStream(Layer):
         return b"".join(parts)
 
     async def wait_send_all_might_not_block(self) -> None:
-        """The same for the stream below."""
+        """Wait until the stream below can take more bytes."""
         await self.stream.wait_send_all_might_not_block()
 
     async def send_eof(self) -> None:
@@ -218,5 +218,5 @@ class TlsStream(Layer):
             await self.stream.send_eof()
 
     async def aclose(self) -> None:
-        """Close the stream below, without telling the other side."""
+        """Close the stream below, without notifying the other side."""
         await self.stream.aclose()

@@ -1,7 +1,7 @@
 """Turns text into addresses, and addresses into sockets: for seeds, for listening, and for the advertised address.
 
 A seed is an address in text (`addresses`). A name stands for all its A and AAAA records. A node is identified by the
-origin in its greeting, never by its address. So all nodes can have the same list of seeds, with their own address in
+origin in its handshake, never by its address. So all nodes can have the same list of seeds, with their own address in
 it. 0.0.0.0 is never advertised.
 
 Decision: names are resolved in a worker thread. It is abandoned when its task is cancelled or times out, so a dead name
