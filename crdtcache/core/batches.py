@@ -1,7 +1,7 @@
 """Plain own writes that go straight into the table, and are accounted for later, many at once.
 
 The native front (`crdtcache.cache.shortcuts`) knows no rule. It gets `Terms`, a permit: numbers that say which writes
-and evictions need nothing but a change of the table. They hold until the replica is next called. Before that call,
+and evictions need nothing but a change of the table. They are valid until the replica is next called. Before that call,
 `settle` flushes the batch: it does all else that `Operations.write` would have done for each write. So no other code
 ever sees the difference.
 """
@@ -58,14 +58,14 @@ class Terms(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """What was done, in order. `replaced` has no own live entries, and no values."""
+    """The writes and evictions that the native fast path has made, in order."""
 
-    stamps: list[int]
-    keys: list[Key]
-    replaced_keys: list[Key]
-    replaced: list[Entry]
-    evicted_keys: list[Key]
-    evicted: list[Entry]
+    stamps: list[int]  # the stamp of each write
+    keys: list[Key]  # the key of each write
+    replaced_keys: list[Key]  # the keys of `replaced`
+    replaced: list[Entry]  # the overwritten entries without their values, except own live ones
+    evicted_keys: list[Key]  # the keys of `evicted`
+    evicted: list[Entry]  # the entries whose values were evicted
 
 
 class Batches:

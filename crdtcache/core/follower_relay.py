@@ -50,13 +50,13 @@ def ceiling(limit: int, last: int) -> int:
 
 
 class Record(NamedTuple):
-    """One write of `origin`. `lo` is the stamp of its previous write. A clear has no key and no entry."""
+    """One write of a follower."""
 
-    origin: int
-    lo: int
-    stamp: int
-    key: Key | None
-    entry: Entry | None
+    origin: int  # the follower's origin
+    lo: int  # the stamp of this origin's previous write
+    stamp: int  # the stamp of this write
+    key: Key | None  # None for a clear
+    entry: Entry | None  # None for a clear
 
 
 class FollowerRelay:

@@ -34,21 +34,21 @@ class Change(NamedTuple):
 
 
 class Anew(NamedTuple):
-    """The replica has a new origin. If its clock was set back, it has stamped its writes `above` a stamp again."""
+    """The replica has a new origin, because its clock was set back (T5)."""
 
-    former: int
-    origin: int
-    back_ms: int
-    above: int
-    moved: Sequence[Moved]
+    former: int  # the old origin
+    origin: int  # the new origin
+    back_ms: int  # how far the clock was set back
+    above: int  # writes and touches above this stamp were stamped again
+    moved: Sequence[Moved]  # the entries that were stamped again
 
 
 class Moved(NamedTuple):
-    """A write or a touch that was stamped again. `before` is the version that `entry` had until then."""
+    """A write or a touch that was stamped again."""
 
     key: Key
-    before: tuple[int, int]
-    entry: Entry
+    before: tuple[int, int]  # the version that the entry had until then
+    entry: Entry  # the entry with its new stamps
 
 
 class PeerUp(NamedTuple):

@@ -66,8 +66,8 @@ COUNTS = (
 class ReplicaState:
     """The state of one replica.
 
-    `links` are by number. `ready` has the links that may have something to send. `seeded`: peers were configured, so no
-    entry may expire before one of them was heard (D2).
+    `links` maps numbers to links. `ready` has the links that may have something to send. `seeded` says that peers were
+    configured, so no entry may die of expiry before one of them was heard (D2).
     """
 
     def __init__(

@@ -148,11 +148,11 @@ def _dial(up: Timers, reading: Reading) -> None:
 
 
 class _Chore(NamedTuple):
-    """`run` is due at `due_ns`. If `eager`, every `advance` calls `run`, which checks for itself what is to do."""
+    """One timer of the table."""
 
-    due_ns: Callable[[Timers], int]
+    due_ns: Callable[[Timers], int]  # when `run` is due
     run: Callable[[Timers, Reading], object]
-    eager: bool = False
+    eager: bool = False  # every `advance` calls `run`, which checks for itself what is due
 
 
 _TIMERS: Final = (

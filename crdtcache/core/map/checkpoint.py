@@ -22,23 +22,20 @@ __all__ = ["Accounted", "Checkpoint", "account", "restore", "take"]
 
 
 class Accounted(NamedTuple):
-    """The context of a replica, and the greatest stamp that it has seen.
+    """The context of a replica, as a disk stores it."""
 
-    `isolated` is true if no other node has ever heard of an entry of this replica.
-    """
-
-    stamp: int
-    clear_mark: tuple[int, int]
-    prune_mark: int
-    rows: list[Row]
-    dots: list[tuple[int, int]]
-    isolated: bool = False
+    stamp: int  # the greatest stamp that the replica has seen
+    clear_mark: tuple[int, int]  # the version of the latest clear (D5)
+    prune_mark: int  # origins without a row are accounted for up to this stamp (C6)
+    rows: list[Row]  # the frontier of each origin
+    dots: list[tuple[int, int]]  # the covered versions beyond the frontiers
+    isolated: bool = False  # no other node has ever heard of an entry of this replica
 
 
 class Checkpoint(NamedTuple):
-    """The entries that changed (None: forgotten), and the context that belongs to them."""
+    """The changes since the last checkpoint, and the context that belongs to them."""
 
-    entries: dict[Key, Entry | None]
+    entries: dict[Key, Entry | None]  # None for a key that was forgotten
     accounted: Accounted
 
 

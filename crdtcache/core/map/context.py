@@ -27,16 +27,16 @@ Otherwise a member could invent them until memory is full.
 
 
 class Context:
-    """The context of one replica: `frontier` and `last` of each origin, dots, `clear_mark` and `prune_mark`."""
+    """The context of one replica: the writes that it has accounted for."""
 
     __slots__ = ("_dots", "cap", "clear_mark", "frontier", "last", "prune_mark", "uncovered")
 
     def __init__(self, dots_per_origin: int) -> None:
-        self.frontier: dict[int, int] = {}
-        self.last: dict[int, int] = {}
-        self.clear_mark: tuple[int, int] = (0, 0)
+        self.frontier: dict[int, int] = {}  # origin -> the stamp up to which it is accounted for
+        self.last: dict[int, int] = {}  # origin -> the stamp of its last write within the frontier
+        self.clear_mark: tuple[int, int] = (0, 0)  # the version of the latest clear (D5)
         self.prune_mark = 0  # a stamp
-        self._dots: dict[int, dict[int, None]] = {}
+        self._dots: dict[int, dict[int, None]] = {}  # origin -> covered stamps beyond its frontier
         self.cap = dots_per_origin
         self.uncovered = False  # entries were forgotten for which a saved context may account
 

@@ -46,7 +46,7 @@ _MOST: Final = 1 << 63
 
 
 class Tally(NamedTuple):
-    """All that the counter `key` depends on. `number` is the entry under the key itself, and `mark` its latest clear.
+    """All that the value of one counter depends on.
 
     >>> five, one = (7, 1, 7, 1, 0, 7, LIVE, 5), (9, 2, 9, 2, 0, 9, COUNT, 1)
     >>> Tally("hits", five, {register_key("hits", 2): one}, mark=(0, 0)).value(now_ms=0)[VALUE]
@@ -56,9 +56,9 @@ class Tally(NamedTuple):
     """
 
     key: Key
-    number: Entry | None
-    registers: Mapping[Key, Entry]
-    mark: tuple[int, int]
+    number: Entry | None  # the entry under the key itself
+    registers: Mapping[Key, Entry]  # by their own keys, dead ones included
+    mark: tuple[int, int]  # the version of the latest clear that concerns the key
 
     def value(self, now_ms: int) -> Entry | None:
         """The entry that lookups find at `now_ms`, with the sum as its value. None if no register counts."""

@@ -35,15 +35,15 @@ class Cutoff(NamedTuple):
 
 
 class ExpiredEntries:
-    """The entries that have expired and not died. `restored`: entries that others may store have come from a disk."""
+    """The entries that have expired and are not yet dead."""
 
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
         # Each key has the expiry stamp under which it expired, because the key may be written again meanwhile.
         self.overdue: OrderedDict[Key, int] = OrderedDict()
-        self.recent: OrderedDict[Key, None] = OrderedDict()  # of these, those that have not reached the cutoff yet
-        self.valued: list[Key] = []  # of these, those that may still have a value, in the same order
-        self.restored = self._met = False
+        self.recent: OrderedDict[Key, None] = OrderedDict()  # overdue keys that are not at the cutoff yet
+        self.valued: list[Key] = []  # overdue keys that may still have a value, in the same order
+        self.restored = self._met = False  # `restored`: entries that others may store have come from a disk
         self._begun_ns: int | None = None  # since when `doubted_until_ms` waits
 
     def begin(self, now_ns: int, *, met: bool) -> None:

@@ -1,4 +1,4 @@
-"""M1 and M2: claims of members about each other. The greatest one holds, as with versions of an entry.
+"""M1 and M2: claims of members about each other. The greatest one wins, as with versions of an entry.
 
     alive --not heard--> suspect --still not heard--> down        left: it said so itself
       ^                     |                          |

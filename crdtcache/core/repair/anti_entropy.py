@@ -36,7 +36,7 @@ _MOST_OPENS = 16  # of one peer in `busy_ms` that lead to nothing
 
 
 class Sessions:
-    """The sessions of one replica: at most one on a link, one opened here and one opened by a peer."""
+    """The sessions of one replica: at most one per link, one opened here, and one opened by a peer (two by joiners)."""
 
     def __init__(self, state: ReplicaState, outbox: Outbox) -> None:
         self._state = state

@@ -20,11 +20,11 @@ _MOST_ASKING = 256  # origins of followers whose acks are kept
 
 
 class Owed(NamedTuple):
-    """An ack of `origin`'s writes up to `upto` that waits for the followers here. `asker` is the request's link."""
+    """An ack that waits until the followers here show the writes (N7)."""
 
-    origin: int
-    upto: int
-    asker: int
+    origin: int  # the writer
+    upto: int  # the ack covers its writes up to this stamp
+    asker: int  # the link on which the request came
 
 
 class AckBook:
