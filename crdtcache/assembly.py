@@ -1,4 +1,4 @@
-"""Builds the parts of a node from its settings. Nothing here imports trio before a start."""
+"""Builds the components of a node from its settings. Nothing here imports trio before a start."""
 
 from __future__ import annotations
 
@@ -55,12 +55,12 @@ class Answering(Front, Protocol):
     """The node, as far as its ports call it."""
 
     def on(self, *kinds: Kind, prefix: Prefix = ..., call: Handler | None = ...) -> Subscription:
-        """As `Node.on`."""
+        """Subscribe to events. See `Node.on`."""
         ...
 
 
 class Assembly:
-    """The parts of `node`."""
+    """The components of `node`."""
 
     def __init__(self, node: Answering, settings: Settings) -> None:
         source = settings.clock or SystemClock()
@@ -106,7 +106,7 @@ class Assembly:
         return [f"regional values are not stored on {name}: it runs an older release" for name in names[:1]]
 
     def _computed_conditions(self) -> list[str]:
-        """Those that no part logs by itself. A follower leaves the lag to its upstream."""
+        """The conditions that no component logs by itself. A follower leaves the lag to its upstream."""
         cluster = self.roles.cluster
         peers = cluster.peers(fresh=False) if self.roles.replica is not None else []
         return [*cluster.conditions(), *lag_conditions(peers)]

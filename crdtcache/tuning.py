@@ -50,7 +50,7 @@ class Tuning:
     dots_per_origin: int = 4_096  # accounted versions beyond a frontier
     # sessions
     window_entries: int = 512  # entries per window of a streamed map; the lock is held for one window
-    windows_in_flight: int = 4  # unanswered windows per session; four times as many while it fills a joiner
+    windows_in_flight: int = 4  # unanswered windows per session; four times as many during a bootstrap
     compare_ms: int = 10_000  # between comparisons of digests with a random member of the region
     compare_remote_ms: int = 30_000  # the same with a remote one
     list_entries: int = 16  # a branch with so few entries on both sides is listed; 64 sends twice the bytes
@@ -62,11 +62,11 @@ class Tuning:
     max_drift_ms: int = 1_000  # a stamp further ahead is parked; above the clock error of healthy hosts
     reject_ms: int = 60_000  # a stamp further ahead is rejected and its link closed
     max_frame_age_ms: int = 60_000  # an older frame is discarded; a stalled link must not replay the past
-    min_dead_age_ms: int = 120_000  # a tombstone is held at least so long; > 2 x max_frame_age_ms
+    min_dead_age_ms: int = 120_000  # a tombstone is kept at least this long; > 2 x max_frame_age_ms
     gc_hold_ms: int = 3_600_000  # tombstones wait so long for a member that is down
     fold_ms: int = 86_400_000  # parts of a counter that were not written for so long are added up in one
     dead_share: float = 0.10  # of the index, for tombstones that wait for a member beyond gc_hold_ms
-    inline_bytes: int = 32_768  # a larger value is fetched in parts of this size, after its write
+    inline_bytes: int = 32_768  # a larger value is fetched in chunks of this size, after its write
     # membership
     probe_ms: int = 1_000  # others are asked if a member of the own region is silent for so long + timeout
     probe_remote_ms: int = 5_000  # the same of a member elsewhere

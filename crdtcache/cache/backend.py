@@ -1,7 +1,7 @@
 """The interface of the object behind the mapping: a replica's `Operations`, or a `Follower`.
 
-Both are pure and not thread-safe. Callers hold the lock of the node, and bring a clock reading. A replica knows every
-key. A follower knows only those that it holds, so the mapping first brings a key over its `Line`.
+Both are pure and not thread-safe. Callers hold the lock of the node, and pass a clock reading. A replica knows every
+key. A follower knows only those that it caches, so the mapping first fetches a key over its `Connection`.
 """
 # ruff: noqa: D102
 
@@ -73,7 +73,7 @@ class Backend(Protocol):
 
 
 class ToUpstream(Protocol):
-    """How a follower asks its upstream. The methods are documented in `roles.line.Line`; they wait."""
+    """How a follower asks its upstream. The methods are documented in `followers.connection.Connection`; they wait."""
 
     follower: Follower
     running: bool

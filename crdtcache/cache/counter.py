@@ -11,7 +11,7 @@ from crdtcache.process.forks import free, in_children
 
 __all__ = ["Counter"]
 
-_taking = threading.RLock()  # two threads must not both take one count
+_taking = threading.RLock()  # two threads must not both take the same count
 in_children(lambda: free(_taking))
 
 

@@ -22,7 +22,7 @@ KINDS = (*CHANGES, "peer_up", "peer_down", "peer_gone", "lost")
 """Every kind that `on` knows, see `Event`."""
 Scope: TypeAlias = Literal["every", "one"]
 _EVENT_BYTES = 300  # without its values
-OWN_AFFAIR = ("evicted", "overwritten", "lost")  # only one node reports it, so there is no choice of a node
+OWN_AFFAIR = ("evicted", "overwritten", "lost")  # only one node reports these, so there is no choice of a node
 
 
 class Event:
@@ -34,12 +34,12 @@ class Event:
     - "evicted": `old` left the memory of this node; other nodes still have it.
     - "overwritten": two nodes wrote at the same time; `value` stays and `old` is lost.
     - "peer_up", "peer_down": the node `peer` is connected, or not any more, for `reason`.
-    - "peer_gone": all members hold `peer` to be gone, because it is "down" or has "left" (`reason`).
+    - "peer_gone": all members consider `peer` to be gone, because it is "down" or has "left" (`reason`).
     - "lost": `count` events were dropped, because the handler or the loop was too slow. Anything may have changed.
       Every subscriber gets this kind, whatever it asked for. Those that ask for it also get one with `count` 0 after
       a follower has changed its upstream.
 
-    `key` is None for the last four kinds. `value` and `old` are MISSING if there is none; each look decodes a fresh
+    `key` is None for the last four kinds. `value` and `old` are MISSING if there is none; each access decodes a fresh
     copy. `remote`: whether another node caused it. `version`: the version of the write.
 
     >>> events = []
@@ -91,7 +91,7 @@ class Event:
         self.reason = reason
         self.count = count
         self.member = peer.origin if peer is not None else 0
-        self.round = 0  # of handlers that cause events for each other
+        self.round = 0  # the depth in a chain of handlers that cause events for each other
         self._value = value
         self._old = old
 
@@ -133,7 +133,7 @@ def kind_of(outcome: Outcome) -> str:
 
 
 def event_of(outcome: Change | PeerUp | PeerDown | PeerGone, decode: Callable[[Packed, Key | None], object]) -> Event:
-    """The event that tells of `outcome`; `decode` reads its packed values."""
+    """The event that reports `outcome`; `decode` reads its packed values."""
     if isinstance(outcome, Change):
         kind, key, entry, previous, remote = outcome
         version = version_of(entry)

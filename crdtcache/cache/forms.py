@@ -45,7 +45,7 @@ def several(keys: Iterable[T]) -> Iterable[T]:
 
 
 class Forms:
-    """The forms of one node. `largest`: the greatest value in bytes. `seed`: that of the digest, for long keys."""
+    """The conversions of one node. `largest` is the limit of a value in bytes. `seed` keys the digests of long keys."""
 
     __slots__ = (
         "_checked",
@@ -124,7 +124,7 @@ class Forms:
         return (in_use.get() or self._pickles).encode(None if self.exact else self.encode, value, limit, key)
 
     def note_regional(self, name: str) -> None:
-        """Note a regional namespace. Callers hold the lock, which ends the terms of native writes."""
+        """Note a regional namespace. Callers hold the lock, which revokes the permit for native writes."""
         is_new = f"{name}:" not in self.regional_prefixes
         if is_new and not self._warned and len(self.regional_prefixes) < _MOST_PREFIXES:
             self.regional_prefixes += (f"{name}:",)
@@ -142,7 +142,7 @@ class Forms:
             )
 
     def unpack(self, packed: Packed, key: Key | None = None) -> object:
-        """A copy of the value that lies under `key`. Without `key`, no pickle is loaded. Raises `EncodeError`.
+        """A copy of the value that is stored under `key`. Without `key`, no pickle is loaded. Raises `EncodeError`.
 
         Its tags are not checked: an event shows the value as it was.
         """
@@ -158,7 +158,8 @@ class Forms:
     ) -> Value:
         """The stored form of `value`. Raises `EncodeError` or `ValueTooLarge`, the caller's fault.
 
-        It may be a pickle only if `key` says where it will lie. It leaves room for `marks`, which `put_loaded` adds.
+        It may be a pickle only if `key` says where it will be stored. It leaves room for `marks`, which `put_loaded`
+        adds.
         """
         limit = self.largest - (overhead(mark[0] for mark in marks) if marks else 0) if limited else None
         return self.encode(value, limit) if key is None else self.pack(value, limit, self.as_key(key))

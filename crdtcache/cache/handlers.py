@@ -55,7 +55,7 @@ class HandlerThread:
             self.asleep = True
 
     def wake(self) -> None:
-        """Start the thread if calls wait for one. If the system gives none, the next event tries again.
+        """Start the thread if calls wait for one. If the system refuses one, the next event tries again.
 
         Callers hold no lock: the new thread may run a finalizer that wants it.
         """

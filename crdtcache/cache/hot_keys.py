@@ -1,6 +1,6 @@
 """Finds the keys that are looked up most, from a random sample of the lookups.
 
-Each place that looks keys up counts down to its next sample. The gaps are geometric, so every lookup has the same
+Each code path that looks keys up counts down to its next sample. The gaps are geometric, so every lookup has the same
 chance, and a gap may be drawn anew at any time. Their mean follows the load, for about a hundred samples a second.
 
 Decision: a countdown in `get`. Refused: to note the lookups that follow a timer. A worker waits between requests, so
@@ -20,7 +20,7 @@ __all__ = ["NEVER_SAMPLED", "Countdown", "HotKeys"]
 
 NEVER_SAMPLED: Final = 1 << 62
 _PERIOD_S: Final = 0.1
-_PER_PERIOD: Final = 16  # with more samples, the gaps double; with less than a quarter of it, they are halved
+_PER_PERIOD: Final = 16  # with more samples, the gaps double; with less than a quarter as many, they are halved
 _FIRST: Final = 256  # so many lookups are all noted, if they come slowly
 _LEAST_GAP: Final = 16  # after those, because a sample takes as long as several hits
 _HALVED_S: Final = 30.0  # after this time, a count is half as much

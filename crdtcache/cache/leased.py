@@ -1,6 +1,6 @@
 """The recently used entries of a follower, as lookups see them: only while its lease lasts (N6).
 
-The lookup itself must look at the clock. A process that was frozen may serve a request before any other thread runs.
+The lookup itself must check the clock. A process that was paused may serve a request before any other thread runs.
 """
 
 from __future__ import annotations
@@ -15,7 +15,10 @@ __all__ = ["Leased"]
 
 
 class Leased(dict[Any, Entry]):
-    """Stands in for the young group of `follower`. It calls `lapse`, which empties that, once the lease is over."""
+    """Stands in for the young group of `follower`.
+
+    Once the lease is over, it calls `lapse`, which empties the group.
+    """
 
     __slots__ = ("_follower", "_lapse", "_wall_ms", "_young")
 
@@ -32,7 +35,7 @@ class Leased(dict[Any, Entry]):
         return self._young[key]
 
     def get(self, key: object, default: Any = None) -> Any:
-        """As the dict does it; this is no use of the key."""
+        """The entry of `key`, or `default`. This does not count as a use of the key."""
         if self._wall_ms() >= self._follower.lease_ms:
             self._lapse()
         return self._young.get(key, default)

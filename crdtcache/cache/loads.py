@@ -54,9 +54,10 @@ _LONGEST_REGION: Final = 200  # bytes; the short form of a long key must keep al
 class Loads:
     """The calls that no user makes. `mapping` is the node, for those that users make too, and may have overridden.
 
-    `faults`: function -> why none of its results was stored; "" once one was. `refused`: the last results that could
-    not be stored, with key, Unix ms and why. `unstored` counts them. `unstored_in_transaction` counts the results that
-    were not stored because the caller's transaction may have shown it other rows than others see.
+    `faults` maps each function to why none of its results was stored, or to "" once one was. `refused` has the last
+    results that could not be stored, each with key, Unix ms and reason. `unstored` counts all such results.
+    `unstored_in_transaction` counts the results that were not stored because the caller's transaction may have shown it
+    other rows than others see.
     """
 
     def __init__(self, mapping: Front, state: State, forms: Forms, reader: Reader, writer: Writer) -> None:
@@ -180,7 +181,10 @@ class Loads:
         return tag is not None and tagging.is_kept(tag, mark[1])
 
     def retire(self, key: Any) -> bool:
-        """As `delete`, but the value stays behind a void mark, for `value_with_marks`. Older nodes see a miss too."""
+        """Invalidate `key`, but keep its value behind a void mark, for `value_with_marks`.
+
+        Older nodes see a miss too.
+        """
         own, *others = self.forms.as_keys(key)
         was_visible = key in self.mapping
         if home_of(key) is not None or self.is_guard(key):
@@ -279,9 +283,9 @@ class Loads:
             return self._state.backend.began(own, self._state.clock.reading(), writes=writes)
 
     def announce(self, key: Any, lasting_ms: int) -> bool:
-        """Tell other nodes that this one loads `key` for at most `lasting_ms` from now; 0: it does not any more.
+        """Announce that this node loads `key` for at most `lasting_ms` from now; 0 withdraws the announcement.
 
-        Returns whether there was anything to tell, and a node to hear it.
+        Returns whether there was anything to announce, and a node to receive it.
         """
         own = self.forms.as_key(key)
         if not (lasting_ms or self._state.postponed or self._state.backend.announces(own)):
@@ -293,7 +297,7 @@ class Loads:
     def announce_new(self, keys: list[Any], lasting_ms: int) -> list[Any]:
         """Announce those of `keys` that no other node is loading, and return them.
 
-        The check shares its turn of the lock, because an announcement replaces one that is already here.
+        The check is in the same critical section, because an announcement replaces one that is already here.
         """
         state, step = self._state, self._state.backend.tuning.step_entries
 
@@ -327,7 +331,7 @@ class Loads:
             return is_loading and state.backend.is_far(state.table.entries[own][TOUCHER])
 
     def begin_fetch(self, key: Any, within_s: float = inf) -> bool:
-        """Ask the disk or other nodes for a value that was evicted here, or that is on its way. Whether it may come.
+        """Ask the disk or other nodes for a value that was evicted here, or that is in transit. True if it may arrive.
 
         `within_s`: how long the caller waits for another region; 0 to stay in the own one.
         """

@@ -1,4 +1,4 @@
-"""The lock of a node. With the extension, it also knows of writes that were made without it (`cache.shortcuts`)."""
+"""The lock of a node. With the extension, it also flushes the writes that were made without it (`cache.shortcuts`)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["new_lock"]
 
 
 def new_lock(settle: Callable[[], None]) -> threading.RLock:
-    """A reentrant lock. If there are such writes, each turn begins with a call of `settle`."""
+    """A reentrant lock. If there are such writes, each critical section begins with a call of `settle`."""
     return threading.RLock() if extension is None else cast("threading.RLock", _SettlingLock(settle))
 
 

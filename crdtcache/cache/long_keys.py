@@ -1,4 +1,4 @@
-"""Keys of more types and of any length: each is found under a key that the map can hold.
+"""Keys of more types and of any length: each is found under a key that the map can store.
 
 A UUID is found under its text, and a `StrEnum` member under the text that it equals.
 

@@ -92,7 +92,7 @@ class Reader:
         return self._state.shared(key) or self._state.recall(key, patient=False)
 
     def _recall_live(self, key: Key) -> Entry | None:
-        """As `_recall`, if the value is there, too."""
+        """In a follower: the visible entry of `key`, but only if it has its value."""
         entry = self._recall(key)
         return entry if entry is not None and entry[STATE] == LIVE else None
 
@@ -113,7 +113,7 @@ class Reader:
         return None if 0 < entry[EXPIRES] <= state.wall_ms() else entry
 
     def look(self, key: object) -> object:
-        """As `get` with the default MISSING, but it does not count as a use."""
+        """The value of `key`, or MISSING. It does not count as a use."""
         entry = self.shown(key)
         return MISSING if entry is None else self.open(entry[VALUE], key)
 
@@ -129,14 +129,14 @@ class Reader:
         return entry
 
     def prefetch(self, keys: Iterable[object]) -> None:
-        """In a follower, bring all `keys` in one round trip."""
+        """In a follower, fetch all `keys` in one round trip."""
         self._state.use()
         if (line := self._state.line) is not None and not (self._state.disabled or self._state.interrupts()):
             wanted = [self._forms.as_key(key) for key in keys if is_key(key)]
             line.ask_all([key for key in wanted if self._state.shared(key, with_value=False) is None])
 
     def prefetched(self, keys: Iterable[T], stored: Callable[[T], object] | None = None) -> Iterable[T]:
-        """`keys`, to be looked up one by one. A follower brings them in batches. `stored` gives the stored key."""
+        """`keys`, to be looked up one by one. A follower fetches them in batches. `stored` gives the stored key."""
         self._state.use()
         return keys if self._state.line is None else self._in_batches(iter(keys), stored)
 
@@ -208,7 +208,7 @@ class Reader:
             return self._state.table.budget.live
 
     def snapshot(self) -> list[Any]:
-        """Their keys."""
+        """The keys of the values in memory; for a follower, in that of its upstream."""
         self._state.keep_house()
         if (keys := self._state.inquire("keys", "", False)) is not None:
             return list(keys)
@@ -216,7 +216,7 @@ class Reader:
             return cast("list[Any]", self._state.table.keys())
 
     def known_keys(self, below: str = "") -> list[Any]:
-        """As `keys_below`, with the keys of evicted values. Some may have expired a moment ago."""
+        """The keys that begin with `below`, including those of evicted values. Some may have expired a moment ago."""
         self._state.use()
         if (told := self._state.inquire("keys", below, True)) is not None:
             return list(told)
@@ -244,7 +244,7 @@ class Reader:
 
     def _keys_below(self, below: str) -> list[Key]:
         while not self._state.interrupts():
-            with self._state.lock:  # it is held for one step
+            with self._state.lock:  # the lock is held for one step at a time
                 if not self._state.backend.index_step(below):
                     break
             time.sleep(0)

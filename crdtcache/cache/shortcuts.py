@@ -1,14 +1,15 @@
-"""The plain case of `get`, `[]`, `in`, `set` and `[]=` in C (`crdtcache/native/front.h`), where the extension runs.
+"""The fast path of `get`, `[]`, `in`, `set` and `[]=` in C (`crdtcache/native/front.h`), where the extension runs.
 
 Each of these methods first tries the node's native `Front`. That either does the whole call, or declines before
 anything has changed, and then the Python method runs. It calls back for single unusual parts, such as a long key.
 
-A lookup only reads the table. A write stamps and stores an entry, and notes it in a batch. It takes no lock, because it
-runs no Python code meanwhile, and only while the node's lock is free. Whoever takes the lock next first settles the
-batch (`core.batches`), and thereby ends the terms of the writes. Terms are asked for only in runs of writes.
+A lookup only reads the table. A write needs a permit (`terms` in the code), stamps and stores an entry, and records it
+in a batch. It takes no lock, because it runs no Python code meanwhile, and only while the node's lock is free. Whoever
+takes the lock next first flushes the batch (`settle`, see `core.batches`), which revokes the permit. A permit is
+requested only during a run of writes.
 
-Decision: settled later, in Python. Refused: C code that keeps the log, the context and the journal. It would repeat the
-rules of the protocol where the simulator cannot test them.
+Decision: the batch is flushed later, in Python. Refused: C code that keeps the log, the context and the journal. It
+would repeat the rules of the protocol where the simulator cannot test them.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from crdtcache.values.tagged import TAGGED
 __all__ = ["Shortcuts", "install"]
 
 PATIENCE = 32
-"""So many writes take the Python method at first, and after terms that were of little use."""
+"""So many writes take the Python method at first, and after a permit that was of little use."""
 
 _METHODS: Final = ("get", "__getitem__", "__contains__", "set", "__setitem__")
 _KEEP_HOUSE: Final = 3_072  # without a driver, at the end of the batch that has this write; so once in 4,096
@@ -54,7 +55,7 @@ class Shortcuts:
 
     def __init__(self, state: State, forms: Forms, reader: Reader, *, has_system_clock: bool) -> None:
         self._state, self._forms = state, forms
-        self._batches: Batches | None = None  # whose terms were given last
+        self._batches: Batches | None = None  # those that gave the last permit
         self._kept_house = 0  # at this number of writes
         self._front = compiled.Front(
             lock=state.lock,
@@ -86,7 +87,7 @@ class Shortcuts:
         return now_ms, state.backend.correction.state[1], NEVER if line is None else max(0, line.follower.lease_ms)
 
     def _begin(self) -> None:
-        """Give terms, unless each write needs Python now."""
+        """Give a permit for native writes, unless each write needs Python now."""
         state = self._state
         if state.driver is None and state.writes - self._kept_house >= _KEEP_HOUSE:
             self._kept_house = state.writes
@@ -98,11 +99,11 @@ class Shortcuts:
             terms = replica.batches.terms(evicts=state.subscriptions.beginnings("evicted") == ())
             self._batches = replica.batches
             self._front.allow(terms, heard + self._forms.regional_prefixes, state.driver, rng.random)
-        if state.postponed:  # perhaps by a finalizer just now. The change ends the terms again.
+        if state.postponed:  # perhaps by a finalizer just now. The change revokes the permit again.
             state.postponed.catch_up()
 
     def _settle(self) -> None:
-        """The lock calls this at the beginning of a turn, if there is a batch."""
+        """Flush the batch. The lock calls this at the beginning of a critical section, if there is a batch."""
         assert self._batches is not None
         batch = Batch(*self._front.batch())
         self._batches.settle(batch)
@@ -110,7 +111,7 @@ class Shortcuts:
         self._front.end_batch()
 
     def _make_room(self) -> None:
-        """A write has exceeded a limit, and the terms do not cover the next eviction."""
+        """A write has exceeded a limit, and the permit does not cover the next eviction."""
         self._state.change_now(lambda reading: self._state.replica and self._state.replica.batches.keep(reading), None)
 
 

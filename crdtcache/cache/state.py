@@ -1,6 +1,6 @@
 """The state under a node's mapping: its backend, the lock around it, and the one way to change it.
 
-Every change takes one turn of the lock. Then the driver and the thread of the handlers are woken (`changed`).
+Every change is one critical section. Then the driver and the thread of the handlers are woken (`changed`).
 
 A change may begin in the middle of another one of the same thread, in a finalizer or a signal handler. The lock cannot
 keep them apart, because the thread holds it already. Such a change runs when the other one has ended.
@@ -43,26 +43,26 @@ __all__ = ["OverflowLookup", "State"]
 
 T = TypeVar("T")
 
-_BEGIN_S: Final = 5.0  # the longest that a thread waits for another one that begins; nearly always some ms
+_BEGIN_S: Final = 5.0  # the longest wait for another thread that starts the node; it usually takes a few ms
 
 
 class OverflowLookup(Protocol):
     """The evicted values on disk (`crdtcache.storage.overflow`)."""
 
     def bring(self, key: Key, within_ms: int) -> bool:
-        """A caller wants the value of `key`. Returns whether the disk is asked for it."""
+        """Request the value of `key`. Returns whether it is being read from the disk."""
         ...
 
     def is_reading(self, key: Key) -> bool:
-        """Whether the disk is still being asked for it."""
+        """Whether the value of `key` is still being read from the disk."""
         ...
 
 
 class State:
     """A backend in this process, with its lock, its clock and the subscriptions to its events.
 
-    The fields are read by `Node.get` and `Writer.set` without a call, because their time counts. `young` is the dict
-    of a hit: the young group of `store`, or an object that stands in for it.
+    The fields are read by `Node.get` and `Writer.set` without a call, because their time counts. `young` is the dict of
+    a hit: the young group of `table`, or an object that stands in for it.
     """
 
     __slots__ = (
@@ -110,7 +110,7 @@ class State:
         self.saved: Callable[[], None] | None = None
         #: With `path=`: the evicted values on disk.
         self.overflow: OverflowLookup | None = None
-        #: In a follower: asks the upstream for a key that is not held.
+        #: In a follower: asks the upstream for a key that is not cached.
         self.line: ToUpstream | None = None
         self.listening = False
         self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._voters, self.use, unpack)
@@ -150,7 +150,7 @@ class State:
             self.front.use_table(None if is_off else self.table, self.line is not None)
 
     def use_table(self, table: Table) -> None:
-        """Let lookups read `store`."""
+        """Let lookups read `table`."""
         line = self.line if not self.disabled else None
         self.table = table
         young = cast("dict[Any, Entry]", table.young)
@@ -158,14 +158,14 @@ class State:
         self._show_table()
 
     def use_backend(self, backend: Backend, line: ToUpstream | None) -> None:
-        """Go on with another backend, and its `line` if it is a follower. The caller holds the lock."""
+        """Switch to another backend, and its connection `line` if it is a follower. The caller holds the lock."""
         self.backend, self.line = backend, line
         backend.listening = self.listening
         if not self.disabled:
             self.use_table(backend.table)
 
     def _lapse(self) -> None:
-        """Let a follower forget what it holds, if its lease is over."""
+        """Let a follower drop its cache, if its lease is over."""
         line = self.line
         if line is not None and not self.interrupts():
             with self.lock:
@@ -173,7 +173,7 @@ class State:
 
     @contextmanager
     def disable(self) -> Iterator[None]:
-        """As `Node.disabled`."""
+        """Make lookups miss and changes do nothing during the block, for `Node.disabled`."""
         with self.lock:
             self.disabled += 1
             self.use_table(new_table(None, None))
@@ -186,7 +186,7 @@ class State:
                     self.use_table(self.backend.table)
 
     def change(self, change: Callable[[Reading], T], instead: T) -> T:
-        """As `change_now`, and then wait for the disk, if that was asked for."""
+        """Call `change_now`, and then wait for the disk if `durability` asks for that."""
         result = self.change_now(change, instead)
         self.save()
         return result
@@ -211,7 +211,7 @@ class State:
         with self.lock:
             result = change(reading)
             if self.listening:
-                self.backend.take_events()  # tells the subscribers
+                self.backend.take_events()  # notifies the subscribers
         self.changed()
         return result
 
@@ -226,7 +226,7 @@ class State:
             self.postponed.catch_up()
 
     def postpone(self, call: Callable[[], object]) -> None:
-        """Make `call` when the change that it interrupts has ended: at the driver's next turn or the next change."""
+        """Make `call` when the change that it interrupts has ended: at the driver's next step or the next change."""
         self.postponed.add(call)
         if self.driver is not None:
             self.driver.soon(self.postponed.catch_up)
@@ -258,10 +258,10 @@ class State:
             time.sleep(0.0001)  # otherwise no thread that waits for the lock gets it
 
     def recall(self, key: Key, *, patient: bool = True) -> Entry | None:
-        """In a follower: the visible entry of `key`, from the upstream unless it is held. None in a replica.
+        """In a follower: the visible entry of `key`, from the upstream unless it is cached. None in a replica.
 
-        Call it before a change that depends on the entry. It is then held here in nearly all cases.
-        `patient`: wait as a thread does, also in an event loop. A lookup may miss, but an `add` must not.
+        Call it before a change that depends on the entry. It is then cached here in nearly all cases. `patient`: wait
+        as a thread does, also in an event loop. A lookup may miss, but an `add` must not.
         """
         self.use()  # a node that starts at its first use does so before the change, not after it
         line = self.line
@@ -274,7 +274,7 @@ class State:
             return self.backend.entry(key, self.clock.reading())
 
     def shared(self, key: Key, *, with_value: bool = True) -> Entry | None:
-        """In a follower: the visible entry of a `key` that is not held, if the shared memory of the host has it."""
+        """In a follower: the visible entry of a `key` that is not cached, if the shared memory of the host has it."""
         line = self.line
         if line is None or self.table.mirror is None or self.interrupts():
             return None

@@ -1,4 +1,4 @@
-"""Subscriptions: which handlers and loops are told of an event, and the buffers where events wait for them.
+"""Subscriptions: which handlers and loops receive an event, and the buffers where events wait for them.
 
 A change puts its events into the buffers of the subscribers while the lock of the node is held. So all of them see the
 events in the order of the changes. Handlers run later, in a thread of their own (`cache.handlers`); a `Watch` is read
@@ -46,7 +46,7 @@ class Buffer:
 
     def __init__(self, most: int) -> None:
         self.dropped = 0
-        self._told = 0  # of the dropped
+        self._told = 0  # how many of the dropped events were reported
         self._most = most
         self._bytes = 0  # of all events that were ever put in
         self._events: deque[tuple[int, Event]] = deque()  # each with the bytes of all events before it
@@ -80,7 +80,7 @@ class Buffer:
 
 
 class Subscription:
-    """The place of a handler among the subscribers. `close()` ends it, and so does the end of a `with`.
+    """The subscription of a handler. `close()` ends it, and so does the end of a `with`.
 
     Without a handler it is a decorator: `@cache.on("set")` subscribes the function and returns it.
 
@@ -146,7 +146,7 @@ class Subscription:
         self._owner.remove(self)
 
     def forget(self) -> None:
-        """As `close`, for a finalizer, which may run anywhere: the next event removes the subscription."""
+        """Close from a finalizer, which may run anywhere: the next event removes the subscription."""
         self._owner.forget(self)
 
     def _queue(self, event: Event) -> None:
@@ -228,9 +228,9 @@ class _Table:
 class Subscriptions:
     """All subscriptions of one node.
 
-    `lock`: the node's. `changed`: called when `hears_changes` may have changed. `live`: returns the origin of this
-    node, and then those of its peers; none in a follower. `use`: starts the node of a forked child; each new
-    subscription calls it. `decode`: unpacks the value of a key.
+    `lock` is the node's lock. `changed` is called when `hears_changes` may have changed. `live` returns the origin of
+    this node, and then those of its peers; none in a follower. `use` starts the node of a forked child, and each new
+    subscription calls it. `decode` unpacks the value of a key.
     """
 
     def __init__(
@@ -274,7 +274,7 @@ class Subscriptions:
         return subscription
 
     def add(self, subscription: Subscription) -> None:
-        """Take a subscription in; it is there once however often it is added."""
+        """Register a subscription. Adding it again has no effect."""
         with self._lock:
             if subscription not in self._all:
                 self._count += 1
@@ -286,7 +286,7 @@ class Subscriptions:
         self.use()
 
     def remove(self, subscription: Subscription) -> None:
-        """Take it out; does nothing if it is not there."""
+        """Remove a subscription, if it is registered."""
         with self._lock:
             if subscription in self._all:
                 del self._all[subscription]
@@ -295,7 +295,7 @@ class Subscriptions:
         self._changed()
 
     def forget(self, subscription: Subscription) -> None:
-        """Take it out at the next event. Needs no lock."""
+        """Remove a subscription at the next event. Needs no lock."""
         if subscription in self._all:  # so there will be an event
             self._forgotten.append(subscription)
 
@@ -306,7 +306,7 @@ class Subscriptions:
             subscription.renew()
 
     def end(self) -> None:
-        """The node is closed: tell the loops that wait for events. Handlers stay, because local calls go on."""
+        """The node is closed: end the loops that wait for events. Handlers stay, because local calls go on."""
         with self._lock:
             ends = [subscription.at_end for subscription in self._all]
         for end in ends:
@@ -344,7 +344,7 @@ class Subscriptions:
                     subscription.receive(event)
 
     def notify_gap(self) -> None:
-        """A follower has missed the events during a change of upstream. Tell those who subscribe to "lost"."""
+        """A follower has missed the events during a change of upstream. Notify the subscribers of "lost"."""
         with self._lock:
             for subscription in self._tables["lost"].find(None) if "lost" in self._tables else ():
                 subscription.receive(Event("lost"))
@@ -352,8 +352,8 @@ class Subscriptions:
     def is_ours(self, event: Event) -> bool:
         """Whether this node is the first of those it knows to be alive in the event's own order of the nodes.
 
-        Rendezvous hashing: nodes that see the same members choose the same one, without a word. If that one goes, only
-        its events move. On the other side of a network split, another node is chosen as well.
+        Rendezvous hashing: nodes that see the same members choose the same one, without any message. If that one goes,
+        only its events move. On the other side of a network split, another node is chosen as well.
         """
         if event.kind in OWN_AFFAIR:
             return True

@@ -2,7 +2,7 @@
 
 Parsing an envelope (`values.tagged`) takes several times as long as a hit. So a node remembers the envelopes that it
 has found valid, each with the entries that its tags had then. While the tags have the same entries, the verdict is the
-same. Nothing has to be told of an invalidation, so entries without tags cost nothing more.
+same. Nothing has to be notified of an invalidation, so entries without tags cost nothing more.
 
 Decision: when the memo is full it admits nothing, and it is emptied only after many refusals. If each new envelope
 displaced another, a scan over slightly more keys than fit would never hit.

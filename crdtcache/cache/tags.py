@@ -1,8 +1,8 @@
 """Tags: one write invalidates any number of entries.
 
-A tag is an ordinary entry under the key "__tag__:" and its name. A value with tags holds the version that each of these
-entries had before the value was made (`values.tagged`), and a lookup shows it only while all of them still have that
-version. To invalidate a tag is to write or delete its entry.
+A tag is an ordinary entry under the key "__tag__:" and its name. A value with tags records the version that each of
+these entries had before the value was made (`values.tagged`), and a lookup shows it only while all of them still have
+that version. To invalidate a tag is to write or delete its entry.
 
 Decision: equal versions, not a comparison of times. A version is never used twice. So if the entry of a tag is lost, a
 new one is created and all values of the old one are misses. With "invalidated at" in the entry, its loss would bring
@@ -127,7 +127,7 @@ def marks_of(
 ) -> Marks | None:
     """The marks of `tags`. A tag without an entry is created. None if the backend refuses that.
 
-    `tags`: each key with the entry that the upstream has told, or None. `lag_ms`: a creation is ordered so much
+    `tags`: each key with the entry that the upstream has sent, or None. `lag_ms`: a creation is ordered so much
     earlier, or `SourceLag` would take it for an invalidation. `lasting_ms`: the probable life of the value, or None for
     ever. A guard is created for longer than that, because a touch would cross to all regions.
     """

@@ -19,7 +19,7 @@ from crdtcache.process.loops import refuse_loop, sleeper
 
 __all__ = ["Watch"]
 
-_LOOK_S = 0.5  # how often a thread that waits looks whether the process ends
+_LOOK_S = 0.5  # how often a thread that waits checks whether the process ends
 
 
 class _Inbox:

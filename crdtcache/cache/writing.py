@@ -47,7 +47,7 @@ __all__ = ["Writer"]
 
 _new_version: Final = tuple.__new__  # a third of the cost of calling Version
 _YEARS_S: Final = 1 << 32  # a shorter ttl needs no check
-_KEEP_HOUSE: Final = 4_095  # without a driver, one write in 4,096 keeps house
+_KEEP_HOUSE: Final = 4_095  # without a driver, one write in 4,096 does the housekeeping
 
 
 def _allowed(held: bool, if_absent: bool, if_present: bool, keep_ttl: bool) -> bool:
@@ -78,7 +78,7 @@ class Writer:
         keep_ttl: bool,
         tags: Iterable[str],
     ) -> Version | None:
-        """As `Node.set`."""
+        """Write a value, for `Node.set`. Returns its version, or None if nothing was written now."""
         state, forms = self._state, self._forms
         if key.__class__ is not str or len(key) > SHORT_KEY or not key.isascii():
             if home_of(key) is not None:
@@ -118,7 +118,7 @@ class Writer:
             stamp = backend.write(key, stored, expires, now)
             version = _new_version(Version, (stamp, backend.origin))
             if state.listening:
-                backend.take_events()  # tells the subscribers
+                backend.take_events()  # notifies the subscribers
         state.writes += 1
         driver = state.driver
         if driver is None:
@@ -141,7 +141,7 @@ class Writer:
         conditions: tuple[bool, bool, bool],
         tags: Iterable[str],
     ) -> Version | None:
-        """As `set`. `conditions`: `if_absent`, `if_present` and `keep_ttl`."""
+        """Write a value with tags or a guard. `conditions`: `if_absent`, `if_present` and `keep_ttl`."""
         own, keys = self._forms.as_key(key), self._forms.guards(key, tags)
         stored = self._forms.pack(value, self._forms.largest - overhead(keys), own)
         known, recalled = self.recall_tags(keys), self.recall_tagged(own) if any(conditions) else None
@@ -172,7 +172,7 @@ class Writer:
         conditions: tuple[bool, bool, bool],
         tags: Iterable[str],
     ) -> Version | None:
-        """As `Node.set` with `pin=True`. `conditions`: `if_absent`, `if_present` and `keep_ttl`."""
+        """Write a value with `pin=True`. `conditions`: `if_absent`, `if_present` and `keep_ttl`."""
         if tags:
             raise ValueError("pin=True cannot be combined with tags=: the value would be lost with an evicted tag")
         if home_of(key) is not None:
@@ -201,7 +201,7 @@ class Writer:
         return state.change(put, None)
 
     def recall_tagged(self, key: Key) -> Entry | None:
-        """As `recall`. It brings the tags of the value, too, because nothing is asked under the lock."""
+        """Fetch the entry of `key` and those of its tags in a follower, because nothing is fetched under the lock."""
         entry = self._state.recall(key)
         for tag, _, _ in self._reader.marks_in(entry):
             self._state.recall(tag)
@@ -215,7 +215,7 @@ class Writer:
     def set_many(
         self, items: Mapping[Any, object] | Iterable[tuple[Any, object]], ttl: Seconds | Default | None = DEFAULT
     ) -> Version | None:
-        """As `Node.set_many`."""
+        """Check all items, and then write them, for `Node.set_many`."""
         pairs = items.items() if isinstance(items, Mapping) else items
         checked: list[tuple[Key, Value]] = []
         regional: list[tuple[Any, object]] = []  # each is written with its guard
@@ -246,7 +246,7 @@ class Writer:
         return version
 
     def delete(self, key: Any) -> bool:
-        """As `Node.delete`."""
+        """Delete `key` on all nodes. Returns whether it was visible here."""
         visible = self._delete(self._forms.as_keys(key))
         self._state.save()
         return visible
@@ -262,7 +262,7 @@ class Writer:
         return self._state.backend.delete(keys[0], reading)[1]
 
     def delete_many(self, keys: Iterable[Any]) -> int:
-        """As `Node.delete_many`."""
+        """Delete `keys` on all nodes. Returns how many were visible here."""
         checked = [self._forms.as_keys(key) for key in several(keys)]
         self._reader.prefetch(each[0] for each in checked)
         visible = sum(map(self._delete, checked))
@@ -291,19 +291,19 @@ class Writer:
         return self._reader.open(self._state.change(take, seen), own)
 
     def oldest(self, but: Container[object]) -> list[Any]:
-        """The key that `Node.popitem` takes next; none if the cache is empty. `but`: keys to pass over upstream."""
+        """The key that `Node.popitem` takes next; none if the cache is empty. `but`: keys to skip upstream."""
         self._state.keep_house()
         with self._state.lock:
             held = [self._state.table.oldest()] if self._state.table.budget.live else []
         return held or [key for key in self._state.inquire("keys", "", False) or () if key not in but][:1]
 
     def evict(self, key: Any) -> bool:
-        """As `Node.evict`."""
+        """Drop the value of `key` from this node's memory only."""
         own = self._forms.as_key(key)
         return self._state.change(lambda reading: self._state.backend.evict(own, reading), False)
 
     def clear(self, *, local: bool = False) -> None:
-        """As `Node.clear`."""
+        """Remove all entries on all nodes; with `local`, only evict them here."""
         if local:
             self._state.keep_house()
             with self._state.lock:
@@ -329,7 +329,7 @@ class Writer:
         state.change(lambda reading: state.backend.clear_space(name, reading), None)
 
     def incr(self, key: Any, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
-        """As `Node.incr`."""
+        """Add `delta` to a counter, and return the sum that is known here."""
         if delta.__class__ is not int:
             raise TypeError(f"incr({key!r}, {delta!r}): a whole number is needed")
         if home_of(key) is not None:
@@ -346,7 +346,7 @@ class Writer:
         return self._state.change(add, (number_of(seen) or 0) + delta)
 
     def touch(self, key: Any, ttl: Seconds | Default | None = DEFAULT) -> bool:
-        """As `Node.touch`."""
+        """Give `key` a new expiry. Returns whether it was visible."""
         own = self._forms.as_key(key)
         expires = self._forms.expiry(ttl, None, self._state.wall_ms())
         self.recall_tagged(own)
@@ -361,7 +361,7 @@ class Writer:
         return self._state.change(renew, False)
 
     def check_expiry(self, key: Any | None = None) -> list[Any]:
-        """As `Node.check_expiry`."""
+        """Expire the entries that are due, and return their keys; with `key`, at most that one."""
         own = self._forms.as_key(key) if key is not None else None
         found: list[Key] = []
         nothing: tuple[list[Key], bool] = [], False
@@ -378,7 +378,7 @@ class Writer:
     # ---- tags -----------------------------------------------------------------------------------------------------
 
     def recall_tags(self, keys: Iterable[Key]) -> dict[Key, Entry | None]:
-        """As `State.recall`, for the entries of tags."""
+        """In a follower, fetch the entries of tags. See `State.recall`."""
         return {key: self._state.recall(key) for key in keys}
 
     def marks(self, tags: Iterable[str]) -> Marks | None:

@@ -1,11 +1,11 @@
-"""The only place that reads a clock: wall time for stamps and leases, monotonic time for timers.
+"""The only place that reads a clock: wall time for stamps, expiry and leases, monotonic time for timers.
 
 Nearly every change takes a `Reading`, so this is also where a fork without Python's hooks is noticed (`forks`).
 
 Decision: the functions are looked up in `time` at each call and never bound at import, so a test that freezes or shifts
-`time` does the same to the cache. `from time import time_ns` would be a little faster and ignore such tests.
-Monotonic time stands still while the machine is suspended, and wall time goes on. It would look as if the clock had
-been set, and expired entries would be served until a peer confirms the time. So the time of a suspension is added.
+`time` does the same to the cache. `from time import time_ns` would be a little faster and ignore such tests. Monotonic
+time stops while the machine is suspended, and wall time goes on. It would look as if the clock had been set, and
+expired entries would be served until a peer confirms the time. So the time of a suspension is added.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class TimeSource(Protocol):
     """Anything with a `reading()`: the system's clocks, or those of a test."""
 
     def reading(self) -> Reading:
-        """One look at both clocks: Unix ms, and monotonic ns that never go back."""
+        """Read both clocks: Unix ms, and monotonic ns that never go back."""
         ...
 
 
@@ -44,7 +44,7 @@ class SystemClock:
         self._before_ns = self._suspended_ns = suspended_ns()
 
     def reading(self) -> Reading:
-        """One look at both clocks: Unix ms, and monotonic ns."""
+        """Read both clocks: Unix ms, and monotonic ns."""
         wall_ns, mono_ns = time.time_ns(), time.monotonic_ns()
         if abs(wall_ns - mono_ns - self._apart_ns) > _JUMP_NS:
             self._suspended_ns = max(self._suspended_ns, suspended_ns())
@@ -53,7 +53,7 @@ class SystemClock:
 
 
 class CorrectedClock:
-    """The clock for stamps, leases and reads: corrected as the replica has computed it from its peers' clocks."""
+    """The clock for stamps, expiry, leases and reads, with the correction computed from the clocks of peers."""
 
     __slots__ = ("_correction", "_seen_ms", "_source", "wall_ms")
 
@@ -66,7 +66,7 @@ class CorrectedClock:
         self.wall_ms = self._system_ms if isinstance(source, SystemClock) else lambda: self.reading().wall_ms
 
     def reading(self) -> Reading:
-        """One look at both clocks, corrected."""
+        """Read both clocks, and correct them."""
         if not same_process[0]:
             notice()
         reading = self._source.reading()

@@ -4,7 +4,7 @@ Forked workers end that way: those of RQ, Celery, `socketserver` and `multiproce
 `atexit`, and would take their last writes along. So would uvicorn.
 
 Decision: the calls come after all functions of `atexit`, because these may write to a node, or even start one. `atexit`
-calls the oldest function last and none that is registered meanwhile, so it has no place for that. But it then releases
+calls the oldest function last and none that is registered meanwhile, so it has no slot for that. But it then releases
 all of them, while the interpreter is still whole. The calls are made when that frees `_End`.
 
 Decision: `os._exit` is wrapped, because Python has no hook for it. It is wrapped in every process that has a node: RQ
@@ -171,7 +171,7 @@ def _finalize(call: Callable[[], object]) -> None:
 
 
 def await_end(thread: threading.Thread, ended: threading.Event, timeout: float) -> None:
-    """Wait until a thread has ended that was told to. `ended`: is set at its end.
+    """Wait for the end of a thread that was asked to end. `ended` is set at its end.
 
     If a signal interrupts this, the process may be about to end. It then waits for the thread once more.
     """

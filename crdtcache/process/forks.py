@@ -2,12 +2,12 @@
 
 A forked child has its parent's memory and one thread, the one that forked. In the child every node gets a new origin,
 because two processes that stamp writes as one origin would each lose some. Its copies of the sockets are closed without
-a word to the peers. A node that ran in a thread runs again from its first use on: `gunicorn --preload` and Celery fork
+notifying the peers. A node that ran in a thread runs again from its first use on: `gunicorn --preload` and Celery fork
 first and serve later, and a child that executes another program must not open a port.
 
-Python calls hooks around `os.fork()`, and every node is held still meanwhile. uWSGI forks in C. It calls these hooks
-only with `--py-call-uwsgi-fork-hooks`, and otherwise one of its own in the child. Any other child that is forked in C
-is noticed at the first use of a node, because the kernel has set a page of its memory to zero.
+Python calls hooks around `os.fork()`, and the fork locks of every node are held meanwhile. uWSGI forks in C. It calls
+these hooks only with `--py-call-uwsgi-fork-hooks`, and otherwise one of its own in the child. Any other child that is
+forked in C is noticed at the first use of a node, because the kernel has set a page of its memory to zero.
 
 Decision: a page that the kernel clears in each child (`MADV_WIPEONFORK`). Reading it takes 40 ns, and `os.getpid()` up
 to 1 us. A lookup that finds a scalar does not read it, because that would take a third longer. On systems without such
@@ -203,7 +203,7 @@ def _after() -> None:
 
 
 def _after_in_child() -> None:
-    """As `notice`; a host that forks in C may call this hook and not the one before the fork."""
+    """Release the fork locks and call `notice`. A host that forks in C may skip the hook before the fork."""
     for _ in range(len(_held)):  # also those of a fork that a signal handler has interrupted
         _after()
     _noticing._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - a thread of the parent may hold it

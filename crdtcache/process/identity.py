@@ -11,7 +11,10 @@ from typing import Final, TypeAlias
 __all__ = ["ProcessId", "command_line", "is_alive", "is_stopped", "own_process", "supervisor"]
 
 ProcessId: TypeAlias = tuple[int, int]
-"""The pid and the start time, which tells a process from a later one with that pid. Without /proc the time is 0."""
+"""The pid and the start time, which distinguishes a process from a later one with that pid.
+
+Without /proc the time is 0.
+"""
 
 _FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC of Linux
 _PREFORK: Final = ("gunicorn.arbiter", "uwsgi", "billiard")  # modules of servers that fork their workers
@@ -55,14 +58,14 @@ def is_alive(process: ProcessId) -> bool:
 
 
 def is_stopped(pid: int) -> bool:
-    """Whether a signal has stopped the process. False if the system does not tell."""
+    """Whether a signal has stopped the process. False if the system does not report it."""
     with suppress(OSError, IndexError):
         return _has_proc() and _stat(pid)[_STATE] == "T"
     return False
 
 
 def command_line(pid: int) -> bytes | None:
-    """The arguments of a process; empty if it has ended. None if the system does not tell."""
+    """The arguments of a process; empty if it has ended. None if the system does not report them."""
     with suppress(OSError):
         return Path(f"/proc/{pid}/cmdline").read_bytes() if _has_proc() else None
     return b""

@@ -86,7 +86,7 @@ class ConditionLog:
         self._looked_s = -inf
 
     def look(self) -> None:
-        """Call it often, without the lock of the node."""
+        """Log the conditions that have begun or ended. Call it often, without the lock of the node."""
         now = time.monotonic()
         if now - self._looked_s < _LOOK_S:
             return

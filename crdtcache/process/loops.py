@@ -62,7 +62,7 @@ async def in_thread(call: Callable[[], T]) -> T:
 async def aside(work: Callable[[], object]) -> None:
     """Run a short blocking call in a worker thread, to its end also if the caller is cancelled.
 
-    If the system gives no thread, the call runs here. A start then returns at once, and is tried again later.
+    If the system refuses a new thread, the call runs here. A start then returns at once, and is tried again later.
     """
     begun = threading.Lock()  # an executor without a thread keeps the call, and may run it much later
 
@@ -121,7 +121,7 @@ def sleeper() -> tuple[Callable[[], None], Callable[..., Awaitable[object]]]:
     landed = loop.create_future()
 
     def land() -> None:
-        if not landed.done():  # it is where the waiter was cancelled
+        if not landed.done():  # it is done if the waiter was cancelled
             landed.set_result(None)
 
     def wake_loop() -> None:

@@ -28,7 +28,7 @@ __all__ = [
 ]
 
 LOOK_S: Final = 3.0
-"""Between two looks whether a file of a running node is still in the folder."""
+"""The interval between checks that the files of a running node are still in the folder."""
 
 
 def directory() -> Path:
@@ -40,7 +40,7 @@ def directory() -> Path:
 
 
 def own_directory() -> Path:
-    """As `directory`, which it makes if it is missing. Raises OSError, as `check_own` does."""
+    """Return `directory()`, and create it if it is missing. Raises OSError, as `check_own` does."""
     place = directory()
     place.mkdir(mode=0o700, exist_ok=True)
     check_own(place)
@@ -48,7 +48,7 @@ def own_directory() -> Path:
 
 
 def listen_at(path: Path) -> socket.socket:
-    """A socket that listens at `path` for this user alone, in the place of any earlier one. Raises OSError.
+    """A socket that listens at `path` for this user alone, replacing any earlier one. Raises OSError.
 
     It is never renamed: systemd-tmpfiles spares a socket in use only under the name that it was bound to.
     """

@@ -40,7 +40,7 @@ _LOOKS: Final = 100  # 20 s from `start()` until the server runs
 
 
 class Closable(Protocol):
-    """The life of a node."""
+    """The lifecycle of a node."""
 
     @property
     def running(self) -> bool:
@@ -76,7 +76,8 @@ def close_in_supervisor(node: Closable) -> None:
     Watches the main thread for 20 s if `node` is started while the application is loaded.
     """
     if _top_level() is not None or "django" in sys.modules:
-        with suppress(RuntimeError, MemoryError):  # the system gives no thread: the node works without being watched
+        # the system refuses a new thread: the node works without being watched
+        with suppress(RuntimeError, MemoryError):
             threading.Thread(target=_watch, args=(weakref.ref(node),), name="crdtcache reloads", daemon=True).start()
 
 

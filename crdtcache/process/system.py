@@ -59,9 +59,9 @@ class Unsupported(OSError):
 
 
 def suspended_ns() -> int:
-    """For how long `time.monotonic` has stood still while the machine slept, plus a constant.
+    """For how long `time.monotonic` has been stopped while the machine slept, plus a constant.
 
-    It may be too small by the time between two lines. On Windows that clock does not stand still.
+    It may be too small by the time between two lines. On Windows that clock does not stop.
     """
     clocks = vars(time)
     for goes_on, stops in (("CLOCK_BOOTTIME", "CLOCK_MONOTONIC"), ("CLOCK_MONOTONIC_RAW", "CLOCK_UPTIME_RAW")):
@@ -142,7 +142,7 @@ def unix_user() -> int:
 
 
 def other_user(connection: socket.socket) -> bool:
-    """Whether the other end of a Unix socket belongs to another user. False if the system does not tell."""
+    """Whether the other end of a Unix socket belongs to another user. False if the system does not report it."""
     option = getattr(socket, "SO_PEERCRED", None)
     if option is None:  # only the mode of the directory and of the socket protect it
         return False

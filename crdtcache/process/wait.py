@@ -1,11 +1,11 @@
-"""The one way to wait for the cluster: look at what the replica knows, ever more rarely, until it is enough.
+"""Waiting for the cluster: poll what the replica knows, with growing pauses, until a condition holds.
 
 A wait adds at most a quarter to the time that the network takes. Writes that have no waiter pay nothing for it, and a
-wait that ends early leaves nothing behind. A wait for an answer of a peer also looks as soon as a frame has come
+wait that ends early leaves nothing behind. A wait for an answer of a peer also polls as soon as a frame has arrived
 (`Waiters`), so on a fast network it adds only the hand-over between two threads.
 
-Decision: one thread wakes the tasks of all loops, not a `threading.Timer` for each look. `Thread.start` waits until the
-new thread runs, and the event loop would stand still meanwhile: 3 ms for each task, on a busy machine.
+Decision: one thread wakes the tasks of all loops, not a `threading.Timer` for each poll. `Thread.start` waits until the
+new thread runs, and the event loop would stall meanwhile: 3 ms for each task, on a busy machine.
 
 Decision: `now` is read from the system directly. Test suites freeze `time.monotonic` (freezegun does), and a wait with
 a timeout must end there too.
@@ -30,14 +30,14 @@ __all__ = ["Waiters", "await_until", "now", "wait_until"]
 
 T = TypeVar("T")
 
-_SHORTEST_S, _LONGEST_S = 0.0002, 0.01  # between two looks
-_RINGS: Final = 16  # looks that a frame may bring forward; on a busy link, more of them would only cost time
-_RUNG_S: Final = 0.002  # the longest time between two of those looks
+_SHORTEST_S, _LONGEST_S = 0.0002, 0.01  # between two polls
+_RINGS: Final = 16  # polls that a frame may trigger early; on a busy link, more of them would only cost time
+_RUNG_S: Final = 0.002  # the longest time between two of those polls
 _LINGER_S: Final = 1.0  # the alarm thread ends if there was no task to wake for so long
 
 
 def _pauses(timeout: float, longest_s: float) -> Iterator[float]:
-    """How long to sleep before each further look; ends with the timeout."""
+    """How long to sleep before each further poll; ends with the timeout."""
     began = now()
     end = began + timeout
     while (at := now()) < end:
@@ -100,14 +100,17 @@ _alarms = [_Alarm()]
 
 
 def _alarm() -> _Alarm:
-    """That of this process. In a forked child the thread of the parent is missing, and the lock may be held."""
+    """The alarm thread of this process.
+
+    In a forked child the thread of the parent is missing, and the lock may be held.
+    """
     if _alarms[0].process != os.getpid():
         _alarms[0] = _Alarm()
     return _alarms[0]
 
 
 async def await_until(done: Callable[[], bool], timeout: float, longest_s: float = _LONGEST_S) -> bool:  # noqa: ASYNC109
-    """As `wait_until`, in trio or asyncio."""
+    """Poll `done` in trio or asyncio until it returns True; False if `timeout` seconds pass first."""
     pauses = _pauses(timeout, longest_s)
     while not done():
         pause = next(pauses, None)
@@ -124,7 +127,7 @@ async def _nap(pause: float, wake: Callable[[], None], asleep: Callable[[], Awai
     """
     try:
         _alarm().add(pause, wake)
-    except (RuntimeError, MemoryError):  # the system gives no thread: look again at the loop's next turn
+    except (RuntimeError, MemoryError):  # the system refused a new thread: poll again in the loop's next iteration
         time.sleep(_SHORTEST_S)  # noqa: ASYNC251 - so that it takes no whole core
         wake()
     await asleep()
@@ -133,8 +136,9 @@ async def _nap(pause: float, wake: Callable[[], None], asleep: Callable[[], Awai
 class Waiters:
     """The callers of one node that wait for answers of its peers. The driver calls `ring` after each read.
 
-    A waiter registers before it looks, so no frame is missed. There is no lock, which a fork or a signal handler could
-    find taken. `holding`: the threads inside `hold`. `unsent`: the driver has left a write of theirs unsent.
+    A waiter registers before it polls, so no frame is missed. There is no lock, which a fork or a signal handler could
+    find taken. `holding` has the threads inside `hold`. `unsent` means that the driver has left a write of theirs
+    unsent.
     """
 
     __slots__ = ("_wakes", "holding", "unsent")
@@ -155,7 +159,7 @@ class Waiters:
         self._wakes[wake] = None
 
     def hold(self, write: Callable[[], T]) -> T:
-        """Call `write`, and leave its changes unsent, so that they share a frame with the request for receipts.
+        """Call `write`, and leave its changes unsent, so that they share a frame with the request for acks.
 
         Afterwards the caller must wake the driver if `unsent`, also after an exception.
         """
@@ -167,7 +171,7 @@ class Waiters:
             self.holding.discard(thread)
 
     def wait_until(self, done: Callable[[], bool], timeout: float) -> bool:
-        """As the function `wait_until`; `done` is also called when a frame has come."""
+        """Poll `done` until it returns True or `timeout` passes, and also as soon as a frame has arrived."""
         end = now() + timeout
         for _ in range(_RINGS):
             bell = threading.Lock()
@@ -184,7 +188,7 @@ class Waiters:
         return wait_until(done, end - now())
 
     async def await_until(self, done: Callable[[], bool], timeout: float) -> bool:  # noqa: ASYNC109
-        """As `wait_until`, in trio or asyncio."""
+        """Wait as the method `wait_until` does, in trio or asyncio."""
         end = now() + timeout
         for _ in range(_RINGS):
             wake, asleep = sleeper()

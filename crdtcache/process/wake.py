@@ -22,7 +22,7 @@ class Wakeable(Protocol):
         ...
 
     def flush(self) -> None:
-        """As `wake`, for a caller that is about to wait for the answer. If possible, its own thread sends."""
+        """Wake the driver for a caller that is about to wait for the answer. If possible, its own thread sends."""
         ...
 
     def soon(self, call: Callable[[], object]) -> None:
