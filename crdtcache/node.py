@@ -107,63 +107,75 @@ log = logging.getLogger("crdtcache")
 
 CLOSE_S = 10.0  # for the handover of entries to a peer; nearly always some ms
 _REQUIRED = object()  # `pop` without a default; MISSING may be one
-_REQUEST_S = 0.001  # the longest time between two looks of a wait that delays a request
+_REQUEST_S = 0.001  # the longest time between two polls of a wait that delays a request
 
 
 class Node(MutableMapping[K, V]):
     """A cache in this process that shares its entries with all its peers.
 
-    `peers`: one or more addresses to call first, such as "10.0.0.2", "host:2738" or "[2001:db8::1]:2738", or a function
-    that returns them. A host name stands for all its addresses. The node's own address may be among them. `cluster`:
-    nodes with another cluster name are refused. `region`, `zone`: where this node is. `name`: the node's name in logs
-    and in `status()`. A later process of the same name takes its place. By default it says the host, the program and
-    the pid, such as "web1-gunicorn-3f2a9c-4711".
+    - `peers`: one or more addresses to call first, such as "10.0.0.2", "host:2738" or "[2001:db8::1]:2738", or a
+      function that returns them. A host name stands for all its addresses. The node's own address may be among them.
+    - `cluster`: the name of the cluster. Nodes with another name are refused.
+    - `region`, `zone`: where this node is.
+    - `name`: the node's name in logs and in `status()`. A later process with the same name replaces it. The default is
+      made of the host, the program and the pid, such as "web1-gunicorn-3f2a9c-4711".
 
-    `listen`: "auto" (port 2738 on all addresses, or on loopback if all peers are there), "host:port" (port 0: any free
-    one), or None to accept no connections. If another worker of this service has the port, this one takes a free port,
-    and inherits the other when that worker ends. `advertise`: the "host:port" at which other nodes reach this one.
-    `secret`: text that all nodes share, for encrypted links (`crdtcache secret` prints one), or the `Path` of a file
-    with it. During a change it is a list: the node accepts all. `tls`: a `TLS` with certificates of your own instead.
-    `start()` requires one of them if the node listens beyond loopback, unless `insecure=True`. `compress`: values of
-    1 KiB or more cross between regions compressed, each by itself, unless their keys contain "session".
+    - `listen`: "auto" (port 2738 on all addresses, or on loopback if all peers are there), "host:port" (port 0: any
+      free one), or None to accept no connections. If another worker of this service has the port, this one takes a free
+      port, and inherits the other when that worker ends.
+    - `advertise`: the "host:port" at which other nodes reach this one.
+    - `secret`: text that all nodes share, for encrypted links (`crdtcache secret` prints one), or the `Path` of a file
+      with it. During a rotation it is a list, and the node accepts all of them.
+    - `tls`: a `TLS` with certificates of your own, instead of a secret. `start()` requires one of the two if the node
+      listens beyond loopback, unless `insecure=True`.
+    - `compress`: compress values of 1 KiB or more between regions, each by itself, unless their keys contain "session".
 
-    `path`: a folder in which the node keeps its entries, so that they are there again after a restart. Changes are
-    written twice a second, and no call waits for them. Of several processes with the same folder, the first one writes.
-    `durability`: "safe" if each call that changes something shall return when that is on disk. `max_disk_bytes`: the
-    room for values that are evicted from memory. `fetch`, cached functions and loaders find them there.
+    - `path`: a folder in which the node stores its entries, so that they survive a restart. Changes are written twice a
+      second, and no call waits for them. Of several processes with the same folder, the first one writes.
+    - `durability`: with "safe", each call that changes something returns only when the change is on disk.
+    - `max_disk_bytes`: the disk space for values that are evicted from memory. `fetch`, cached functions and loaders
+      find them there.
 
-    `one_copy_per_host`: True if the processes of this host shall not hold a copy each, such as 48 workers. One of them
-    then holds all entries, and the others follow it: they read its values from shared memory, and ask for other
-    keys. If it ends, another process takes its place. `follow`: True to follow the nearest of `peers`
-    instead, for jobs and functions that live briefly. Such a node is ready at once, and has no port and no disk.
-    `follower_max_bytes`: what a follower keeps in its own memory. By default 2 MB if it reads shared memory, else 8 MB,
-    or `max_bytes` with `follow=True`.
+    - `one_copy_per_host`: True lets the processes of this host, such as 48 workers, share one copy. One of them stores
+      all entries, and the others follow it: they read its values from shared memory, and ask it for other keys. If it
+      ends, another process takes over. With "process", the copy is in a process of its own, which all workers follow.
+    - `follow`: True to follow the nearest of `peers` instead, for short-lived jobs and functions. Such a node is ready
+      at once, and has no port and no disk.
+    - `follower_max_bytes`: the size of a follower's own cache. By default 2 MB if it reads shared memory, else 8 MB, or
+      `max_bytes` with `follow=True`.
 
-    `maxsize`: the greatest number of values in memory. `max_bytes`: the greatest size in memory, index included. At the
-    first limit the least recently used values are evicted. `policy="sieve"` also keeps what is used often when many
-    other keys are used once. `max_value_bytes`: the largest value that this node keeps.
-    Sizes are bytes or "256MB". `ttl`: the default time to live, as seconds, "1h30m" or a `timedelta`; None for ever.
-    `ttl_jitter`: the share by which a default or a loaded `ttl` is shortened at random. So entries that were written
-    together do not expire together. `sweep_interval`: how late an expiry event may be.
+    - `maxsize`: the greatest number of values in memory.
+    - `max_bytes`: the greatest size in memory, index included. Sizes are bytes, or text such as "256MB".
+    - `policy`: what is evicted at either limit. "lru" evicts the least recently used values. "sieve" also keeps what is
+      used often when many other keys are used once.
+    - `max_value_bytes`: the largest value that this node stores.
+    - `ttl`: the default time to live, as seconds, "1h30m" or a `timedelta`; None for ever.
+    - `ttl_jitter`: the share by which a default or a loaded `ttl` is shortened at random. So entries that were written
+      together do not expire together.
+    - `sweep_interval`: how late an expiry event may be.
 
-    `loader`: a function of a key. `[]` and `get_or_set(key)` call it for a missing key, `await aget_or_set(key)` also
-    if it is async. It raises KeyError if there is no value. `stale_ttl`: how long a loaded value is served beyond its
-    `ttl`, while one caller loads it again or if that fails. `negative_ttl`: the time to live of a loaded None.
-    `source_lag`: how far the database may be behind, as in `cached`; it is the default of all that load.
+    - `loader`: a function of a key. `[]` and `get_or_set(key)` call it for a missing key, `await aget_or_set(key)` also
+      if it is async. It raises KeyError if there is no value.
+    - `stale_ttl`: how long a loaded value is served beyond its `ttl`, while one caller loads it again or if that fails.
+    - `negative_ttl`: the time to live of a loaded None.
+    - `source_lag`: how far the database may be behind (see `cached`). It is the default for all cached functions and
+      loaders.
 
-    `codec`: how values other than scalars become bytes (`crdtcache.values.custom_codec`); MessagePack by default.
-    `pickle_key`: a secret of the application, not that of the cluster. Values that have no other encoding are then
-    pickled and signed with it. A pickle with another signature is a miss. Of a list, or a function that returns one,
-    the first key signs and all verify.
+    - `codec`: how values other than scalars become bytes (`crdtcache.values.custom_codec`); MessagePack by default.
+    - `pickle_key`: a secret of the application, not that of the cluster. Values that have no other encoding are then
+      pickled and signed with it. A pickle with another signature is a miss. Of a list, or a function that returns one,
+      the first key signs and all verify.
 
-    `thread`: True to run in a thread also inside trio, False to run in trio only. `switch_interval`: how long a busy
-    thread may delay the node's thread; at least 1 ms, 5 ms in plain Python. It holds for all threads of the process
-    while the node runs. `control`: False to open no socket for the `crdtcache` command, which only this user may ask.
-    `resp`: where Redis clients may connect, such as "127.0.0.1:6379". `http`: where web clients may, such as
-    "127.0.0.1:2739" (`docs/http.md`).
-    `clock`: an object with a `reading()`, for tests. `tuning`: the numbers of the protocol.
+    - `thread`: True to run in a thread even inside trio, False to run in trio only.
+    - `switch_interval`: how long a busy thread may delay the node's thread; at least 1 ms, 5 ms in plain Python. It
+      applies to all threads of the process while the node runs.
+    - `control`: False to open no socket for the `crdtcache` command. Only this user may use that socket.
+    - `resp`: where Redis clients may connect, such as "127.0.0.1:6379".
+    - `http`: where web clients may connect, such as "127.0.0.1:2739" (`docs/http.md`).
+    - `clock`: an object with a `reading()`, for tests.
+    - `tuning`: the numbers of the protocol.
 
-    Raises `ConfigError`, the caller's fault, that names the argument.
+    Raises `ConfigError`, which names the wrong argument.
 
     >>> cache = Node(maxsize=1000, ttl="1h")
     >>> cache["user:42"] = {"name": "Ada"}
@@ -300,7 +312,7 @@ class Node(MutableMapping[K, V]):
     @overload
     def get(self, key: K, default: V | D) -> V | D: ...
     def get(self, key: K, default: object = None) -> object:
-        """The value of `key`, or `default`. Never loads and never waits for the network.
+        """The value of `key`, or `default`. It never loads. Only a follower waits, for a key that it has not cached.
 
         Containers come back as a fresh copy each time. Raises `KeyTypeError` if `key` cannot be a key.
 
@@ -338,7 +350,7 @@ class Node(MutableMapping[K, V]):
     @overload
     def peek(self, key: K, default: V | D) -> V | D: ...
     def peek(self, key: K, default: object = None) -> object:
-        """As `get`, but it does not count as a use: it changes neither the order of eviction nor the statistics.
+        """The value of `key`, or `default`, without changing the order of eviction or the statistics.
 
         >>> cache["a"] = 1
         >>> cache.peek("a"), cache.stats()["hits"]
@@ -469,10 +481,12 @@ class Node(MutableMapping[K, V]):
         """Store `value` here now, and on every other node as soon as the network allows. Returns the version of the
         write.
 
-        `ttl`: seconds, "1h30m" or a `timedelta`; None for never; the node's `ttl=` if left out. `expires_at`: an aware
-        `datetime` or Unix seconds, instead of `ttl`. `if_absent`, `if_present`: store only if the key is missing, or
-        present, on this node; else None is returned. `keep_ttl`: the entry that is replaced, if any, gives its expiry.
-        `tags`: names by which `invalidate_tags` removes the value. `pin`: no replica evicts it; it needs an expiry.
+        - `ttl`: seconds, "1h30m" or a `timedelta`; None for never; the node's `ttl=` if left out.
+        - `expires_at`: an aware `datetime` or Unix seconds, instead of `ttl`.
+        - `if_absent`, `if_present`: store only if the key is missing, or present, on this node; else return None.
+        - `keep_ttl`: keep the expiry of the entry that is replaced, if there is one.
+        - `tags`: names by which `invalidate_tags` removes the value.
+        - `pin`: no replica evicts the value. It needs an expiry.
 
         Raises `KeyTypeError`, `EncodeError`, `ValueTooLarge` (also if pins fill their half of the memory) or
         ValueError, the caller's fault. Then nothing has changed.
@@ -505,7 +519,7 @@ class Node(MutableMapping[K, V]):
         return self._writer.set_many(items, ttl)
 
     def update(self, items: Any = (), /, **named: V) -> None:
-        """As `dict.update`. All values are checked before the first is written.
+        """Store many values, given as for `dict.update`. All are checked before the first is written.
 
         >>> cache.update({"a": 1}, b=2)
         >>> sorted(cache)
@@ -638,7 +652,7 @@ class Node(MutableMapping[K, V]):
         return self._writer.incr(key, delta, ttl)
 
     def decr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
-        """As `incr`, with `-delta`.
+        """Subtract `delta` from a counter and return its new value. See `incr`.
 
         >>> cache.incr("free seats", 10), cache.decr("free seats")
         (10, 9)
@@ -726,10 +740,10 @@ class Node(MutableMapping[K, V]):
 
         Renewals in the background end too: tasks are cancelled, and threads get half of `timeout` to finish.
 
-        First make sure that a connected peer holds all entries. This takes some ms, or longer while all of them are
-        still being filled. If the time is over, the log tells how many values may be lost.
-        In a signal handler it may interrupt a change of this node: it then returns at once, and the node is closed when
-        the change or the process has ended. Raises `WouldBlock` inside an event loop: use `await node.aclose()` there.
+        It first makes sure that a connected peer has all entries. This takes some ms, or longer while all peers are
+        still bootstrapping. If the time is over, the log says how many values may be lost. In a signal handler it may
+        interrupt a change of this node: it then returns at once, and the node is closed when the change or the process
+        has ended. Raises `WouldBlock` inside an event loop: use `await node.aclose()` there.
 
         >>> node = Node(listen="127.0.0.1:0").start()
         >>> node["a"] = 1
@@ -756,7 +770,7 @@ class Node(MutableMapping[K, V]):
         self._lifecycle.close(max(timeout_s / 2, end - time.monotonic()))
 
     async def aclose(self, timeout: Seconds = CLOSE_S) -> None:  # noqa: ASYNC109 - the twin of close
-        """As `close`, in trio or asyncio."""
+        """Leave the cluster within `timeout`, without blocking trio or asyncio. See `close`."""
         with self._ending_watches():
             end = time.monotonic() + seconds(timeout)
             try:
@@ -819,15 +833,17 @@ class Node(MutableMapping[K, V]):
     def wait_ready(
         self, timeout: Seconds | None = 10.0, *, min_peers: int | None = None, coverage: float = 1.0
     ) -> bool:
-        """Wait until a ready member has filled this node, or it founds the cluster. Returns False if time runs out.
+        """Wait until this node has bootstrapped from a ready member, or founds the cluster. False after `timeout`.
 
         Peers that are not ready themselves do not count. If a seed does not answer, the node founds the cluster after
-        30 seconds, which is longer than the default `timeout`. docs/readiness.md has all cases. If this process stood
-        still, it waits until the node has caught up.
+        30 seconds, which is longer than the default `timeout`. docs/readiness.md has all cases. If this process was
+        paused, it waits until the node has caught up.
 
-        `timeout`: None to wait for ever. `min_peers`: also wait until so many peers are connected; 0 waits only for the
-        entries of those that are connected already. `coverage`: the share of a peer's entries that is enough while this
-        node is being filled, from 0 to 1. The most recently used entries come first.
+        - `timeout`: None to wait for ever.
+        - `min_peers`: also wait until so many peers are connected; 0 waits only for the entries of those that are
+          connected already.
+        - `coverage`: the share of a peer's entries that is enough during the bootstrap, from 0 to 1. The most recently
+          used entries come first.
 
         Raises `JoinRefused` if all `peers=` refuse this node, because of another `cluster=` or `secret=`; at the end of
         the time one refusal is enough if no ready member is connected. Raises `WouldBlock` inside an event loop: use
@@ -849,7 +865,7 @@ class Node(MutableMapping[K, V]):
         min_peers: int | None = None,
         coverage: float = 1.0,
     ) -> bool:
-        """As `wait_ready`, in trio or asyncio."""
+        """Wait in trio or asyncio until this node is ready. See `wait_ready`."""
         self._state.use()
         ready = self._parts.roles.cluster.ready(min_peers, coverage)
         await await_until(ready.step, seconds(timeout))
@@ -868,7 +884,7 @@ class Node(MutableMapping[K, V]):
         tags: Iterable[str] = (),
         pin: bool = False,
     ) -> Version | None:
-        """As `set`, in trio or asyncio. The loop goes on while it waits for a disk, or for an upstream.
+        """Store `value` as `set` does, without blocking trio or asyncio while it waits for a disk or an upstream.
 
         >>> import asyncio
         >>> asyncio.run(cache.aset("a", 1)) == cache.version("a")
@@ -894,9 +910,9 @@ class Node(MutableMapping[K, V]):
 
         By default only this node is checked, so another node may add the key too. `confirm="region"`: wait one round
         trip for the nodes of this region. Of simultaneous calls, one then returns True. A node that does not answer
-        within `timeout` is passed over until it answers again, so each side of a split has a winner, as has each
-        region. The entry is pinned, as by `set(..., pin=True)`, while pins have room. Raises `WouldBlock` inside an
-        event loop: use `await node.aadd(...)` there.
+        within `timeout` is skipped until it answers again, so each side of a split has a winner, as has each region.
+        The entry is pinned, as by `set(..., pin=True)`, while pins have room. Raises `WouldBlock` inside an event loop:
+        use `await node.aadd(...)` there.
 
         `counter`: the value is the first increment of a counter (`incr`). If there are several winners, all count.
 
@@ -919,7 +935,7 @@ class Node(MutableMapping[K, V]):
         timeout: Seconds = 1.0,  # noqa: ASYNC109
         counter: bool = False,
     ) -> bool:
-        """As `add`, in trio or asyncio."""
+        """Store `value` if the key is missing, without blocking trio or asyncio. See `add`."""
         if confirm is None and not counter:
             return await self.aset(key, value, ttl, if_absent=True) is not None
         patience = seconds(timeout)
@@ -932,12 +948,12 @@ class Node(MutableMapping[K, V]):
     @overload
     def fetch(self, key: K, default: V | D, timeout: Seconds = 10.0) -> V | D: ...
     def fetch(self, key: K, default: object = None, timeout: Seconds = 10.0) -> object:
-        """As `get`, but an evicted value is read from the disk (`path=`), or another node is asked for it.
+        """The value of `key`, or `default`. Unlike `get`, it fetches an evicted value from the disk or another node.
 
-        Waits for at most `timeout`. The own region is asked first, then all others at once. The value is then kept in
-        memory again. Cached functions, `get_or_set` and loaders fetch before they load. Raises `WouldBlock` inside an
-        event loop: use `await node.afetch(...)` there. If this process stood still, it first waits until the node has
-        caught up.
+        Waits for at most `timeout`. The disk needs `path=`. This node's region is asked first, then all others at once.
+        The value is then kept in memory again. Cached functions, `get_or_set` and loaders fetch before they load.
+        Raises `WouldBlock` inside an event loop: use `await node.afetch(...)` there. If this process was paused, it
+        first waits until the node has caught up.
 
         >>> cache["user:42"] = "Ada"
         >>> cache.fetch("user:42")
@@ -954,7 +970,7 @@ class Node(MutableMapping[K, V]):
     @overload
     async def afetch(self, key: K, default: V | D, timeout: Seconds = 10.0) -> V | D: ...  # noqa: ASYNC109
     async def afetch(self, key: K, default: object = None, timeout: Seconds = 10.0) -> object:  # noqa: ASYNC109
-        """As `fetch`, in trio or asyncio."""
+        """Get or fetch the value of `key`, without blocking trio or asyncio. See `fetch`."""
         if self._waiting.is_behind():
             timeout = await self._waiting.acatch_up(timeout)
         value: object = self.get(key, MISSING)
@@ -1005,7 +1021,7 @@ class Node(MutableMapping[K, V]):
         tags: Iterable[str] = (),
         single_flight: bool = True,
     ) -> V:
-        """As `get_or_set`, in trio or asyncio; the function may be async."""
+        """Get or load the value of `key` in trio or asyncio; the function may be async. See `get_or_set`."""
         loader = self._loader(ttl, stale_ttl, stale_on, single_flight=single_flight)
         produce = source(default_or_factory, self._parts.settings.loader, key)
         return cast("V", await loader.aget(key, awaited(produce), listed(tags)))
@@ -1106,24 +1122,28 @@ class Node(MutableMapping[K, V]):
             @cache.cached(ttl="10m", key="user:{user_id}")
             def load_user(user_id: int) -> dict: ...
 
-        `ttl`: for how long a result is used, or a function of the result that says so (an access token knows it).
-        `key`: a template of the parameters, a function of the same arguments, or None. None makes a key of the function
-        and all arguments, which only processes with the same source file share. `ignore`: names of parameters that do
-        not matter, such as a connection. `cache_if`: a function of the result; only results for which it is true are
-        stored. `negative_ttl`: the `ttl` of a result that is None. `stale_ttl`: for how long beyond `ttl` a result is
-        served while one caller runs the function again, or if the function fails; `get` shows it that long.
-        `stale_on`: the errors that mean an outage; any other one is raised, and removes the stale result. `tags`:
-        templates such as "team:{team_id}", or a function of the same arguments, for `invalidate_tags`.
-        `single_flight`: callers that miss together wait for one run. `version`: raise it when results of earlier code
-        must not be used.
+        - `ttl`: for how long a result is used, or a function of the result that says so (an access token knows it).
+        - `key`: a template of the parameters, a function of the same arguments, or None. None makes a key of the
+          function and all arguments, which only processes with the same source file share.
+        - `ignore`: names of parameters that do not matter, such as a connection.
+        - `cache_if`: a function of the result; only results for which it is true are stored.
+        - `negative_ttl`: the `ttl` of a result that is None.
+        - `stale_ttl`: for how long beyond `ttl` a result is served while one caller runs the function again, or if the
+          function fails; `get` shows it that long.
+        - `stale_on`: the errors that mean an outage; any other one is raised, and removes the stale result.
+        - `tags`: templates such as "team:{team_id}", or a function of the same arguments, for `invalidate_tags`.
+        - `single_flight`: callers that miss together wait for one run.
+        - `version`: raise it when results of earlier code must not be used.
 
-        `refresh_ahead`: the share of `ttl`, such as 0.8, after which a hit starts a renewal in the background.
-        `soft_timeout`: for how long a caller with a stale result waits for its renewal, which then goes on in the
-        background. With either, a renewal runs outside of the caller's thread or task, and of its transaction.
+        - `refresh_ahead`: the share of `ttl`, such as 0.8, after which a hit starts a renewal in the background.
+        - `soft_timeout`: for how long a caller with a stale result waits for its renewal, which then goes on in the
+          background. With this or `refresh_ahead`, a renewal runs outside of the caller's thread or task, and of its
+          transaction.
 
-        `regional`: each region loads and keeps its own results, and they never leave it. Invalidations reach all.
-        `source_lag`: how far the function's database may be behind. A result that was loaded within that time after a
-        change of its key or tags is kept only until that time is over.
+        - `regional`: each region loads and keeps its own results, and they never leave it. Invalidations reach all
+          regions.
+        - `source_lag`: how far the function's database may be behind. A result that was loaded within that time after a
+          change of its key or tags is kept only until that time is over.
 
         The result is called as the function is, and has the methods `key`, `peek`, `invalidate`, `refresh`, `put`,
         `cache_info` and `cache_clear`. Raises `ConfigError` for a function that cannot be cached.
@@ -1161,7 +1181,7 @@ class Node(MutableMapping[K, V]):
         regional: bool = False,
         source_lag: Seconds | Default = DEFAULT,
     ) -> Callable[[Callable[P, R]], CachedMany[P, R]]:
-        """Decorator: as `cached`, for a function from a list of ids to a mapping. It gets only the missing ids.
+        """Decorator: cache a function from a list of ids to a mapping. It gets only the missing ids. See `cached`.
 
         The list is the first parameter that is not `self`, in `ignore` or named in `key`. In `key` and `tags`, `{}`
         stands for one id. Each result is an ordinary entry, which a `cached` function with the same key shares. An id
@@ -1306,7 +1326,7 @@ class Node(MutableMapping[K, V]):
         return wait_until(self._state.subscriptions.thread.caught_up(), seconds(timeout), _REQUEST_S)
 
     async def ahandled(self, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
-        """As `wait_handled`, in trio or asyncio."""
+        """Wait in trio or asyncio until the handlers have run. See `wait_handled`."""
         self._state.inquire("sync")
         return await await_until(self._state.subscriptions.thread.caught_up(), seconds(timeout), _REQUEST_S)
 
@@ -1397,7 +1417,7 @@ class Node(MutableMapping[K, V]):
         return self._waiting.wait(self._waiting.repairing(peer, timeout), timeout)
 
     async def arepair(self, peer: str | None = None, timeout: Seconds = 30.0) -> RepairReport:  # noqa: ASYNC109
-        """As `repair`, in trio or asyncio."""
+        """Compare with peers and exchange the differences, without blocking trio or asyncio. See `repair`."""
         return await self._waiting.await_(self._waiting.repairing(peer, timeout), timeout)
 
     def wait_replicated(
@@ -1416,7 +1436,7 @@ class Node(MutableMapping[K, V]):
         and for text that is no version, and `WouldBlock` inside an event loop: use `await node.areplicated()` there.
 
         `skip_stalled`: for waits in requests. A node that has let such a wait time out is not awaited until it answers
-        again. So a frozen process delays one request, not all.
+        again. So a stalled process delays one request, not all.
 
         >>> cache["a"] = 1
         >>> cache.wait_replicated(to="one", timeout=1).why
@@ -1433,7 +1453,7 @@ class Node(MutableMapping[K, V]):
         timeout: Seconds | None = 5.0,  # noqa: ASYNC109
         skip_stalled: bool = False,
     ) -> Replicated:
-        """As `wait_replicated`, in trio or asyncio."""
+        """Wait in trio or asyncio until other nodes have the writes of this node. See `wait_replicated`."""
         return await self._waiting.await_(
             self._waiting.receipts(version, to, timeout, skip_stalled=skip_stalled), timeout
         )
@@ -1457,14 +1477,14 @@ class Node(MutableMapping[K, V]):
         return seen.result()
 
     async def aseen(self, version: Version | str, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
-        """As `wait_seen`, in trio or asyncio."""
+        """Wait in trio or asyncio until the write of `version` is here. See `wait_seen`."""
         self._state.use()
         seen = self._parts.roles.cluster.seen(as_version(version), seconds(timeout))
         await await_until(seen.step, seconds(timeout), _REQUEST_S)
         return seen.result()
 
     def digest(self) -> int:
-        """64 bits over all visible entries. Nodes of a cluster with equal digests hold equal entries.
+        """64 bits over all visible entries. Nodes of a cluster with equal digests store equal entries.
 
         >>> before = cache.digest()
         >>> cache["a"] = 1
@@ -1678,5 +1698,5 @@ shortcuts.install(Node, "_front")
 
 
 def parts_of(node: Node[Any, Any]) -> Assembly:
-    """The parts of `node`, for the adapters and test tools of this package."""
+    """The components of `node`, for the adapters and test tools of this package."""
     return node._parts  # noqa: SLF001
