@@ -6,7 +6,7 @@ nothing there. It runs no sessions, forwards nothing, and no replica relies on i
     it hears of every write    from one replica of its region                           `TopologyWithPartial`
     it asks for single keys    QUESTION -> ANSWER                                       `PartialMembers.asked`
     it must be notified        of removals and writes that are in no log: GONE, TOO_OLD `PartialMembers.notify_*`
-    its own log may be short   then it offers its remaining keys, with  TOO_OLD         `offered`
+    its own log may be short   then it offers its remaining keys, with TOO_OLD          `offered`
 
 Decision: answers are made when the link can take them. A service may ask for a thousand keys at once. All their values
 together would look like those of a peer that does not read, and it would lose its link.
