@@ -23,7 +23,7 @@ def cluster():
             ("sa", "ap", 170),
         ]:
             cluster.latency(one_way / 1_000, a, b)
-        cluster.advance("2s")
+        cluster.advance("6s")  # until all links have measured their round trips
         yield cluster
 
 
