@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
+from crdtcache import native
 from sim.engine.releases import NoHistory
 
 if TYPE_CHECKING:
@@ -61,6 +62,10 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # The tests choose their own ports and clusters. A service's rule for xdist (`crdtcache.config.xdist`) is not wanted.
 os.environ.pop("PYTEST_XDIST_WORKER", None)
+
+# A node without the extension says so on stderr, which many tests of processes expect to be empty.
+if native.extension is None:
+    os.environ.setdefault(native.SWITCH, "1")
 
 # A shell lets its background jobs ignore Ctrl-C, and their children inherit that. Tests that send it would hang.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

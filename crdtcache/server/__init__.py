@@ -1,1 +1,1 @@
-"""Doors for programs that are not Python: each speaks a protocol that they know already."""
+"""Ports for programs that are not Python: each speaks a protocol that they know already."""

@@ -1,7 +1,7 @@
 """A plan on the real runtime: the simulator's nodes, links and clock are taken out, and the package's put in.
 
       simulator                     here
-      Node (sim/engine/adapter.py)         Driver, Doors, greeting, Link: the package's own, over streams in memory
+      Node (sim/engine/adapter.py)         Driver, Listener, handshake: the package's own, over streams in memory
       Engine's own time             trio's mock clock, which jumps to whatever is due next
       Network: cuts, latency ...    the same one; it carries the streams' bytes instead of frames
 

@@ -59,7 +59,7 @@ def test_a_log_out_wins_over_a_request_that_saves_the_session_at_the_same_time()
             session._cache._wait_s = 30
             key, deaf, hears = request._cache.make_key(request.cache_key), Event(), Event()
             before = other.version(key)
-            other._life.driver.soon(lambda: (deaf.set(), hears.wait(30)))
+            other._lifecycle.driver.soon(lambda: (deaf.set(), hears.wait(30)))
             assert deaf.wait(30)
             leaving, saving = Thread(target=log_out, args=[session]), Thread(target=request.save)
             leaving.start()

@@ -42,7 +42,7 @@ def found(worker: Worker, count: int) -> int:
 def await_disk(worker: Worker) -> None:
     """Wait until the saver has taken all changes by itself, and has written them."""
     eventually(lambda: worker("not cache._parts.roles.replica.map.journal.unsaved"))
-    assert worker("cache._parts.life.disk.wait()") is None
+    assert worker("cache._parts.lifecycle.disk.wait()") is None
 
 
 def test_a_write_in_one_worker_is_read_in_all(host):
