@@ -131,9 +131,9 @@ class Reader:
     def prefetch(self, keys: Iterable[object]) -> None:
         """In a follower, fetch all `keys` in one round trip."""
         self._state.use()
-        if (line := self._state.line) is not None and not (self._state.disabled or self._state.interrupts()):
+        if (connection := self._state.line) is not None and not (self._state.disabled or self._state.interrupts()):
             wanted = [self._forms.as_key(key) for key in keys if is_key(key)]
-            line.ask_all([key for key in wanted if self._state.shared(key, with_value=False) is None])
+            connection.ask_all([key for key in wanted if self._state.shared(key, with_value=False) is None])
 
     def prefetched(self, keys: Iterable[T], stored: Callable[[T], object] | None = None) -> Iterable[T]:
         """`keys`, to be looked up one by one. A follower fetches them in batches. `stored` gives the stored key."""
@@ -218,8 +218,8 @@ class Reader:
     def known_keys(self, below: str = "") -> list[Any]:
         """The keys that begin with `below`, including those of evicted values. Some may have expired a moment ago."""
         self._state.use()
-        if (told := self._state.inquire("keys", below, True)) is not None:
-            return list(told)
+        if (reply := self._state.inquire("keys", below, True)) is not None:
+            return list(reply)
         entries, counted = self._state.table.entries, self._state.table.sums
         keys = [key for key in self._keys_below(below) if not is_note(key)]
         return [key for key in keys if key in counted or ((entry := entries.get(key)) and entry[STATE] != DEAD)]
@@ -236,8 +236,8 @@ class Reader:
     def keys_below(self, below: str) -> list[Any]:
         """The keys of the values in memory that begin with `below`. A tuple begins with its first item and a colon."""
         self._state.keep_house()
-        if (told := self._state.inquire("keys", below, False)) is not None:
-            return list(told)
+        if (reply := self._state.inquire("keys", below, False)) is not None:
+            return list(reply)
         keys = self._keys_below(below)
         with self._state.lock:
             return list(filter(self._state.table.shown, keys))

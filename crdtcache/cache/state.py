@@ -151,10 +151,10 @@ class State:
 
     def use_table(self, table: Table) -> None:
         """Let lookups read `table`."""
-        line = self.line if not self.disabled else None
+        connection = self.line if not self.disabled else None
         self.table = table
         young = cast("dict[Any, Entry]", table.young)
-        self.young = young if line is None else Leased(line.follower, self.wall_ms, self._lapse)
+        self.young = young if connection is None else Leased(connection.follower, self.wall_ms, self._lapse)
         self._show_table()
 
     def use_backend(self, backend: Backend, line: ToUpstream | None) -> None:
@@ -166,10 +166,10 @@ class State:
 
     def _lapse(self) -> None:
         """Let a follower drop its cache, if its lease is over."""
-        line = self.line
-        if line is not None and not self.interrupts():
+        connection = self.line
+        if connection is not None and not self.interrupts():
             with self.lock:
-                line.follower.check_lease(self.wall_ms())
+                connection.follower.check_lease(self.wall_ms())
 
     @contextmanager
     def disable(self) -> Iterator[None]:
@@ -264,29 +264,29 @@ class State:
         as a thread does, also in an event loop. A lookup may miss, but an `add` must not.
         """
         self.use()  # a node that starts at its first use does so before the change, not after it
-        line = self.line
-        if line is None or self.disabled or self.interrupts():
+        connection = self.line
+        if connection is None or self.disabled or self.interrupts():
             return None
-        entry = line.ask(key, patient=patient)
-        if self.line is line:
+        entry = connection.ask(key, patient=patient)
+        if self.line is connection:
             return entry
         with self.lock:  # this process has become the replica meanwhile
             return self.backend.entry(key, self.clock.reading())
 
     def shared(self, key: Key, *, with_value: bool = True) -> Entry | None:
         """In a follower: the visible entry of a `key` that is not cached, if the shared memory of the host has it."""
-        line = self.line
-        if line is None or self.table.mirror is None or self.interrupts():
+        connection = self.line
+        if connection is None or self.table.mirror is None or self.interrupts():
             return None
         with self.lock:
-            return line.follower.shared(key, self.wall_ms(), with_value=with_value)
+            return connection.follower.shared(key, self.wall_ms(), with_value=with_value)
 
     def inquire(self, name: str, *arguments: object) -> Any:
         """In a follower: the upstream's answer to a call about all keys. None in a replica, and without an answer."""
-        line = self.line
-        if line is None or self.disabled or self.interrupts():
+        connection = self.line
+        if connection is None or self.disabled or self.interrupts():
             return None
-        return line.inquire(name, *arguments, lists=True)
+        return connection.inquire(name, *arguments, lists=True)
 
     # ---- the driver, and what stands in its place until the first use ---------------------------------------------
 

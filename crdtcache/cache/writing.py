@@ -111,10 +111,10 @@ class Writer:
             else:
                 expires = forms.expiry(ttl, expires_at, now)
             if if_absent or if_present or keep_ttl:
-                held = self._held(key, recalled, Reading(now, 0))
-                if not _allowed(held is not None, if_absent, if_present, keep_ttl):
+                found = self._held(key, recalled, Reading(now, 0))
+                if not _allowed(found is not None, if_absent, if_present, keep_ttl):
                     return None
-                expires = held[EXPIRES] if keep_ttl and held is not None else expires
+                expires = found[EXPIRES] if keep_ttl and found is not None else expires
             stamp = backend.write(key, stored, expires, now)
             version = _new_version(Version, (stamp, backend.origin))
             if state.listening:
@@ -147,10 +147,10 @@ class Writer:
         known, recalled = self.recall_tags(keys), self.recall_tagged(own) if any(conditions) else None
 
         def put(reading: Reading) -> Version | None:
-            expires, held = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._held(own, recalled, reading)
-            if not _allowed(held is not None, *conditions):
+            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._held(own, recalled, reading)
+            if not _allowed(found is not None, *conditions):
                 return None
-            expires = held[EXPIRES] if conditions[2] and held is not None else expires
+            expires = found[EXPIRES] if conditions[2] and found is not None else expires
             if home_of(own) is not None:
                 tagging.renew_guard(self._state.backend, keys[-1], expires, reading)
             marks = tagging.marks_of(self._state.backend, known, reading, self._forms.longest_lag_ms)
@@ -184,10 +184,10 @@ class Writer:
         is_refused = state.inquire("admits_pin", own, weight(stored)) is False
 
         def put(reading: Reading) -> Version | None:
-            expires, held = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._held(own, recalled, reading)
-            if not _allowed(held is not None, *conditions):
+            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._held(own, recalled, reading)
+            if not _allowed(found is not None, *conditions):
                 return None
-            expires = held[EXPIRES] if conditions[2] and held is not None else expires
+            expires = found[EXPIRES] if conditions[2] and found is not None else expires
             if not expires:
                 raise ValueError(f"set({key!r}, ..., pin=True) needs a ttl=: nothing else would free its memory")
             if is_refused or not state.backend.admits_pin(own, weight(stored), reading):
@@ -294,8 +294,8 @@ class Writer:
         """The key that `Node.popitem` takes next; none if the cache is empty. `but`: keys to skip upstream."""
         self._state.keep_house()
         with self._state.lock:
-            held = [self._state.table.oldest()] if self._state.table.budget.live else []
-        return held or [key for key in self._state.inquire("keys", "", False) or () if key not in but][:1]
+            found = [self._state.table.oldest()] if self._state.table.budget.live else []
+        return found or [key for key in self._state.inquire("keys", "", False) or () if key not in but][:1]
 
     def evict(self, key: Any) -> bool:
         """Drop the value of `key` from this node's memory only."""

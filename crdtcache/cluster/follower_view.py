@@ -47,8 +47,8 @@ class FollowerView:
     def peers(self, *, fresh: bool = True) -> list[Peer]:
         """The upstream, its peers, and the other followers of its host. Only the upstream is linked."""
         attachment = self.line.attachment
-        told = self.line.inquire("peers") if fresh and attachment.welcomed else None
-        peers = [Peer(*each[: len(Peer._fields)]) for each in told] if told else attachment.peers
+        reply = self.line.inquire("peers") if fresh and attachment.welcomed else None
+        peers = [Peer(*each[: len(Peer._fields)]) for each in reply] if reply else attachment.peers
         others = [peer for peer in peers if peer.origin != attachment.identity.number]
         if attachment.welcomed:
             return others
@@ -67,28 +67,28 @@ class FollowerView:
 
     def count(self) -> int:
         """The upstream's number of values; without an upstream, the number cached here."""
-        told = self.line.inquire("count", lists=True)
-        return len(self._held("")) if told is None else int(told)
+        reply = self.line.inquire("count", lists=True)
+        return len(self._held("")) if reply is None else int(reply)
 
     def keys(self) -> list[Key]:
         """The upstream's keys; without an upstream, those cached here."""
-        told = self.line.inquire("keys", "", False, lists=True)
-        return self._held("") if told is None else list(told)
+        reply = self.line.inquire("keys", "", False, lists=True)
+        return self._held("") if reply is None else list(reply)
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
         """Those of `keys` that begin with one of `prefixes`."""
-        told = self.line.inquire("keys_in", *prefixes, lists=True)
-        return self._held(prefixes) if told is None else list(told)
+        reply = self.line.inquire("keys_in", *prefixes, lists=True)
+        return self._held(prefixes) if reply is None else list(reply)
 
     def known_keys(self) -> list[Key] | None:
         """The upstream's keys, with those of evicted values; None without an upstream."""
-        told = self.line.inquire("keys", "", True, lists=True)
-        return None if told is None else list(told)
+        reply = self.line.inquire("keys", "", True, lists=True)
+        return None if reply is None else list(reply)
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
         """All replicas have the same cursors, so a scan goes on after a change of upstream."""
-        told = self.line.inquire("scan", cursor, count, prefix, lists=True)
-        return (0, self._held(prefix)) if told is None else (told[0], list(told[1]))
+        reply = self.line.inquire("scan", cursor, count, prefix, lists=True)
+        return (0, self._held(prefix)) if reply is None else (reply[0], list(reply[1]))
 
     def _held(self, prefixes: str | tuple[str, ...]) -> list[Key]:
         follower = self.line.follower
@@ -98,11 +98,11 @@ class FollowerView:
 
     def trace(self, key: Key) -> Trace:
         """The state of `key` at the upstream; without one, the entry that is cached here."""
-        told = self.line.inquire("trace", key)
-        if told is None:
+        reply = self.line.inquire("trace", key)
+        if reply is None:
             entry = self.line.follower.table.entries.get(key)
             return Trace(entry if entry and entry[0] else None, Version(0, 0), 0, self.peers(fresh=False), 0, None)
-        entry, mark, seen, peers, evicted, here = told[:6]
+        entry, mark, seen, peers, evicted, here = reply[:6]
         return Trace(entry, Version(*mark), seen, [Peer(*each[: len(Peer._fields)]) for each in peers], evicted, here)
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:

@@ -247,8 +247,8 @@ def sentence(
     where = f"is here but cannot be read ({unreadable})" if unreadable else "is here"
     if entry[STATE] == GHOST:
         size = int(entry[VALUE][0]) if isinstance(entry[VALUE], tuple) else 0
-        place = "" if version.origin == own else ", here or before it was sent" if evicted else " before it was sent"
-        where = f"is not in this memory (evicted{place})"
+        when = "" if version.origin == own else ", here or before it was sent" if evicted else " before it was sent"
+        where = f"is not in this memory (evicted{when})"
         if size > largest:
             where = f"is not in this memory (max_value_bytes={largest} on this node, and it has {size} bytes)"
         elif here is not None:

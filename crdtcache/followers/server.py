@@ -40,7 +40,7 @@ class Host(Protocol):
     """The node whose replica is served."""
 
     def look(self) -> None:
-        """Called under the lock, often: bring `Upstream.ready` and `Upstream.address` up to date."""
+        """Called under the lock, often: update `Upstream.ready` and `Upstream.address`."""
 
     def heard(self) -> None:
         """Called under the lock if `Upstream.listening` may have changed."""

@@ -13,7 +13,7 @@ class LinkLost(Exception):
     """Fault: of neither side. The other side closed the link, or the network failed. Never leaves `network/`.
 
     State: the link is unusable. Writes that the peer has not accounted for are sent again on the next link.
-    Do: close it and tell the core, which asks for a new one.
+    Do: close it and notify the core, which asks for a new one.
     """
 
 

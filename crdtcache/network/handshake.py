@@ -79,7 +79,7 @@ class NotAPeer(Exception):
 
 
 class Refused(JoinRefused):
-    """Fault: the configuration of one of the two nodes. `here` tells whether this side refused or was refused.
+    """Fault: the configuration of one of the two nodes. `here` says whether this side refused or was refused.
 
     State: both sides know the reason.
     Do: close the link and log the reason. It contains no text of the other side.

@@ -1,8 +1,8 @@
 """Opens new links: it listens, dials, and resolves the names of seeds. The driver gets each after its handshake.
 
-in:  accept -> greet -.
-                       > a link and its HELLO, handed to the driver
-out: call   -> greet -'          the core decides which address to call
+in:  accept -> handshake -.
+                           > a link and its HELLO, handed to the driver
+out: call   -> handshake -'          the core decides which address to call
 
 Connections that have not completed the handshake are limited in number, time and bytes. A further one evicts another
 (`quotas`). A member completes its handshake within milliseconds.
@@ -210,12 +210,12 @@ class Listener:
     async def _inherit(self, nursery: trio.Nursery, taken: Address) -> None:
         listening = self._listening
         assert listening is not None, "it listens at another port"
-        heirs: Sequence[trio.abc.Listener[trio.abc.Stream]] = ()
-        while not heirs:
+        inherited: Sequence[trio.abc.Listener[trio.abc.Stream]] = ()
+        while not inherited:
             await trio.sleep(_INHERIT_S * rng.uniform(0.8, 1.2))
-            heirs = transport.inherit(listening.hosts, taken)
-        self._listening = listening._replace(listeners=[*listening.listeners, *heirs])
-        for listener in heirs:
+            inherited = transport.inherit(listening.hosts, taken)
+        self._listening = listening._replace(listeners=[*listening.listeners, *inherited])
+        for listener in inherited:
             nursery.start_soon(self._accept, nursery, listener)
         _log.info("listening at port %d too, which is free now", taken.port)
         self.conditions.end("apart", "the other process has ended")

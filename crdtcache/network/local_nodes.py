@@ -66,11 +66,11 @@ def nodes(cluster: str | None = None) -> list[tuple[Path, _Found]]:
 
     A node that does not answer within a second has only a pid and an `error`. `cluster`: leave out all others.
     """
-    place = directory()
-    if not place.exists():
+    folder = directory()
+    if not folder.exists():
         return []
-    check_own(place)
-    paths = sorted(place.glob("*.sock"))
+    check_own(folder)
+    paths = sorted(folder.glob("*.sock"))
     with ThreadPoolExecutor(_AT_ONCE) as pool:  # or each stopped process would add a second
         found = [(path, node) for path, node in zip(paths, pool.map(_node_at, paths), strict=True) if node is not None]
     return [(path, node) for path, node in found if cluster is None or node.get("cluster", cluster) == cluster]

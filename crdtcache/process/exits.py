@@ -8,7 +8,7 @@ calls the oldest function last and none that is registered meanwhile, so it has 
 all of them, while the interpreter is still whole. The calls are made when that frees `_End`.
 
 Decision: `os._exit` is wrapped, because Python has no hook for it. It is wrapped in every process that has a node: RQ
-imports a job after the fork, so this module cannot tell a fork. The wrapper exits at once in a process that has started
+imports a job after the fork, so this module cannot see a fork. The wrapper exits at once in a process that has started
 nothing, in the middle of a change, and outside the main thread, where the caller is a watchdog.
 """
 

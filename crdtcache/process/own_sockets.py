@@ -41,10 +41,10 @@ def directory() -> Path:
 
 def own_directory() -> Path:
     """Return `directory()`, and create it if it is missing. Raises OSError, as `check_own` does."""
-    place = directory()
-    place.mkdir(mode=0o700, exist_ok=True)
-    check_own(place)
-    return place
+    folder = directory()
+    folder.mkdir(mode=0o700, exist_ok=True)
+    check_own(folder)
+    return folder
 
 
 def listen_at(path: Path) -> socket.socket:
@@ -87,14 +87,14 @@ def _exists(pid: str) -> bool:
 def other_users() -> list[str]:
     """The names of other users that seem to run nodes on this host. `sudo -u` takes each of them."""
     own, found = directory(), []
-    for place in sorted(own.parent.glob("crdtcache-*")):
-        user = place.name.removeprefix("crdtcache-")
-        if place == own or not user.isdecimal() or place.lstat().st_uid != int(user):
+    for folder in sorted(own.parent.glob("crdtcache-*")):
+        user = folder.name.removeprefix("crdtcache-")
+        if folder == own or not user.isdecimal() or folder.lstat().st_uid != int(user):
             continue
-        if os.access(place, os.R_OK) and not any(place.glob("*.sock")):
+        if os.access(folder, os.R_OK) and not any(folder.glob("*.sock")):
             continue  # its nodes have ended
         try:
-            found.append(place.owner())
+            found.append(folder.owner())
         except KeyError:  # it has no name
             found.append(f"'#{user}'")
     return found

@@ -174,17 +174,17 @@ class Waiters:
         """Poll `done` until it returns True or `timeout` passes, and also as soon as a frame has arrived."""
         end = now() + timeout
         for _ in range(_RINGS):
-            bell = threading.Lock()
-            bell.acquire()
-            self._wakes[bell.release] = None
+            wakeup = threading.Lock()
+            wakeup.acquire()
+            self._wakes[wakeup.release] = None
             try:
                 if done():
                     return True
                 if (left := end - now()) <= 0:
                     return False
-                bell.acquire(timeout=min(left, _RUNG_S))
+                wakeup.acquire(timeout=min(left, _RUNG_S))
             finally:
-                self._wakes.pop(bell.release, None)
+                self._wakes.pop(wakeup.release, None)
         return wait_until(done, end - now())
 
     async def await_until(self, done: Callable[[], bool], timeout: float) -> bool:  # noqa: ASYNC109

@@ -132,9 +132,9 @@ class Roles:
         if line is None and not self.sharing:
             return None
         role = "stopped" if self._parts.run.driver is None else "partial" if line is not None else "full"
-        followed = line.attachment.upstream_name if line is not None else ""
+        view = line.attachment.upstream_name if line is not None else ""
         asked = {"asked": line.asked if line else 0, "unanswered": line.unanswered if line else 0}
-        return {"role": role, "full_node": followed or (host_lock.holder() if host_lock else ""), **asked}
+        return {"role": role, "full_node": view or (host_lock.holder() if host_lock else ""), **asked}
 
     def replica_status(self) -> dict[str, Any]:
         """The addresses of `resp` and `http`, and the state of the `disk`: here, or in the host's replica process."""
@@ -196,16 +196,16 @@ class Roles:
 
     def _take_over(self, host_lock: HostLock | None) -> None:
         """Become a replica that has the entries and the writes of this follower."""
-        state, line, followed = self._state, self.line, self.cluster
-        assert line is not None
-        assert isinstance(followed, FollowerView)
+        state, connection, view = self._state, self.line, self.cluster
+        assert connection is not None
+        assert isinstance(view, FollowerView)
         killed = host_lock.former if host_lock is not None else ""
         with state.lock:
-            line.running = False
-            line.detach("this node takes over")
-            reading, attachment = state.clock.reading(), line.attachment
+            connection.running = False
+            connection.detach("this node takes over")
+            reading, attachment = state.clock.reading(), connection.attachment
             replica = new_replica(self.settings, self._correction, reading)
-            replica.map.clock.accept(line.follower.clock.last)
+            replica.map.clock.accept(connection.follower.clock.last)
             self._meet(replica, attachment.peers, killed, attachment.siblings())
             replica.relay.take(attachment.handoff_state(reading), reading)
             local = self._use_replica(replica, killed, was_ready=attachment.was_ready)
@@ -214,8 +214,8 @@ class Roles:
             replica.operations.listening = False  # the follower has sent the events of its own writes
             local.former = upstream.inherit(attachment, reading)
             state.listen()
-            followed.successor = local
-            if line.missed:
+            view.successor = local
+            if connection.missed:
                 state.subscriptions.notify_gap()
 
     def _meet(self, replica: Replica, peers: list[Peer], killed: str, siblings: list[Identity]) -> None:

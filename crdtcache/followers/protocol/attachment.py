@@ -63,8 +63,8 @@ class Attachment:
         if self.welcomed:
             if not keeps:
                 if self.is_current(reading):
-                    held = follower.table.entries.items()
-                    values = [each for each in held if each[1][STATE] == LIVE and each[0] not in follower.near.sums]
+                    cached = follower.table.entries.items()
+                    values = [each for each in cached if each[1][STATE] == LIVE and each[0] not in follower.near.sums]
                     self._last_held = follower.lease_ms, values
                 follower.forget()
             follower.queue.rewind()
@@ -287,15 +287,15 @@ class Attachment:
     def _shown(self, key: Key, told: Entry, reading: Reading) -> Entry:
         """N1: the entry to show, given the upstream's.
 
-        That may have evicted a value, or collected a tombstone, that is still cached here.
+        The upstream may have evicted a value, or collected a tombstone, that is still cached here.
         """
-        held = self.follower.table.entries.get(key)
+        cached = self.follower.table.entries.get(key)
         if told[STATE] == COUNT:
             told = (*told[:STATE], LIVE, told[-1])
-        elif held is not None and told[STATE] == GHOST and held[:2] == told[:2]:
-            told = (*told[:STATE], *held[STATE:])
-        elif held is not None and held[STATE] == DEAD and not told[ORIGIN] and held[AS_OF] > told[AS_OF]:
-            told = held
+        elif cached is not None and told[STATE] == GHOST and cached[:2] == told[:2]:
+            told = (*told[:STATE], *cached[STATE:])
+        elif cached is not None and cached[STATE] == DEAD and not told[ORIGIN] and cached[AS_OF] > told[AS_OF]:
+            told = cached
         return self.follower.queue.over(key, told, reading.wall_ms)
 
     def _follow_clock(self, wall_ms: int, clock: int, age_ms: int, reading: Reading) -> Reading:

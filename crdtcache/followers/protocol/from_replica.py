@@ -16,8 +16,8 @@ def confirmed_until(replica: Replica) -> int:
 
     Call it before the handover, which may lose the links.
     """
-    told = [replica.receipts.known_of(peer.origin) for peer in replica.report.peers() if peer.connected]
-    return max([rows.get(replica.origin, 0) for rows in told], default=0)
+    acked = [replica.receipts.known_of(peer.origin) for peer in replica.report.peers() if peer.connected]
+    return max([rows.get(replica.origin, 0) for rows in acked], default=0)
 
 
 def unsent_writes(replica: Replica, confirmed: int = NEVER) -> list[QueuedWrite]:

@@ -25,7 +25,7 @@ class Holders:
 
     def add(self, link: int, now_ns: int, *, beside: bool) -> FollowerState:
         """A new follower, with the lowest bit that is free."""
-        bit = next(1 << place for place in range(len(self._by_bit) + 1) if 1 << place not in self._by_bit)
+        bit = next(1 << index for index in range(len(self._by_bit) + 1) if 1 << index not in self._by_bit)
         served = self._by_bit[bit] = FollowerState(link, bit, beside, now_ns)
         return served
 
