@@ -60,8 +60,8 @@ class Holders:
         if key.__class__ is tuple:
             key = named(key)
         bits = self.by_key.get(key, 0)
-        # The hashes come first, because `python -bb` refuses to compare text with bytes.
-        if bits and self.writing is not None and hash(self.writing[1]) == hash(key) and self.writing[1] == key:
+        # Sets compare hashes first, and `python -bb` refuses to compare text with bytes.
+        if bits and self.writing is not None and {self.writing[1]} == {key}:
             bits &= ~self.writing[0].bit  # `Intake.write` checks whether the writer knows the result
         while bits:
             served = self._by_bit[bits & -bits]

@@ -321,7 +321,7 @@ class Upstream:
         listeners = [served for served in self.served.values() if served.listens]
         for event in events:
             if isinstance(event, Change):
-                own = hash(event.key) == hash(written) and event.key == written and event.kind in ("set", "deleted")
+                own = {event.key} == {written} and event.kind in ("set", "deleted")  # sets, for `python -bb`
                 for served in listeners:
                     if not (own and served is writer):
                         entries = [portable(each, event.key, served.home) for each in (event.entry, event.previous)]
