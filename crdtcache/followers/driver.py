@@ -37,11 +37,12 @@ if TYPE_CHECKING:  # these import trio
 
 __all__ = ["FollowerDriver"]
 
-_BATCH_NS: Final = 1_000_000  # a write is sent by its own thread if the last one is so long ago; else by the loop
+# a writer sends by itself if the last send is at least this long ago; otherwise the loop sends
+_BATCH_NS: Final = 1_000_000
 _BURST_S: Final = 0.005  # between two reads of the loop while lookups read the socket
 _REVIEW_S: Final = 0.1  # between two reviews of the conditions
 _LONGEST_SLEEP_S: Final = 0.25  # a lookup may have read a frame that concerns the loop
-_PATIENCE_S: Final = 0.8  # `close` waits so long for an upstream that says nothing
+_PATIENCE_S: Final = 0.8  # `close` waits so long for a silent upstream
 
 _log = logging.getLogger("crdtcache")
 
@@ -49,7 +50,7 @@ _log = logging.getLogger("crdtcache")
 class FollowerDriver:
     """Runs one follower from `start` until `close`, or until `role` decides that the node becomes a replica.
 
-    `tick` is called often in the thread of the loop. The other members are those of `network.driver.Driver`.
+    `tick` is called often in the thread of the loop. The class has the same interface as `network.driver.Driver`.
     """
 
     names_only_itself = False
@@ -120,7 +121,7 @@ class FollowerDriver:
             self._wake_loop()
 
     def flush(self) -> None:
-        """As `wake`, for a caller that is about to wait for the answer."""
+        """Send at once, for a caller that is about to wait for the answer."""
         self._connection.flush()
         channel = self._connection.channel
         if channel is not None and channel.unsent:
@@ -260,8 +261,11 @@ class FollowerDriver:
             self._on_end()
 
     def failed(self, error: Exception) -> float:
-        """As `Supervisor.failed`. The connection may be in any state, so it ends."""
-        with suppress(Exception):  # there may be no memory left to say it
+        """Report a failure of the loop, and end the connection, whose state is unknown.
+
+        Returns the pause in seconds.
+        """
+        with suppress(Exception):  # there may be no memory left to log it
             text = "the network of this node failed and is started again"
             self.conditions.begin("network", text, lasts_s=PASSING_S, error=error)
             self._connection.detach("the follower has failed")

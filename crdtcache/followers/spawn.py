@@ -102,7 +102,7 @@ class ProcessSource(HostSource):
         return bool(self.error) or (self._join is not None and self._join.done)
 
     def poll(self) -> Channel | None:
-        """As `HostSource.poll`. It also does for the replica what needs the application: logs, and `peers=`."""
+        """Connect as `HostSource.poll` does. Also log the replica's records, and resolve `peers=` for it."""
         connection, attachment = self._connection, self._connection.attachment
         if self._child is not None:
             self._hear(self._child)
@@ -147,7 +147,7 @@ class ProcessSource(HostSource):
             self._fail(str(error))
 
     def _hear(self, child: socket.socket) -> None:
-        """The replica reports once: nothing but a line's end if it runs, else why it does not."""
+        """Read the replica's one report: a bare newline if it runs, otherwise the reason why it does not."""
         try:
             said = child.recv(65_536).decode("utf-8", "replace")
         except BlockingIOError:
@@ -192,7 +192,7 @@ class ProcessSource(HostSource):
     # ---- leaving --------------------------------------------------------------------------------------------------
 
     def farewell(self, seconds: float) -> Call | None:
-        """The replica replies when it has applied and saved the writes."""
+        """Announce that this worker leaves. The replica replies when it has applied and saved the writes."""
         connection = self._connection
         self._leaving, self._bound = True, self._lock.bound_at()
         needed = connection.channel is not None or self.is_starting or connection.follower.queue.waiting
@@ -204,7 +204,7 @@ class ProcessSource(HostSource):
         wait_until(lambda: lock.bound_at() not in (self._bound, None) or lock.is_free(), seconds)
 
     def close(self) -> None:
-        """A replica that starts goes on by itself."""
+        """Stop waiting for a replica that is starting. It continues by itself."""
         child, self._child = self._child, None
         if child is not None:
             child.close()
