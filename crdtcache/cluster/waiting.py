@@ -287,7 +287,9 @@ class Waiting:
             if not is_sure():
                 yield lambda: is_sure() or gives_up(), end_s - now()
                 if strict and not is_sure():
-                    break
+                    if gives_up():
+                        break
+                    continue  # the replica has answered only for a moment
                 looks = True
             if looks and (value := self._mapping.get(key, MISSING)) is not MISSING:
                 return value
