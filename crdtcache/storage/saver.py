@@ -273,7 +273,9 @@ class Saver:
                     return
             except (Removed, BlockingIOError):  # the lock of the folder was removed, too, or only that
                 raise
-            except Exception as error:  # noqa: BLE001 - the system may refuse anything
+            except Exception as error:  # the system may refuse anything
+                if isinstance(error, FileNotFoundError) and not (self._folder / "lock").exists():
+                    raise  # the folder is gone, and only `_locked` makes it again
                 if isinstance(error, Unreadable) or is_damage(error):
                     if not opened:  # a header that forbids writing may still allow reading
                         self._salvage()
