@@ -27,7 +27,7 @@ T = TypeVar("T")
 D = TypeVar("D")
 
 _Steps: TypeAlias = Generator[tuple[Callable[[], bool], float], None, object]
-"""Work that a thread or a task can do. It yields a condition to wait for, with the most seconds."""
+"""Work that a thread or a task can do. It yields a condition to wait for, with its timeout in seconds."""
 
 _QUIET_S: Final = 5.0  # a call that comes so long after the last one without an answer begins a new outage
 
@@ -58,7 +58,7 @@ class Waiting:
     def __init__(self, state: State, loads: Loads, lifecycle: Network, viewer: Viewer, waiters: Waiters) -> None:
         self._state, self._loads, self._forms, self._mapping = state, loads, loads.forms, loads.mapping
         self._lifecycle, self._viewer, self._waiters = lifecycle, viewer, waiters
-        self._outage_s = self._doubted_s = -inf  # when calls first and last lacked the replica's word
+        self._outage_s = self._doubted_s = -inf  # when calls first and last found no authoritative replica
 
     def wait(self, wait: Wait[T], timeout: Seconds | None) -> T:
         """The result of `wait`, after at most `timeout`."""
@@ -66,7 +66,7 @@ class Waiting:
         return wait.result()
 
     async def await_(self, wait: Wait[T], timeout: Seconds | None) -> T:  # noqa: ASYNC109
-        """As `wait`, in trio or asyncio."""
+        """The result of `wait`, after at most `timeout`, in trio or asyncio."""
         await self._waiters.await_until(wait.step, seconds(timeout))
         return wait.result()
 
@@ -93,12 +93,12 @@ class Waiting:
         return self._viewer.cluster.repair(peer, seconds(timeout))
 
     def wait_region(self, patience_s: float) -> None:
-        """As `wait_replicated(to="region", skip_stalled=True)`, but it may block an event loop."""
+        """Wait for the acks of the region, and skip stalled nodes. It may block an event loop."""
         if self.can_wait():
             self.wait(self.receipts(None, "region", patience_s, skip_stalled=True), patience_s)
 
     def write_confirmed(self, write: Callable[[], D], patience_s: float) -> D:
-        """Call `write`, and then `wait_region`. The changes and the request for receipts travel in one frame."""
+        """Call `write`, and then `wait_region`. The changes and the request for acks travel in one frame."""
         try:
             result = self._waiters.hold(write)
             self.wait_region(patience_s)
@@ -107,7 +107,7 @@ class Waiting:
             self._send_held()
 
     def _send_held(self) -> None:
-        """After `Waiters.hold`: a wait that failed, or had nobody to ask, has sent nothing."""
+        """Send the writes that `Waiters.hold` deferred. A wait that failed, or had nobody to ask, has not sent them."""
         if self._waiters.unsent and (driver := self._state.driver) is not None and not self._state.interrupts():
             driver.flush()
 
@@ -121,7 +121,7 @@ class Waiting:
         counter: bool,
         pin: bool = True,
     ) -> bool:
-        """As `add`, confirmed unless `patience_s` is None. It blocks an event loop, as a sync Redis client does."""
+        """Run an `add`, confirmed unless `patience_s` is None. It blocks an event loop, as a sync Redis client does."""
         if patience_s is not None and not self.can_wait():
             if self._state.line is not None or not self._viewer.cluster.is_authoritative():
                 self._state.refuse_interrupt("add()")
@@ -176,7 +176,7 @@ class Waiting:
         counter: bool,
         pin: bool = True,
     ) -> bool:
-        """As `elect`, in trio or asyncio."""
+        """Run an `add`, confirmed unless `patience_s` is None, in trio or asyncio."""
         if patience_s is not None and not self._has_word():
             await await_until(lambda: self._has_word() or self._outage() >= patience_s, patience_s)
         begin = partial(self.begin_add, key, value, ttl, patience_s, counter=counter, pin=pin)
@@ -186,11 +186,11 @@ class Waiting:
     # ---- lookups ---------------------------------------------------------------------------------------------------
 
     def is_behind(self) -> bool:
-        """As `Cluster.is_behind`."""
+        """Whether local entries may be stale, because the process was paused."""
         return self._viewer.cluster.is_behind()
 
     def is_settled(self) -> bool:
-        """As `Cluster.is_settled`."""
+        """Whether a key that was not found is really missing."""
         return self._viewer.cluster.is_settled()
 
     def catch_up(self, timeout: Seconds) -> float:
@@ -201,18 +201,18 @@ class Waiting:
         return max(0.0, end - now())
 
     async def acatch_up(self, timeout: Seconds) -> float:  # noqa: ASYNC109
-        """As `catch_up`, in trio or asyncio."""
+        """Wait in trio or asyncio until the node is not behind. Returns the seconds that are left of `timeout`."""
         end = now() + seconds(timeout)
         await await_until(lambda: not self.is_behind(), seconds(timeout))
         return max(0.0, end - now())
 
     def _has_word(self) -> bool:
-        """As `Cluster.is_authoritative`."""
+        """Whether a lock or a session may rely on what lookups find."""
         self._state.use()
         return self._is_sure(strict=True)
 
     def _is_sure(self, *, strict: bool) -> bool:
-        """Whether a lookup now tells a missing key from an unknown one. If not, an outage begins or goes on."""
+        """Whether a lookup now distinguishes a missing key from an unknown one. If not, an outage begins or goes on."""
         cluster, line = self._viewer.cluster, self._state.line
         if strict:
             sure = cluster.is_authoritative()
@@ -226,7 +226,7 @@ class Waiting:
         return sure
 
     def _outage(self) -> float:
-        """For how many seconds calls have lacked the replica's word. Each gives up when that exceeds its timeout.
+        """For how many seconds calls have found no authoritative replica. Each gives up when that exceeds its timeout.
 
         So an outage delays the requests of its first seconds, not each one.
         """
@@ -246,8 +246,8 @@ class Waiting:
     ) -> object:
         """The rest of `fetch`, after `get` has found nothing.
 
-        `strict`: the whole lookup of a session, for which no answer is no miss. It raises TimeoutError then.
-        `far_s`: how long it waits for another region; 0 to stay in the own one.
+        `strict` does the whole lookup, for a session: without an answer it raises TimeoutError, and reports no miss.
+        `far_s` is how long it waits for another region; 0 stays in its own.
         """
         steps = self._fetch(key, default, seconds(timeout), far_s, strict=strict)
         try:
@@ -267,7 +267,7 @@ class Waiting:
         strict: bool = False,
         far_s: float = inf,
     ) -> object:
-        """As `fetch_missing`, in trio or asyncio."""
+        """The rest of `afetch` after a miss. See `fetch_missing`."""
         steps = self._fetch(key, default, seconds(timeout), far_s, strict=strict)
         try:
             while True:
