@@ -37,12 +37,14 @@ from crdtcache.node import parts_of
 from crdtcache.process.identity import ProcessId, is_alive
 from crdtcache.process.own_sockets import listen_at
 from crdtcache.process.system import now
+from crdtcache.process.wait import await_until
 
 __all__ = ["main"]
 
 _REVIEW_S: Final = 0.25
 _DRAIN_S: Final = 30.0  # after SIGTERM: systemd signals all processes at once, and workers finish their requests
 _REPLACE_S: Final = 2.0  # for so long no worker has had the settings of this replica
+_RETIRE_S: Final = 100.0  # the budget of `Retirement`, which leaves a successor 30 s to start Python and be filled
 _UNSEEN_S: Final = 60.0  # a worker in another PID namespace counts as alive for so long after its connection
 _SEEDS_S: Final = 4.5  # for the deputy's answer; a node waits 5 s for the function in `peers=`
 
@@ -112,6 +114,8 @@ class ReplicaProcess:
                 await self._serve()
                 if self._verdict is not Verdict.HAND_OVER:
                     lock_file = roles.close_to_host()
+                elif order["arguments"]["listen"] is not None:  # else the successor needs the disk, and at once
+                    await await_until(roles.retire(_RETIRE_S), _RETIRE_S)
             if self._verdict is not Verdict.REST or not await self._rest():
                 return
             roles.succeed(lock_file, "", [], [], was_ready=True)

@@ -10,8 +10,9 @@ import subprocess
 import sys
 import tempfile
 import textwrap
+import time
 import urllib.request
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -99,13 +100,31 @@ def test_the_entries_outlive_all_workers_of_a_supervisor_and_peers_see_clean_lea
         assert [peer.standing for peer in far.peers] == ["left"]
 
 
-def test_workers_with_new_settings_get_a_new_replica_that_has_the_entries(host):
+def delay_successor(host, former, seconds):
+    """Stop the next replica while it starts, as a busy host does."""
+
+    def successors():
+        with suppress(ProcessLookupError):  # the leader of its session only forks it, and ends
+            return [pid for pid in replicas_in(host) if pid not in (former, os.getsid(pid))]
+
+    [pid] = eventually(successors)
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        time.sleep(seconds)
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+@pytest.mark.parametrize("delay_s", [0, 4], ids=["at once", "slow to start"])
+def test_workers_with_new_settings_get_a_new_replica_that_has_the_entries(host, delay_s):
     with worker(host, maxsize=100) as old:
         assert old("cache.wait_ready(60) and bool(cache.set('session', 'Ada'))")
         [before] = replicas_in(host)
         with worker(host, maxsize=200) as new:
             assert new("cache.wait_ready(60)")
             old.process.communicate()
+            if delay_s:
+                delay_successor(host, before, delay_s)
             eventually(lambda: before not in replicas_in(host))
             assert new("cache.fetch('session', None, 60)") == "Ada"
             assert len(replicas_in(host)) == 1
