@@ -35,6 +35,7 @@ from crdtcache.followers.protocol.waits import Done, Until, Wait
 from crdtcache.followers.spawn import LOCK_FILE
 from crdtcache.node import parts_of
 from crdtcache.process.identity import ProcessId, is_alive
+from crdtcache.process.log import HarmlessFormatter
 from crdtcache.process.own_sockets import listen_at
 from crdtcache.process.system import now
 from crdtcache.process.wait import await_until
@@ -71,6 +72,7 @@ class _Records(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
+        self.setFormatter(HarmlessFormatter())  # so the message is the first line, and the rest is a traceback
         self.waiting: deque[tuple[int, str]] = deque(maxlen=200)
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -205,6 +207,8 @@ class ReplicaProcess:
         self._workers.pop(served.identity.number, None)
         self._review()
         if self._verdict in (Verdict.REST, Verdict.END):
+            served.unsafe.clear()  # or the worker would queue these writes again when this replica hangs up
+            served.safe = served.applied
             self._token.run_sync_soon(self._decided.set)
             return Done("leaving")
         self._notify_workers()
@@ -254,7 +258,7 @@ def _report(error: str) -> None:
 def main(order: dict[str, Any]) -> NoReturn:
     """Run the replica that `order` describes. Warnings that no worker can log go to the file beside the host lock."""
     records = _Records()
-    logging.basicConfig(level=logging.INFO, handlers=[records], format="%(message)s")
+    logging.basicConfig(level=logging.INFO, handlers=[records])
 
     async def run() -> None:
         await ReplicaProcess(order, records).run()

@@ -108,8 +108,7 @@ class ProcessSource(HostSource):
             self._hear(self._child)
         self._watch_for_hang()
         while attachment.log_records:
-            level, text = attachment.log_records.popleft()
-            _log.log(level, "%s", text)
+            _log_for_replica(*attachment.log_records.popleft())
         self.refusal, asked = attachment.host.get("refusal", ""), attachment.host.get("wants_seeds", 0)
         if asked and asked != self._asked:
             threading.Thread(target=self._send_seeds, name="crdtcache peers", daemon=True).start()
@@ -208,6 +207,15 @@ class ProcessSource(HostSource):
         child, self._child = self._child, None
         if child is not None:
             child.close()
+
+
+def _log_for_replica(level: int, text: str) -> None:
+    """Log a record of the replica. The lines after the first are its traceback."""
+    if _log.isEnabledFor(level):
+        message, _, traceback = text.partition("\n")
+        record = _log.makeRecord(_log.name, level, __file__, 0, "%s", (message,), None)
+        record.exc_text = traceback or None
+        _log.handle(record)
 
 
 def _arguments_of(settings: Settings) -> dict[str, Any]:

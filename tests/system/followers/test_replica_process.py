@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import shutil
 import signal
@@ -17,8 +18,10 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from crdtcache import ConfigError, Node
+from crdtcache.cli import replica
 from crdtcache.cli.commands import main
 from crdtcache.config.security import new_secret
+from crdtcache.followers import spawn
 from crdtcache.process.clocks import SystemClock
 from tests.ports import free_port
 from tests.system.followers.support import Worker, address_of, eventually, replicas_in
@@ -170,6 +173,32 @@ def test_a_worker_calls_the_function_in_peers_runs_handlers_and_logs_for_the_rep
             print(len(events) < 64)  # the other host has its share
         """
         assert run(host, code) == ["True", "Ada", "True"]
+
+
+def test_a_worker_logs_a_traceback_of_the_replica_as_a_traceback(caplog):
+    records, error = replica._Records(), (ValueError, ValueError("why"), None)
+    records.handle(logging.LogRecord("crdtcache", logging.ERROR, "", 0, "a stranger\nsays", (), error))
+    spawn._log_for_replica(*records.waiting.pop())
+    assert [(each.getMessage(), each.exc_text) for each in caplog.records] == [(r"a stranger\nsays", "ValueError: why")]
+
+
+def test_the_last_worker_has_no_unsent_writes_if_the_replica_hangs_up_first(host):
+    code = """
+        from crdtcache.followers.driver import FollowerDriver
+
+        def deliver(driver, seconds, original=FollowerDriver.deliver):
+            leaves, channel = original(driver, seconds), driver._connection.channel
+            eventually(lambda: channel is None or driver._connection.channel is not channel)
+            return leaves
+
+        FollowerDriver.deliver = deliver
+        logging.basicConfig(stream=sys.stdout)
+        cache = node(path=os.environ["TMPDIR"] + "/disk")
+        assert cache.wait_ready(60)
+        cache.set("session", "Ada")
+        cache.close(60)
+    """
+    assert run(host, code) == []
 
 
 def test_wait_replicated_counts_only_other_hosts(host):
