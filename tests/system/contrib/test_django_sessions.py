@@ -63,10 +63,10 @@ def test_a_log_out_wins_over_a_request_that_saves_the_session_at_the_same_time()
             assert deaf.wait(30)
             leaving, saving = Thread(target=log_out, args=[session]), Thread(target=request.save)
             leaving.start()
-            eventually(lambda: key not in one)
+            assert wait_until(lambda: key not in one, 30)
             time.sleep(0.002)  # the save is to be later than the delete
             saving.start()  # it has not heard of the log-out
-            eventually(lambda: other.version(key) != before)
+            assert wait_until(lambda: other.version(key) != before, 30)
             hears.set()
             leaving.join()
             saving.join()

@@ -34,9 +34,9 @@ with Node(others, listen=own, name="small", max_bytes="4MB") as node:
             node[f"{number:0100}"] = None
         node["last"] = 1
     else:
-        eventually(lambda: node.peers and node.peers[0].connected)
+        assert wait_until(lambda: node.peers and node.peers[0].connected, 60)
         before = resident()
-    eventually(lambda: node.get("last") == 1, 120)
+    assert wait_until(lambda: node.get("last") == 1, 120)
     print(resident() - before, node.stats()["live"], flush=True)
 """
 KEYS = 60_000  # with an index of 25 MB

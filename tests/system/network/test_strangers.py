@@ -166,7 +166,7 @@ async def test_a_connection_whose_greeting_has_failed_makes_way_before_a_member_
 async def test_an_address_that_a_member_came_from_has_a_larger_share(known):
     strangers = Strangers()
     if known:
-        strangers.greeted("10.0.0.1")
+        strangers.admitted("10.0.0.1")
     workers = [strangers.enter("10.0.0.1") for _ in range(100)]
     others = [strangers.enter("10.0.0.2") for _ in range(28)]
     strangers.enter("10.0.0.3")

@@ -350,7 +350,7 @@ def test_a_thread_that_has_waited_for_the_lock_sends_on_no_link_that_is_in_use_a
         with started(second):
             eventually(lambda: first.driver.asleep and first.links() == 1)
             parked = first.driver._parked  # as a thread has read it that now waits for the lock
-            first.driver.soon(lambda: (first.driver._ring(), found.append(len(parked))))
+            first.driver.soon(lambda: (first.driver._wake_all(), found.append(len(parked))))
             eventually(lambda: found)
     assert found == [0]
 
