@@ -131,8 +131,8 @@ class TestAnOrdinaryObject:
         assert "if_absent" in inspect.signature(Node.set).parameters
         assert typing.get_type_hints(node.get)["default"] is object
         assert inspect.ismethod(node.get) and inspect.isfunction(Node.get)  # noqa: PT018
-        assert "Never loads and never waits" in pydoc.render_doc(Node)
-        assert "Never loads and never waits" in pydoc.render_doc(node.get)
+        assert "It never loads." in pydoc.render_doc(Node)
+        assert "It never loads." in pydoc.render_doc(node.get)
         assert weakref.WeakMethod(node.get)()("k", 1) == 1
 
     def test_wrong_arguments_get_the_errors_of_python(self):
