@@ -43,7 +43,7 @@ assert_type(area(1, height=2), float)
 area("x")  # type: ignore[arg-type]
 area(1, depth=2)  # type: ignore[call-arg]
 area.invalidate(1)
-area.invalidate("x")  # type: ignore[arg-type]
+area.invalidate("x")  # type: ignore[call-overload]
 assert_type(area.refresh(1), float)
 assert_type(area.put(2.0, 1, height=3.0), Version)
 assert_type(area.__wrapped__(1), float)
@@ -76,7 +76,7 @@ class Repository:
 assert_type(Repository().find(5), str)
 Repository().find("5")  # type: ignore[arg-type]
 Repository().find.invalidate(5)
-Repository().find.invalidate("5")  # type: ignore[arg-type]
+Repository().find.invalidate("5")  # type: ignore[call-overload]
 
 
 async def use_methods() -> None:
