@@ -119,7 +119,7 @@ class Process:
         return self.held(key)
 
 
-class FollowerView(World):
+class WorldWithFollowers(World):
     """`carry` and `run` also move the frames of all followers."""
 
     def __init__(self, names="abc", **arguments):
@@ -163,7 +163,7 @@ class FollowerView(World):
 
 
 def cluster(names="abc", **arguments):
-    world = FollowerView(names, **arguments)
+    world = WorldWithFollowers(names, **arguments)
     world.link_all()
     world.run(200)
     return world

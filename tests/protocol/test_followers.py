@@ -11,7 +11,7 @@ from crdtcache.core.report import STATS
 from crdtcache.followers.protocol.from_replica import confirmed_until, unsent_writes
 from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, HOUR_MS
-from tests.protocol.following import FollowerView, cluster
+from tests.protocol.following import WorldWithFollowers, cluster
 
 
 class TestWrites:
@@ -273,6 +273,17 @@ class TestCounters:
         world.calm()
         assert [*world.everywhere("hits"), process.held("hits")] == [None] * 4
 
+    def test_a_load_replaces_an_own_increment_that_is_still_queued(self):
+        world = cluster()
+        process = world.follower("a")
+        process.put("stock", 5)
+        world.run(10)
+        process.incr("stock")
+        as_of = process.follower.began("stock", process.now)
+        assert process.follower.put_loaded("stock", 6, 0, as_of, process.now)
+        world.calm()
+        assert [*world.everywhere("stock"), process.get("stock")] == [6] * 4
+
     def test_an_increment_is_not_sent_twice(self):
         world = cluster()
         process = world.follower("a")
@@ -511,7 +522,7 @@ class TestValues:
     ids=["small trees", "a region above 24", "a cluster above 64"],
 )
 def test_the_writes_of_followers_reach_all_regions_without_a_pull(sizes, tuning):
-    world = FollowerView("", tuning=Tuning(**tuning))
+    world = WorldWithFollowers("", tuning=Tuning(**tuning))
     for region, size in enumerate(sizes):
         for number in range(size):
             world.add(f"{region}-{number}", region=f"r{region}")

@@ -309,7 +309,10 @@ class Follower:
         entry = self.table.entries.get(key)
         if entry is None:
             return self.near.forgotten
-        return entry[STAMP] if key in self.near.sums else entry[AS_OF]
+        if key not in self.near.sums:
+            return entry[AS_OF]
+        # An increment shows in the sum at once, and in its stamp only when the upstream has applied it.
+        return max([entry[STAMP], *(write.stamp for write in self.queue.of_key.get(key, ()) if write.code == ADD)])
 
     def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
         """The `as_of` of a load of `key` that begins now, for `put_loaded`."""
