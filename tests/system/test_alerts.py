@@ -1,6 +1,6 @@
 """The shipped alerts in a real Prometheus: each fault fires its own, and a rolling deploy fires none.
 
-All faults run side by side, each as a job of its own. Only the `for` of the rules is shortened.
+All faults run side by side, each as a job of its own. Of the rules, only the `for` is shortened.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from importlib.resources import files
 
 import pytest
 
-from crdtcache import Node
+from crdtcache import Node, Tuning
 from crdtcache.server.http import metrics
 from crdtcache.testing import LocalCluster
 from tests.extras import missing
@@ -59,7 +59,9 @@ class Faults:
         return [self.node(here, firewalled, listen=here) for _worker in range(2)][0]  # noqa: RUF015 - both must run
 
     def region(self):
-        cluster = self.running.enter_context(LocalCluster(4, regions=["eu", "us"], http=ANY_PORT, control=False))
+        """Each stall of this busy process restarts the failure detector, which by default needs half a minute."""
+        settings = {"http": ANY_PORT, "control": False, "tuning": Tuning(probe_remote_ms=1_000, suspect_ms=500)}
+        cluster = self.running.enter_context(LocalCluster(4, regions=["eu", "us"], **settings))
         cluster.cut("eu", "us")
         return cluster[0]
 
@@ -141,6 +143,7 @@ def start_prometheus(running, folder, targets):
     )
     address = f"127.0.0.1:{free_port()}"
     command = ["prometheus", "--config.file=config.yml", "--log.level=warn", f"--web.listen-address={address}"]
+    command.append("--storage.tsdb.path=data")  # Debian's default is one folder, with the alerts of earlier runs
     process = running.enter_context(subprocess.Popen(command, cwd=folder))
     running.callback(process.kill)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
