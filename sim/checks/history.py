@@ -36,6 +36,8 @@ class Call(NamedTuple):
     value: object = None
     #: 0 for none.
     ttl_ms: float = 0
+    #: The `source_lag` of a load, which may count as begun so much earlier (A5).
+    lag_ms: float = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -65,7 +65,8 @@ class Judge:
 
     def _earliest(self, write: Call) -> float:
         """No clock can date `write` earlier. A load also loses to changes from shortly before it (A1)."""
-        return write.begin_ms - self._skew_ms - (self._tuning.max_drift_ms if write.kind in ("load", "begin") else 0)
+        margin_ms = self._tuning.max_drift_ms + write.lag_ms if write.kind in ("load", "begin") else 0
+        return write.begin_ms - self._skew_ms - margin_ms
 
     def _latest(self, write: Call) -> float:
         loads = write.kind == "load"

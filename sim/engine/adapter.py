@@ -598,10 +598,10 @@ class SimNode:
         now_ms, kind = self.engine.now / MS, {"fill": "put", "confirm": "delete"}.get(kind, kind)
         self.calls.append(Call((self.index, process), kind, str(key), now_ms, now_ms, result, ttl_ms))
 
-    def record_load(self, process: int, key: Key, value: str, ttl_ms: int, began: int) -> None:
+    def record_load(self, process: int, key: Key, value: str, ttl_ms: int, began: int, lag_ms: int = 0) -> None:
         """Note a load that has begun at `began` ns, and was stored now."""
         self.calls.append(
-            Call((self.index, process), "load", str(key), began / MS, self.engine.now / MS, value, ttl_ms)
+            Call((self.index, process), "load", str(key), began / MS, self.engine.now / MS, value, ttl_ms, lag_ms)
         )
 
     def _delete(self, replica: Replica, key: Key, reading: Reading, *, waits: bool) -> None:
@@ -638,7 +638,7 @@ class SimNode:
         if version is None:
             self._claim(replica, key, reading.wall_ms, reading)  # other nodes need not wait any more
         else:
-            self.record_load(self.process, key, value, expires and expires - reading.wall_ms, began)
+            self.record_load(self.process, key, value, expires and expires - reading.wall_ms, began, ms * is_lagged)
             self._observer.wrote(self, "load", key, version, expires, seen, began)
 
     def _count(self, replica: Replica, key: Key, expires: int, reading: Reading) -> None:
