@@ -90,7 +90,8 @@ class Outgrown(Check):
 
 def _containers(replica: Replica) -> Iterator[tuple[str, Sized]]:
     """The containers of the map and its table, but for those with a fixed cap."""
-    held, capped = replica.map, ("lacking", "missed", "valued", "unsaved")
+    # `watched` has the keys that followers cache, so their limits are its cap.
+    held, capped = replica.map, ("lacking", "missed", "valued", "unsaved", "watched")
     parts = (held.table, held.journal, held.tombstones, held.lapses, held.clears, held.counters)
     found = {name: each for part in parts for name, each in vars(part).items()} | {"shown": held.table.keys()}
     return ((name, each) for name, each in found.items() if isinstance(each, dict | list) and name not in capped)
