@@ -372,7 +372,7 @@ class PlannedWorld:
         for check in self._on_sample:
             check.sample()
         if overlaps(self._faults, self.now / MS):
-            self.count("fault time")
+            self.count("samples with a fault")
             for name in dict.fromkeys(check.name for check in self.checks if check.is_off()):
                 self.count(f"off {name}")
         self.engine.at(self.now + self.plan.sample_ms * MS, Rank.SAMPLE, self._sample)
