@@ -42,7 +42,7 @@ KINDS = {
     "delay": "the pairs' frames take `amount` ms longer",
     "loss": "of the pairs' frames `amount` in a million wait for their retransmission",
     "bandwidth": "the pairs share `amount` bytes a second each way",
-    "bottleneck": "all connections between the regions of each pair share `amount` bytes a second each way",
+    "bottleneck": "all connections between the regions of the pairs share `amount` bytes a second each way",
     "reset": "the pairs' connections die at the start",
     "swallow": "the pairs' connections go silent at the start, and neither end is told",
     "refuse": "calls to the nodes are refused",

@@ -64,6 +64,7 @@ _AMOUNTS = {
     "delay": _whole(1, 60_000),
     "loss": _whole(1, 999_999),
     "bandwidth": _whole(1, 10**9),
+    "bottleneck": _whole(1, 10**9),
     "slow": _whole(1, 10**6),
     "memory": _whole(1, 10**9),
     "step": _either(_whole(1, 400 * _DAY_MS)),
@@ -73,7 +74,7 @@ _AMOUNTS = {
     "drift": _either(_whole(1, 10**6)),
 }
 """The allowed `amount` of each kind that has one. `KINDS` says what it means."""
-_BY_PAIR = ("cut", "delay", "loss", "bandwidth", "reset", "swallow")
+_BY_PAIR = ("cut", "delay", "loss", "bandwidth", "bottleneck", "reset", "swallow")
 _AT_ONCE = ("reset", "swallow", "leave", "jump")
 _TABLES: dict[str, dict[str, _Field]] = {
     "cluster": {

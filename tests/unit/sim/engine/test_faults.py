@@ -121,6 +121,17 @@ def test_bandwidth_limits_bytes_and_not_what_is_first():
     assert all(shows(world, 1, f"k{i}") for i in range(20))
 
 
+def test_a_bottleneck_is_shared_by_all_connections_between_two_regions():
+    ops = tuple(put(2_000, node, "x" * 1_000, f"k{node}.{i}") for i in range(10) for node in (0, 2))
+    narrow = Fault("bottleneck", 1_000, 9_000, pairs=((0, 1),), amount=10_000)
+    world = PlannedWorld(make("test", 0, nodes=3, regions=2, calm_ms=10_000, count=0, faults=(narrow,), ops=ops))
+    world.prepare()
+    run_to(world, 3_000)
+    assert sum(shows(world, 1, op.key) is not None for op in ops) <= 10
+    run_to(world, 8_000)
+    assert all(shows(world, 1, op.key) for op in ops)
+
+
 def test_pause_and_slow():
     pause = Fault("pause", 2_000, 2_600, nodes=(1,))
     world = world_of(pause, ops=(put(2_100, 0, "v"),))
