@@ -31,6 +31,7 @@ _CONTAINERS = (dict, list, set, deque, bytearray)
 _CENSUSES = 8  # in the first days, and as many in the last
 _END_SHARE = 2 / 7  # of the life: its first days, and its last ones
 _LIMITS = {"._shares": 4_096, ".valued": 1_200, ".takes": 1_024, ".lacking": 65_536, ".missed": 65_536}
+_LIMITS |= {"._loans": 1_024, ".adds": 1_024}  # the latest followers that wrote, for `inspect`
 _OF_MEMBERS = ("._roster", ".peers", ".latest", ".addresses")  # one item for each member
 
 
