@@ -21,6 +21,7 @@ from sim.checks.forgotten import NoOlderWrite
 from sim.checks.oracle import Oracle, Write
 from sim.checks.pruning import Prunes
 from sim.checks.refilled import Refilled
+from sim.checks.regions import REGIONS
 from sim.checks.safety import (
     SAFETY,
     Acknowledged,
@@ -466,7 +467,7 @@ def test_a_value_that_only_a_client_can_tell_is_stale(world):
 
 def test_every_check_is_made_to_fail_here():
     text = Path(__file__).read_text()
-    kinds = [kind for kind in (*SAFETY, *ENDING) if kind not in FOLLOWERS]  # `test_followers` has those
+    kinds = [kind for kind in (*SAFETY, *ENDING) if kind not in (*FOLLOWERS, *REGIONS)]  # they have files of their own
     assert [kind.__name__ for kind in kinds if f", {kind.__name__})" not in text] == []
 
 
