@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from crdtcache.core.clock import stamp_ms
 from crdtcache.core.gc.keys import Rounds, is_note
 from crdtcache.core.gc.memory_limits import MemoryLimits
 from crdtcache.core.map.horizon import Horizon
@@ -56,14 +57,15 @@ def no_round_begins() -> list[Patch]:
 
 @bug("full-cache")
 def rounds_never_stop() -> list[Patch]:
-    """F1: a replica that was full once begins a round whenever the entries of the last one have been collected.
+    """F1: a replica that was full once begins a round every five seconds.
 
     The nodes agree between two rounds, so each looks like the one late round that I14 allows.
     """
     is_full = vars(Rounds)["_is_full"]
 
     def broken(self: Rounds) -> bool:
-        return bool(is_full(self)) or (self._latest != (0, 0) and not any(map(is_note, self._map.table.entries)))
+        rested = self._latest != (0, 0) and stamp_ms(self._map.clock.last) - stamp_ms(self._latest[0]) > 5_000
+        return bool(is_full(self)) or (rested and not any(map(is_note, self._map.table.entries)))
 
     return [Patch(Rounds, "_is_full", broken)]
 
