@@ -195,7 +195,7 @@ def watermark_ignored() -> list[Patch]:
     return [Patch(tombstones, "watermark", broken)]
 
 
-@bug("split-brain")
+@bug("expiring-in-a-cut")
 def g4_expired_wait_for_members() -> list[Patch]:
     """G4: expired entries wait for the watermark, as deleted ones do. They pile up while a member is away."""
     collect = tombstones.collect

@@ -49,6 +49,15 @@ def deploy_in_a_cut(seed: int, nodes: int | None) -> Plan:
 
 
 @scenario
+def expiring_in_a_cut(seed: int, nodes: int | None) -> Plan:
+    """Keys with a short TTL are written once during a cut. They leave the index without waiting for the other side."""
+    rng, count = rng_of("expiring-in-a-cut", seed), nodes or 4
+    cut = faults.cut(faults.halves(count, rng), 2_000, 16_000)
+    ops = [Op(ms * 1_000, rng.randrange(count), "put", f"once{ms}", "v", 300) for ms in range(6_000, 15_000, 250)]
+    return make("expiring-in-a-cut", seed, nodes=count, calm_ms=17_000, faults=[cut], ops=ops, count=0)
+
+
+@scenario
 def ten_minute_cut(seed: int, nodes: int | None) -> Plan:
     """With default timeouts, one of three regions is cut off for ten minutes, in which all full caches are replaced."""
     return ten_minutes(seed, nodes or 6, 250)
