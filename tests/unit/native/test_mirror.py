@@ -17,7 +17,10 @@ from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 from tests.unit.native.twins import ODD_KEYS
 
-pytestmark = pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension")
+pytestmark = pytest.mark.skipif(
+    not (hasattr(extension, "MirrorWriter") and hasattr(os, "memfd_create")),
+    reason="needs the extension, and a Python with memfd_create",
+)
 
 NOW_MS = 1_800_000_000_000
 NOW = Reading(NOW_MS, 0)
