@@ -268,21 +268,22 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         await self._await()
         return existed
 
-    def delete_many(self, keys: Iterable[str], version: int | None = None) -> int:
+    def delete_many(self, keys: Iterable[str], version: int | None = None) -> int | None:
         """As `delete` for each key, with one wait for all. Returns how many existed, as django-redis does."""
         count = self._delete_all(keys, version)
         self._wait()
         return count
 
-    async def adelete_many(self, keys: Iterable[str], version: int | None = None) -> int:
+    async def adelete_many(self, keys: Iterable[str], version: int | None = None) -> int | None:
         """As `delete_many`, in an event loop."""
         await self._first_use.aready()
         count = self._delete_all(keys, version)
         await self._await()
         return count
 
-    def _delete_all(self, keys: Iterable[str], version: int | None) -> int:
-        return self._first_use.node().delete_many([self.make_and_validate_key(key, version) for key in keys])
+    def _delete_all(self, keys: Iterable[str], version: int | None) -> int | None:
+        own = [self.make_and_validate_key(key, version) for key in keys]
+        return self._first_use.node().delete_many(own) if own else None  # Django's own tests require None
 
     def clear(self) -> None:
         """Remove everything in this cluster, on every node, whichever alias wrote it."""

@@ -107,7 +107,8 @@ def test_django_pins_its_locks_and_adds_and_answers_as_django_redis_does():
     assert small.lock("warming").acquire(blocking=False)
 
     cache.set_many({"a": 1, "b": 2, "c": 3}, timeout=None)
-    assert (cache.delete_many(["a", "x"]), asyncio.run(cache.adelete_many(["b"])), cache.delete_many([])) == (1, 1, 0)
+    assert (cache.delete_many(["a", "x"]), asyncio.run(cache.adelete_many(["b"]))) == (1, 1)
+    assert cache.delete_many([]) is None
     assert cache.pexpire("c", DEFAULT_TIMEOUT) and cache.ttl("c") == 300
     caches["same"].set("prefixed", 1)
     assert "':1:c' is here" in cache.node.inspect("c") and "'same:1:prefixed' is here" in cache.node.inspect("prefixed")
