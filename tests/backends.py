@@ -72,11 +72,11 @@ def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
                     assert self._parts.waiting.wait(self._parts.roles.cluster.ready(None, 1.0), 20)
                     return
                 shared = {name: settings[name] for name in _UPSTREAM & settings.keys()}
-                upstream = Node(listen="127.0.0.1:0", control=False, **shared).start()
+                upstream = Node(listen="127.0.0.1:0", control=False, **shared).start(60)
                 running.callback(upstream.close)
                 super().__init__([upstream.status()["address"]], **{**settings, "follow": True, "control": False})
                 self.upstream = upstream
-                running.callback(self.start().close)
+                running.callback(self.start(60).close)
                 assert self._parts.waiting.wait(self._parts.roles.cluster.ready(None, 1.0), 20)
                 if tick := getattr(settings.get("clock"), "tick", None):  # no write is on its way for hours
                     settings["clock"].tick = lambda seconds: (self._parts.state.inquire("sync"), tick(seconds))
