@@ -264,7 +264,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     async def adelete(self, key: str, version: int | None = None) -> bool:
         """As `delete`, in an event loop."""
         await self._first_use.aready()
-        existed = self._delete_all([key], version) > 0
+        existed = bool(self._delete_all([key], version))
         await self._await()
         return existed
 
