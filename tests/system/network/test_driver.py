@@ -55,20 +55,19 @@ async def test_a_long_merge_leaves_others_their_turn():
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver), trio.open_nursery() as nursery:
-            worst = 0.0
+            merged = []
 
             async def tick():
-                nonlocal worst
                 while True:
-                    before = time.thread_time()
+                    before = len(second.events)
                     await trio.lowlevel.checkpoint()
-                    worst = max(worst, time.thread_time() - before)
+                    merged.append(len(second.events) - before)
 
             nursery.start_soon(tick)
             await aeventually(lambda: second.get("key29999") is not None, 60)
             nursery.cancel_scope.cancel()
-    # Seconds of work, not of waiting for a busy machine; both ends share this loop.
-    assert worst < 0.3, f"the loop stood still for {worst * 1_000:.0f} ms of work"
+    # Work is counted in entries. CPU time would include a garbage collection of what earlier tests left behind.
+    assert 0 < max(merged) < 10_000
 
 
 async def test_a_call_that_was_given_up_before_it_was_answered_replaces_no_link():
