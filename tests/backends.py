@@ -15,6 +15,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
+from hypothesis import is_hypothesis_test
 
 from crdtcache import Node, Tuning
 from crdtcache.followers import connection
@@ -57,6 +58,8 @@ def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
         class Follower(Node):
             def __init__(self, peers=None, **settings):
+                if is_hypothesis_test(request.function):  # a node for each example: hundreds would starve each other
+                    running.close()
                 if peers or settings.get("listen"):  # it is part of a cluster
                     super().__init__(peers, **settings)
                     return
