@@ -18,10 +18,13 @@ leads      stamp minus `as_of`; may be left out if all are 0
 The forgotten keys may be followed by a list of keys whose values were in use, the least recently used first. Later rows
 continue that order.
 
+Regional values stand in the columns as ghosts without size and hash. Their whole entries follow the columns, as
+`[indexes, columns]`. Releases before 0.4.0 do not read that item: they would send such values to other regions.
+
 The context is `[stamp, clear mark, prune mark, [[origin, last, now], ...], dots, isolated]`.
 
-A reader ignores extra items at the end of a row, of its columns and of the context, so adding one keeps the format. Any
-other change raises `FORMAT`, and keeps a reader for the earlier formats. `tests/compat` holds golden files.
+A reader ignores extra items at the end of a row's two lists, of its columns and of the context, so adding one keeps the
+format. Any other change raises `FORMAT`, and keeps a reader for the earlier formats. `tests/compat` holds golden files.
 
 Decision: no code shared with `core.wire.frames`, although wire version 2 has the same layout. The wire only has to be
 understood by the neighbouring release, and a file by every later one.
@@ -39,6 +42,7 @@ from crdtcache.core.content import announced, wire_size
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, Packed
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.wire.messages import Row
+from crdtcache.core.wire.regional import exported, home_of
 
 __all__ = [
     "FORMAT",
@@ -67,9 +71,13 @@ Change = tuple[Key, "Entry | None"]
 def encode_changes(changes: Sequence[Change]) -> bytes:
     """The row for `changes`."""
     keys = [key for key, entry in changes if entry is not None]
-    columns = _columns([entry for _, entry in changes if entry is not None])
+    entries = [entry for _, entry in changes if entry is not None]
     forgotten = [key for key, entry in changes if entry is None]
-    row: bytes = msgpack.packb((0, (_HELD, 0, 0, keys, columns), (_FORGOTTEN, 0, forgotten)))
+    indexes = [index for index, key in enumerate(keys) if home_of(key) is not None] if tuple in map(type, keys) else []
+    regional = [(indexes, _columns([entries[index] for index in indexes]))] if indexes else []
+    for index in indexes:
+        entries[index] = exported(keys[index], entries[index], home="")
+    row: bytes = msgpack.packb((0, (_HELD, 0, 0, keys, _columns(entries), *regional), (_FORGOTTEN, 0, forgotten)))
     return row
 
 
@@ -85,9 +93,14 @@ def decode_changes(row: bytes, max_value_bytes: int, used: list[Key] | None = No
     The keys in use are appended to `used`. Only the shape is checked: `Database` has verified the row's checksum.
     """
     try:
-        _, (first, _, _, keys, columns, *_), (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)
+        _, stored, (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)
+        first, _, _, keys, columns, *regional = stored
         if (first, second) == (_HELD, _FORGOTTEN):
             entries = _entries(columns, max_value_bytes)
+            if regional and regional[0]:
+                indexes, whole, *_ = regional[0]
+                for index, entry in zip(indexes, _entries(whole, max_value_bytes), strict=True):
+                    entries[index] = entry
             if more and used is not None:
                 used += more[0]
             return [*zip(keys, entries, strict=True), *((key, None) for key in forgotten)]

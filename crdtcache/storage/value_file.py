@@ -20,6 +20,7 @@ from xxhash import xxh3_64_intdigest
 
 from crdtcache.core.content import part_of, value_of
 from crdtcache.core.entry import ORIGIN, STAMP, VALUE, Entry, Key, key_bytes
+from crdtcache.core.wire.regional import home_of
 from crdtcache.storage.sqlite_file import SqliteFile
 
 __all__ = ["ValueFile", "remove_values"]
@@ -50,7 +51,9 @@ def _hash(data: bytes, seed: int) -> int:
 
 
 def _id(key: Key, entry: Entry) -> int:
-    return _hash(key_bytes(key), entry[STAMP] ^ entry[ORIGIN])
+    """The number of a value. Releases before 0.4.0 do not find a regional one, which they would send abroad."""
+    salt = b"" if home_of(key) is None else b"regional"
+    return _hash(salt + key_bytes(key), entry[STAMP] ^ entry[ORIGIN])
 
 
 class ValueFile(SqliteFile):

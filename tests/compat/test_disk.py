@@ -43,6 +43,7 @@ def test_the_golden_context_is_read_and_written_with_its_fields_in_place():
 
 def test_items_that_a_later_release_appends_are_ignored():
     row = msgpack.unpackb(GOLDEN["mixed"])
+    row[1].append(None)  # no regional values
     for items in (row[1][4], row[1], row[2], row):
         items.append("later")
     assert decode_changes(msgpack.packb(row), 1_000) == CHANGES["mixed"]

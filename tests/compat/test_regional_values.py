@@ -33,6 +33,24 @@ def test_an_older_member_of_the_region_gets_no_value_and_can_invalidate_it(each_
         eventually(lambda: "small" not in users)
 
 
+def test_a_release_that_opens_the_folder_finds_no_regional_value(each_release, tmp_path):
+    settings = {"region": "eu", "path": str(tmp_path), "maxsize": 10}
+    values = {f"user{number}": "private" * 10 ** (number % 5) for number in range(30)}  # most are evicted to the disk
+    with Node(listen="127.0.0.1:0", control=False, **settings) as node:
+        users = node.namespace("user", regional=True)
+        for name, value in values.items():
+            users[name] = value
+        node["flag"] = "public"
+    keys = [users.key(name) for name in values]
+
+    with Node(listen="127.0.0.1:0", control=False, **settings) as node:
+        assert [node.fetch(key) for key in keys] == list(values.values())
+    with running(each_release, **settings) as rolled_back:
+        assert rolled_back(f"[node.fetch(key) for key in {keys!r}]") == [None] * len(keys)
+        assert rolled_back("node.fetch('flag')") == "public"
+    assert not (tmp_path / "aside.db").exists()
+
+
 def test_followers_share_regional_values_only_with_a_replica_of_their_region():
     with (
         Node(listen="127.0.0.1:0", region="eu") as replica,
