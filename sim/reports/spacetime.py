@@ -69,7 +69,7 @@ def space_time(
 
     Without `at_s`, the picture ends at the violation, or begins at the end of the longest cut. `key` highlights the
     frames that carry it, with what they say about it; the default is the key of the violation. `span_s`: the length of
-    the picture.
+    the picture. With it and `key`, a picture after a cut begins just before the first frame that carries the key.
     """
     result, plan = recording.result, recording.result.plan
     found, cut = result.violation, longest_cut(plan)
@@ -80,6 +80,8 @@ def space_time(
         at = found.now
     else:
         at = cut.end_ms * MS if cut is not None and cut.end_ms * MS < recording.end else recording.end // 2
+        if key is not None and span_s is not None:
+            at = _first_carried(recording, key, at) - round(span_s * SECOND / 4)
     key = key if key is not None or found is None or found.key is None else str(found.key)
     order = _lines_of(recording, at, key)
     if span_s is None:
@@ -116,6 +118,13 @@ def space_time(
     verticals(drawing, axis, recording, TOP, bottom + 12)
     legend(drawing, [(css, name) for name, css in names.items()], bottom + 46)
     return drawing
+
+
+def _first_carried(recording: Recording, key: str, since: int) -> int:
+    """When the first frame about `key` was sent from `since` on; `since` if there is none."""
+    later = sorted((p for p in recording.passages if p.sent >= since), key=lambda p: p.sent)
+    plan = recording.result.plan
+    return next((p.sent for p in later if any(k == key for m in p.messages(plan) for k, _ in _said(m))), since)
 
 
 def _lines_of(recording: Recording, at: int, key: str | None) -> list[int]:
