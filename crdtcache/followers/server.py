@@ -154,14 +154,15 @@ class Server:
         upstream, at_s = self.upstream, now()
         with self._lock:
             self._awake = True
-            reading, before = self._clock.reading(), (upstream.changes, len(self._channels))
+            before = upstream.changes, len(self._channels)
             for key, _ in ready:
                 if key.data is not None:
-                    self._read(key.data, reading)
+                    self._read(key.data)
                 elif key.fileobj is self._bell:
                     self._bell.recv(4_096)
                 else:
-                    self._accept(reading)
+                    self._accept()
+            reading = self._clock.reading()
             while self._coming:
                 self._add(self._coming.popleft(), reading, beside=False)
             changed = before != (upstream.changes, len(self._channels))
@@ -191,7 +192,7 @@ class Server:
         for number in self.upstream.advance(reading):
             self._drop(number, reading, "it is silent, or does not take its events")
 
-    def _accept(self, reading: Reading) -> None:
+    def _accept(self) -> None:
         assert self._listener is not None
         try:
             connection, _ = self._listener.accept()
@@ -202,7 +203,7 @@ class Server:
             connection.close()
         else:
             channel = Channel(connection, self.limit)
-            self._add(channel, reading, beside=True)
+            self._add(channel, self._clock.reading(), beside=True)
             channel.to_pass = mirror.offer(self.upstream.table)
 
     def _add(self, channel: Channel, reading: Reading, *, beside: bool) -> None:
@@ -212,10 +213,16 @@ class Server:
         self._host.look()
         self.upstream.connected(number, reading, beside=beside)
 
-    def _read(self, number: int, reading: Reading) -> None:
+    def _read(self, number: int) -> None:
+        """Process the frames of one follower.
+
+        The clock is read after they have arrived. A follower that gets a time from before its request takes the
+        difference for an error of its own clock.
+        """
         channel = self._channels[number]
         try:
-            for frame in channel.receive():
+            frames, reading = channel.receive(), self._clock.reading()
+            for frame in frames:
                 answer = None if channel.unsent else self.upstream.answer(number, frame, reading)
                 if answer is None:
                     self.upstream.receive(number, frame, reading)
@@ -224,7 +231,7 @@ class Server:
             if channel.unsent and channel.flush():
                 self._selector.modify(channel.socket, selectors.EVENT_READ, number)
         except (OSError, Broken) as error:
-            self._drop(number, reading, str(error))
+            self._drop(number, self._clock.reading(), str(error))
 
     def _report(self, reading: Reading) -> None:
         for served in list(self.upstream.due):

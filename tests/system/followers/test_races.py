@@ -11,6 +11,7 @@ import os
 import signal
 import tempfile
 import threading
+import time
 
 import pytest
 
@@ -19,6 +20,8 @@ from crdtcache.cache.state import State
 from crdtcache.cluster import follower_view
 from crdtcache.cluster.waiting import Waiting
 from crdtcache.core.entry import VALUE
+from crdtcache.core.members.correction import Correction
+from crdtcache.followers.channel import Channel
 from crdtcache.followers.protocol.calls import Calls
 from crdtcache.network.run import Run
 from crdtcache.node import Node, parts_of
@@ -157,3 +160,26 @@ def test_a_small_node_may_give_up_its_disk_between_two_reads(tmp_path, monkeypat
     with monkeypatch.context() as patch:
         patch.setattr(owner, name, property(lambda _: next(reads)), raising=False)
         call(node)
+
+
+def test_a_replica_that_is_descheduled_before_it_reads_a_request_does_not_move_the_clock_of_its_follower(monkeypatch):
+    receive, serving, stalled, go_on = Channel.receive, "crdtcache followers", threading.Event(), threading.Event()
+
+    def stall_and_receive(channel):
+        if threading.current_thread().name == serving and not stalled.is_set():
+            stalled.set()
+            go_on.wait(60)
+        return receive(channel)
+
+    with led() as (_, follower):
+        connection, judged = parts_of(follower).roles.line, []
+        judge = Correction.judge
+        monkeypatch.setattr(Correction, "judge", lambda *given: judged.append(judge(*given)) or judged[-1])
+        monkeypatch.setattr(Channel, "receive", stall_and_receive)
+        assert stalled.wait(60)  # by a keepalive
+        time.sleep(0.7)
+        call = connection.call("sync", (), 60)
+        connection.flush()
+        go_on.set()
+        assert connection.wait(call, 60)
+        assert not any(judged)
