@@ -27,7 +27,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 import trio
 
 from crdtcache import TLS, Node, Tuning
-from crdtcache.core.report import Peer
+from crdtcache.core.report import peer_of
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
@@ -106,7 +106,7 @@ class ReplicaProcess:
         order, roles, lock_file = self._order, self._roles, LOCK_FILE
         signal.signal(signal.SIGTERM, self._drain)
         roles.serve_as_process({"join": self._join, "leave": self._leave, "seeds": self._take_seeds})
-        peers = [Peer(*each[: len(Peer._fields)]) for each in order["peers"]]
+        peers = [*map(peer_of, order["peers"])]
         siblings = [Identity(*each[: len(Identity._fields)]) for each in order["siblings"]]
         roles.succeed(lock_file, order["killed"], peers, siblings, was_ready=order["ready"])
         while True:

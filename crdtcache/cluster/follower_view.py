@@ -14,7 +14,7 @@ from crdtcache.cluster.view import Cluster, Trace
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Key, Value, Version
 from crdtcache.core.map.keys import text_of
-from crdtcache.core.report import Peer
+from crdtcache.core.report import Peer, peer_of
 from crdtcache.errors import JoinRefused
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.messages import portable_value
@@ -48,11 +48,11 @@ class FollowerView:
         """The upstream, its peers, and the other followers of its host. Only the upstream is linked."""
         attachment = self.line.attachment
         reply = self.line.inquire("peers") if fresh and attachment.welcomed else None
-        peers = [Peer(*each[: len(Peer._fields)]) for each in reply] if reply else attachment.peers
+        peers = [*map(peer_of, reply)] if reply else attachment.peers
         others = [peer for peer in peers if peer.origin != attachment.identity.number]
         if attachment.welcomed:
             return others
-        return [peer._replace(connected=False, lag_ms=None, send_lag_ms=None) for peer in others]
+        return [peer._replace(connected=False, lag_ms=None) for peer in others]
 
     def voters(self) -> list[int]:
         """Who may run `scope="one"` handlers: the replicas, while it has one. A deputy stands in for its upstream."""
@@ -103,7 +103,7 @@ class FollowerView:
             entry = self.line.follower.table.entries.get(key)
             return Trace(entry if entry and entry[0] else None, Version(0, 0), 0, self.peers(fresh=False), 0, None)
         entry, mark, seen, peers, evicted, here = reply[:6]
-        return Trace(entry, Version(*mark), seen, [Peer(*each[: len(Peer._fields)]) for each in peers], evicted, here)
+        return Trace(entry, Version(*mark), seen, [*map(peer_of, peers)], evicted, here)
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:
         """The conflicts that the upstream has recorded."""

@@ -18,7 +18,7 @@ from crdtcache.cluster.view import Trace
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Key, Value, Version, version_of
 from crdtcache.core.replica import Replica
-from crdtcache.core.report import Peer
+from crdtcache.core.report import Peer, row_of
 from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import check_numbers, checked_key, checked_value, portable
 from crdtcache.followers.protocol.upstream import Service, Upstream
@@ -245,7 +245,7 @@ class ReplicaView:
             "keys_in": self._keys_in_for,
             "scan": self._scan_for,
             "digest": lambda _: Done(self.digest()),
-            "peers": lambda _: Done(self.upstream and self.upstream.peers(self._clock.reading().mono_ns)),
+            "peers": self._peers_for,
             "conflicts": lambda _: Done(self.conflicts()),
             "trace": self._trace_for,
             "repair": lambda _, peer: self.repair(peer if peer != replica.name else None, 0),
@@ -257,6 +257,10 @@ class ReplicaView:
 
     def _swept(self, result: Callable[[], object], is_ready: Callable[[], bool] = lambda: True) -> Wait[object]:
         return Swept(self._replica, self._clock, result, is_ready)
+
+    def _peers_for(self, _served: FollowerState) -> Wait[object]:
+        assert self.upstream is not None
+        return Done([*map(row_of, self.upstream.peers(self._clock.reading().mono_ns))])
 
     def _keys_for(self, _served: FollowerState, below: str, known: bool) -> Wait[object]:
         listed = partial(keys_below, self._replica, str(below), known=bool(known))

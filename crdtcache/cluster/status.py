@@ -169,7 +169,9 @@ def portrait(
         "keys": stats["live"],
         "bytes": stats["bytes"],
         "digest": f"{digest:016x}",
-        "peers": [{**peer._asdict(), "origin": f"{peer.origin:016x}"} for peer in peers],
+        "peers": [
+            {**peer._asdict(), "origin": f"{peer.origin:016x}", "send_lag_ms": peer.send_lag_ms} for peer in peers
+        ],
         "regions": {
             region: {**found._asdict(), "send_lag_ms": _send_lag(peers, region), **_carried(traffic.get(region))}
             for region, found in regions_of(settings["region"], peers).items()

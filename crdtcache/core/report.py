@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 from crdtcache.core.clock import MS, stamp_ms
 from crdtcache.core.components import Exchange
@@ -12,7 +13,7 @@ from crdtcache.core.members.claims import Standing
 from crdtcache.core.replica_state import COUNTS, ReplicaState, recovering
 from crdtcache.core.spread import versions_ahead
 
-__all__ = ["STATS", "Peer", "Report"]
+__all__ = ["STATS", "Peer", "Report", "peer_of", "row_of"]
 
 STATS = (
     *COUNTS,
@@ -23,24 +24,7 @@ STATS = (
 """The keys of `Report.stats`."""
 
 
-class Peer(NamedTuple):
-    """A member as this replica sees it.
-
-    `lag_ms` is how far the member's writes that have arrived here, with their values, lag behind its clock. It is None
-    if the member is not connected or has not reported its clock yet, because its latest writes are unknown.
-
-    `send_lag_ms` is the age of the oldest write or value that this replica has yet to send to the member. It is None if
-    the member is not connected or not ready.
-
-    `standing` is the opinion of the members about it: "alive", "suspect", "down" or "left". It becomes "left" once the
-    node has been down for an hour, or a later process has its name.
-
-    `indirect`: it is a node of release 0.2.0 that stores only some keys. It needs no link: others forward its writes.
-
-    >>> [peer.name for peer in cache.peers if peer.connected]
-    []
-    """
-
+class _PeerFields(NamedTuple):
     name: str
     region: str
     zone: str
@@ -51,7 +35,40 @@ class Peer(NamedTuple):
     lag_ms: int | None
     standing: str
     indirect: bool = False
+
+
+class Peer(_PeerFields):
+    """A member as this replica sees it.
+
+    `lag_ms` is how far the member's writes that have arrived here, with their values, lag behind its clock. It is None
+    if the member is not connected or has not reported its clock yet, because its latest writes are unknown.
+
+    `send_lag_ms` is the age of the oldest write or value that this replica has yet to send to the member. It is None if
+    the member is not connected or not ready. It is only an attribute, so the tuple unpacks into ten names.
+
+    `standing` is the opinion of the members about it: "alive", "suspect", "down" or "left". It becomes "left" once the
+    node has been down for an hour, or a later process has its name.
+
+    `indirect`: it is a node of release 0.2.0 that stores only some keys. It needs no link: others forward its writes.
+
+    >>> [peer.name for peer in cache.peers if peer.connected]
+    []
+    """
+
     send_lag_ms: int | None = None
+
+
+def peer_of(row: Sequence[Any]) -> Peer:
+    """The inverse of `row_of`. Release 0.3.0 sends a shorter row, and a later one may send a longer one."""
+    count = len(Peer._fields)
+    peer = Peer(*row[:count])
+    peer.send_lag_ms = row[count] if len(row) > count else None
+    return peer
+
+
+def row_of(peer: Peer) -> tuple[object, ...]:
+    """The fields of `peer` and its `send_lag_ms`, as a follower gets them."""
+    return *peer, peer.send_lag_ms
 
 
 class Report:
@@ -83,7 +100,7 @@ class Report:
                 send_lag = max(0, min(waited_ms, (now_ns - link.start_ns) // MS))
             believed = Standing(member.claim.standing).name.lower() if member.row.origin in in_use else "left"
             said = (row.name, row.region, row.zone, row.origin, row.generation, row.advertise)
-            peers.append(Peer(*said, member.link is not None, lag, believed, row.partial, send_lag))
+            peers.append(peer_of((*said, member.link is not None, lag, believed, row.partial, send_lag)))
         return peers
 
     def _relayed_lag_ms(self, link: Link, clock_ms: int, missed: dict[int, int], now_ns: int) -> int:

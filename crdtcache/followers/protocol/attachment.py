@@ -12,7 +12,7 @@ from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, LIVE, ORIGIN, STATE,
 from crdtcache.core.follower_relay import ceiling
 from crdtcache.core.members.correction import ClockLine, line_of
 from crdtcache.core.outcome import Change, PeerDown, PeerGone, PeerUp
-from crdtcache.core.report import Peer
+from crdtcache.core.report import Peer, peer_of
 from crdtcache.core.wire.messages import MemberRow
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.calls import Call
@@ -226,7 +226,7 @@ class Attachment:
             case messages.WELCOME:
                 self._welcome(*notice[1:5])
             case messages.PEERS:
-                self.peers = [Peer(*fields[: len(Peer._fields)]) for fields in notice[1]]
+                self.peers = [*map(peer_of, notice[1])]
                 follower.far = {peer.origin for peer in self.peers if peer.region != self.identity.region}
             case messages.MEMBER:
                 follower.events.append(_member_event(*notice[1:6]))

@@ -16,7 +16,7 @@ from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import EXPIRES, Key, is_key
 from crdtcache.core.outcome import Change, Event, PeerDown, PeerGone, PeerUp
 from crdtcache.core.replica import Replica
-from crdtcache.core.report import Peer
+from crdtcache.core.report import Peer, row_of
 from crdtcache.core.spread.topology import GROUPS
 from crdtcache.errors import KeyTypeError
 from crdtcache.followers.protocol import messages
@@ -272,7 +272,7 @@ class Upstream:
         self.notify(served, (messages.WELCOME, served.origin, last, profile.limits.value_bytes, profile.region))
         self.barriers.arrived(identity.number)
         if not (served.beside and self._notify_peers(reading)):
-            self.notify(served, (messages.PEERS, self.peers(reading.mono_ns)))
+            self.notify(served, (messages.PEERS, [*map(row_of, self.peers(reading.mono_ns))]))
         if self._retiring:
             self.notify(served, (messages.RETIRE,))
 
@@ -380,13 +380,13 @@ class Upstream:
     def _notify_peers(self, reading: Reading) -> bool:
         """Send the peers to all followers, if more than their lag has changed. Returns whether it did."""
         peers = self.peers(reading.mono_ns) if self.served else []
-        roster = [peer._replace(lag_ms=None, send_lag_ms=None) for peer in peers]
+        roster = [peer._replace(lag_ms=None) for peer in peers]
         if roster == self._roster:
             return False
         self._roster = roster
         for served in self.served.values():
             if served.identity is not None:
-                self.notify(served, (messages.PEERS, peers))
+                self.notify(served, (messages.PEERS, [*map(row_of, peers)]))
         return True
 
     def poll(self, number: int, reading: Reading) -> list[bytes]:
