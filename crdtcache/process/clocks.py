@@ -22,6 +22,7 @@ from crdtcache.process.system import suspended_ns
 __all__ = ["CorrectedClock", "SystemClock", "TimeSource"]
 
 
+_new_reading = tuple.__new__  # a third of the cost of calling Reading
 _TRUSTED_MS = 100
 _JUMP_NS = 100_000_000  # if the clocks moved apart by more, the machine may have been suspended
 
@@ -49,7 +50,7 @@ class SystemClock:
         if abs(wall_ns - mono_ns - self._apart_ns) > _JUMP_NS:
             self._suspended_ns = max(self._suspended_ns, suspended_ns())
             self._apart_ns = wall_ns - mono_ns  # last, because other threads then rely on the line above
-        return Reading(wall_ns // 1_000_000, mono_ns + self._suspended_ns - self._before_ns)
+        return _new_reading(Reading, (wall_ns // 1_000_000, mono_ns + self._suspended_ns - self._before_ns))
 
 
 class CorrectedClock:
