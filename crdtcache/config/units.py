@@ -94,6 +94,9 @@ _TIME = re.compile(rf"({_DECIMAL})\s*([a-z]+)\s*", re.ASCII)
 _MONTHS = re.compile(rf"({_DECIMAL})\s*M(?![A-Za-z])(?!\s*{_DECIMAL}\s*(?i:s|ms|milli))", re.ASCII)
 _SIZE = re.compile(rf"({NUMBER.pattern})\s*([a-z]*)", re.ASCII)
 
+_MOST_PARSED: Final = 256
+_parsed: Final[dict[str, int]] = {}  # each write with ttl="1h" would parse it again
+
 
 def milliseconds(time: object, name: str) -> int:
     """`time` in whole ms, rounded up, so that a positive time stays positive. Zero and negative times pass unchanged.
@@ -109,7 +112,7 @@ def milliseconds(time: object, name: str) -> int:
     elif type(time) is float and time.is_integer() and -1e9 < time < 1e9:  # as the adapters pass most times
         ms = int(time) * 1_000
     elif isinstance(time, str):
-        ms = _parse_time(time, name)
+        ms = _parsed.get(time) or _parse_time(time, name)
     elif isinstance(time, timedelta):
         whole, rest = divmod(time, timedelta(milliseconds=1))
         ms = whole + bool(rest)
@@ -172,7 +175,10 @@ def _parse_time(text: str, name: str) -> int:
         at = part.end()
     if not stripped or at < len(stripped):
         raise ValueError(f"{name}={text!r}: not a time; write 90, '90s', '1h30m' or '250ms' (units: ms s m h d w)")
-    return -int(-round(min(total, MAX_MS), 6) // 1)
+    ms = -int(-round(min(total, MAX_MS), 6) // 1)
+    if not months and len(_parsed) < _MOST_PARSED:
+        _parsed[text] = ms
+    return ms
 
 
 def moment_ms(moment: object, name: str) -> int:
