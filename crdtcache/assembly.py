@@ -10,7 +10,6 @@ from crdtcache.cache.events import Handler, Kind, Prefix
 from crdtcache.cache.forms import Forms
 from crdtcache.cache.front import Front
 from crdtcache.cache.loads import Loads
-from crdtcache.cache.port_counts import PortCounts
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.shortcuts import Shortcuts
 from crdtcache.cache.state import State
@@ -28,7 +27,7 @@ from crdtcache.followers.protocol.follower import Follower
 from crdtcache.loading.single_flight import Flights
 from crdtcache.native import extension, warn_of_fallback
 from crdtcache.network.control import Control
-from crdtcache.network.run import Run
+from crdtcache.network.state import Run
 from crdtcache.process.clocks import CorrectedClock, SystemClock
 from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
@@ -37,6 +36,7 @@ from crdtcache.runtime.backends import new_follower, new_replica
 from crdtcache.runtime.components import Components
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
+from crdtcache.server.node_interface import PortCounts
 
 if TYPE_CHECKING:  # these import trio, or the packages of the web port
     from starlette.types import ASGIApp

@@ -48,10 +48,10 @@ from crdtcache.cluster.acks import Reach, Replicated
 from crdtcache.cluster.repair import RepairReport
 from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, portrait, regions_of, sentence, summary
 from crdtcache.cluster.waiting import as_version
+from crdtcache.config.env_and_url import from_env, from_url, in_variables
 from crdtcache.config.ports import read_token
 from crdtcache.config.security import TLS
 from crdtcache.config.settings import Peers, Settings
-from crdtcache.config.sources import from_env, from_url, in_variables
 from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds, milliseconds, moment, seconds, span_ms
 from crdtcache.core.entry import (
     EXPIRES,

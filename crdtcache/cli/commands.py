@@ -161,14 +161,14 @@ def _add_asking(commands: _Commands) -> None:
 
 
 def _run_for_one(run: Callable[[argparse.Namespace, _Ask], int], options: argparse.Namespace) -> int:
-    from crdtcache.network.local_nodes import choose
+    from crdtcache.network.control_client import choose
 
     return run(options, _asker(choose(options.node, options.cluster)))
 
 
 def _run_for_all(run: Callable[[argparse.Namespace, _Ask], int], options: argparse.Namespace) -> int:
     """Run the command for each node that `--node` names, or for all. The greatest exit status counts."""
-    from crdtcache.network.local_nodes import NotRunning, running
+    from crdtcache.network.control_client import NotRunning, running
 
     found = running(options.node, options.cluster)
     options.several = len(found) > 1
@@ -184,7 +184,7 @@ def _run_for_all(run: Callable[[argparse.Namespace, _Ask], int], options: argpar
 
 
 def _asker(path: Path) -> _Ask:
-    from crdtcache.network.local_nodes import ask
+    from crdtcache.network.control_client import ask
 
     def asked(**request: Any) -> dict[str, Any]:
         try:
@@ -201,7 +201,7 @@ def _print(options: argparse.Namespace, answer: object, *lines: str) -> None:
 
 
 def _nodes(options: argparse.Namespace) -> int:
-    from crdtcache.network.local_nodes import NotRunning, running
+    from crdtcache.network.control_client import NotRunning, running
 
     try:
         found = [node for _, node in running(None, options.cluster)]
@@ -240,7 +240,7 @@ def _json(text: str) -> Any:
 
 def _get(options: argparse.Namespace) -> int:
     """Ask one node after the other until one has the value. Each first asks the whole cluster for an evicted one."""
-    from crdtcache.network.local_nodes import connected
+    from crdtcache.network.control_client import connected
 
     key, found = _key(options), connected(options.node, options.cluster)
     for path, _ in found:
@@ -312,7 +312,7 @@ def _inspect(options: argparse.Namespace) -> int:
 
 
 def _watch(options: argparse.Namespace) -> int:
-    from crdtcache.network.local_nodes import choose, follow
+    from crdtcache.network.control_client import choose, follow
 
     for change in follow(choose(options.node, options.cluster), {"do": "watch", "prefix": options.prefix}):
         value = f" = {text_of(change['value'])}" if change["kind"] == "set" else ""
@@ -325,7 +325,7 @@ def _watch(options: argparse.Namespace) -> int:
 
 
 def _top(options: argparse.Namespace) -> int:
-    from crdtcache.network.local_nodes import NotRunning, running
+    from crdtcache.network.control_client import NotRunning, running
 
     clear = "\x1b[H\x1b[2J" if sys.stdout.isatty() and not options.json else ""
     shown, before = 0, dict[str, dict[str, Any]]()  # the last answer of each node, by origin
@@ -390,7 +390,7 @@ def _add_demo(commands: _Commands) -> None:
 
 
 def _demo(options: argparse.Namespace) -> int:
-    from crdtcache.demo import regions, run
+    from crdtcache.demo import run, scenario
 
-    world = regions.Geography(tuple(options.regions.split(",")), options.nodes, options.seed)
+    world = scenario.Geography(tuple(options.regions.split(",")), options.nodes, options.seed)
     return run.run(run.Options(world, options.seconds, json=options.json, keep_logs=options.keep_logs))

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TextIO
 
-from crdtcache.network.local_nodes import hot_keys_of
+from crdtcache.network.control_client import hot_keys_of
 from crdtcache.process.log import harmless
 
 __all__ = ["harmless", "node_line", "prepare_output", "status_lines", "text_of", "top_lines", "write_lines"]

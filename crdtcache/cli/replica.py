@@ -34,9 +34,9 @@ from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.waits import Done, Until, Wait
 from crdtcache.followers.spawn import LOCK_FILE
 from crdtcache.node import parts_of
-from crdtcache.process.identity import ProcessId, is_alive
 from crdtcache.process.log import HarmlessFormatter
-from crdtcache.process.own_sockets import listen_at
+from crdtcache.process.pids import ProcessId, is_alive
+from crdtcache.process.socket_folder import listen_at
 from crdtcache.process.system import now
 from crdtcache.process.wait import await_until
 

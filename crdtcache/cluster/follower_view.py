@@ -19,7 +19,7 @@ from crdtcache.errors import JoinRefused
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.messages import portable_value
 from crdtcache.followers.protocol.waits import Done, Until, Wait
-from crdtcache.network.run import Run
+from crdtcache.network.state import Run
 from crdtcache.process.wait import now
 
 __all__ = ["FollowerView"]

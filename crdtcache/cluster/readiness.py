@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager
 from crdtcache.cluster.pause_detector import PauseDetector
 from crdtcache.core.replica import Replica
 from crdtcache.errors import JoinRefused
-from crdtcache.network.run import Run
+from crdtcache.network.state import Run
 from crdtcache.process.clocks import TimeSource
 
 __all__ = ["Readiness"]

@@ -11,8 +11,8 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from crdtcache.config.defaults import WORKER
 from crdtcache.config.typed import QUOTES
-from crdtcache.config.xdist import WORKER
 from crdtcache.errors import ConfigError
 
 __all__ = ["ANY", "DEFAULT_PORT", "Address", "parse", "parse_peers", "split_peers", "without_scheme"]

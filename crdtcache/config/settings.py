@@ -19,13 +19,10 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.config import checks
-from crdtcache.config.memory import beyond_limit, memory_limit
+from crdtcache.config.defaults import beyond_limit, memory_limit, own_cluster, program_name
 from crdtcache.config.ports import PortAddress, read_http, read_redis
-from crdtcache.config.program import program_name
-from crdtcache.config.secret import read_secrets
-from crdtcache.config.security import TLS, exposed
+from crdtcache.config.security import TLS, exposed, read_secrets
 from crdtcache.config.units import byte_count, milliseconds, source_lag_ms
-from crdtcache.config.xdist import own_cluster
 from crdtcache.core.table.budget import INDEX_BYTES, weight
 from crdtcache.errors import ConfigError
 from crdtcache.tuning import LONGEST_KEY, Tuning

@@ -20,8 +20,8 @@ from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
 from crdtcache.config.addresses import ANY, DEFAULT_PORT, Address, parse, parse_peers
+from crdtcache.config.env_and_url import from_env, from_url
 from crdtcache.config.settings import ARGUMENTS
-from crdtcache.config.sources import from_env, from_url
 from crdtcache.errors import ConfigError
 
 __all__ = ["PRIVATE", "Location", "inherited", "moved"]

@@ -13,8 +13,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TextIO
 
-from crdtcache.demo.figures import Delivery, ServiceFigures, totals
-from crdtcache.demo.script import PHASES
+from crdtcache.demo.measurements import Delivery, ServiceFigures, totals
+from crdtcache.demo.scenario import PHASES
 from crdtcache.demo.verdict import Finding
 
 __all__ = ["Board", "BoardData", "matrix_lines", "render", "verdict_lines"]

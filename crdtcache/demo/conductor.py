@@ -27,13 +27,11 @@ from typing import Any
 import trio
 
 from crdtcache.demo.board import Board, BoardData
-from crdtcache.demo.crew import Child, ChildGone, Crew
-from crdtcache.demo.figures import Latencies, ServiceFigures
-from crdtcache.demo.ledger import Ledger, stamp_ms
-from crdtcache.demo.overload import BACKLOG_S, LINK_BITS
-from crdtcache.demo.regions import Geography
-from crdtcache.demo.script import patience, slots
-from crdtcache.demo.traffic import MAXSIZE, PAGES, SESSIONS, plan_writes, review_pools
+from crdtcache.demo.evidence import Ledger, stamp_ms
+from crdtcache.demo.measurements import Latencies, ServiceFigures
+from crdtcache.demo.processes import Child, ChildGone, Crew
+from crdtcache.demo.scenario import Geography, patience, slots
+from crdtcache.demo.traffic import BACKLOG_S, LINK_BITS, MAXSIZE, PAGES, SESSIONS, plan_writes, review_pools
 from crdtcache.demo.verdict import Arrivals, Facts
 
 __all__ = ["Conductor"]

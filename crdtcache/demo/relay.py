@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from crdtcache.demo.lines import commands, run_child, say
+from crdtcache.demo.processes import commands, run_child, say
 from crdtcache.testing.proxy import Relay
 
 __all__ = ["main"]

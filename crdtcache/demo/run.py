@@ -19,14 +19,13 @@ from typing import Any
 import trio
 
 from crdtcache import __version__
-from crdtcache.demo.analysis import standard_modules
 from crdtcache.demo.board import Board
 from crdtcache.demo.conductor import Conductor
-from crdtcache.demo.crew import ChildGone
-from crdtcache.demo.figures import totals
-from crdtcache.demo.regions import Geography
-from crdtcache.demo.script import MIN_SECONDS
+from crdtcache.demo.measurements import totals
+from crdtcache.demo.processes import ChildGone
+from crdtcache.demo.scenario import MIN_SECONDS, Geography
 from crdtcache.demo.verdict import Finding, decide
+from crdtcache.demo.workload import standard_modules
 from crdtcache.errors import ConfigError
 
 __all__ = ["Options", "document", "run"]

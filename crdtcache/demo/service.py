@@ -2,7 +2,7 @@
 
 Requests ask for the analysis of a standard library module, which `@cache.cached(ttl=...)` keeps. The service also
 writes and deletes reviews of modules, and writes probes whose delivery the other services time. At the end, a
-burst overloads a link (`overload`), and a crawler overfills the cache (`traffic`).
+burst overloads a link, and a crawler overfills the cache (`traffic`).
 
 Decision: the analysis runs in a worker thread, because the requests and the node share one event loop. The interpreter
 switches threads every half millisecond, so the analysis delays neither of them much.
@@ -22,12 +22,10 @@ from typing import Any
 import trio
 
 from crdtcache import Node
-from crdtcache.demo.analysis import analyse, standard_modules
-from crdtcache.demo.ledger import honours
-from crdtcache.demo.lines import commands, run_child, say
-from crdtcache.demo.overload import OVERLOAD, Overload
-from crdtcache.demo.traffic import MAX_BYTES, MAXSIZE, PAGE, Crawl, Zipf, review_pools
-from crdtcache.demo.witness import PROBE, Witness
+from crdtcache.demo.evidence import PROBE, Witness, honours
+from crdtcache.demo.processes import commands, run_child, say
+from crdtcache.demo.traffic import MAX_BYTES, MAXSIZE, OVERLOAD, PAGE, Crawl, Overload, Zipf, review_pools
+from crdtcache.demo.workload import analyse, standard_modules
 
 __all__ = ["ServiceSettings", "main"]
 

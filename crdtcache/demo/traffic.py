@@ -1,4 +1,4 @@
-"""The traffic of the services: Zipf-distributed requests, reviews that they write and delete, and a crawler.
+"""The traffic of the services: Zipf-distributed requests, reviews, a burst that overloads a link, and a crawler.
 
 Decision: the seed ranks the modules, and all services use the same ranking. So popular modules are popular everywhere,
 and each service can use the results of the others. Keys that the script writes and deletes have pools of their own.
@@ -7,6 +7,7 @@ So background traffic never rewrites a key whose deletion the verdict checks.
 
 from __future__ import annotations
 
+import os
 import random
 import time
 from bisect import bisect_left
@@ -16,8 +17,24 @@ from typing import Any, NamedTuple
 import trio
 
 from crdtcache import Node
+from crdtcache.demo.evidence import Seen
 
-__all__ = ["MAXSIZE", "MAX_BYTES", "PAGE", "PAGES", "SESSIONS", "Crawl", "Pools", "Zipf", "plan_writes", "review_pools"]
+__all__ = [
+    "BACKLOG_S",
+    "LINK_BITS",
+    "MAXSIZE",
+    "MAX_BYTES",
+    "OVERLOAD",
+    "PAGE",
+    "PAGES",
+    "SESSIONS",
+    "Crawl",
+    "Overload",
+    "Pools",
+    "Zipf",
+    "plan_writes",
+    "review_pools",
+]
 MAXSIZE, MAX_BYTES = 1_200, 2_400_000
 """The limits of each service. All keys of the phases before "fill" fit into them."""
 PAGES = 5_000
@@ -27,6 +44,15 @@ SESSIONS = [f"session:{number}" for number in range(100)]
 
 _BATCH = 50  # pages between two reads of the sessions
 _POLL_EVERY = 0.01  # seconds
+
+OVERLOAD = "overload:"
+LOGINS = [f"{OVERLOAD}login:{number}" for number in range(20)]
+IMAGES = [f"{OVERLOAD}image:{number}" for number in range(160)]
+_IMAGE_BYTES = 3_000  # random, so that compression saves nothing
+LINK_BITS = 1_000_000
+"""The rate of the slow link, in bits per second."""
+BACKLOG_S = len(IMAGES) * _IMAGE_BYTES * 8 / LINK_BITS
+"""The seconds that the slow link needs for the images."""
 
 
 class Zipf:
@@ -118,3 +144,56 @@ class Crawl:
             self.read()
             await self._cache.areplicated(to="all", timeout=1)  # a slow machine gets fewer pages
             await trio.sleep_until(due)
+
+
+class Overload:
+    """This traffic in one process, which writes it or observes it. Times are monotonic seconds.
+
+    Decision: the evidence is the order of events in another region, not a time. Log-outs that arrive before images
+    which were written earlier have overtaken the backlog, however slow the machine is.
+    """
+
+    def __init__(self, cache: Node[str, Any]) -> None:
+        self._cache = cache
+        self._logouts: list[float] = []  # when each one arrived
+        self._images: list[float] = []  # when each one arrived
+        self._overtaken = 0  # images that were still missing at the latest log-out
+        cache.on("set", "deleted", prefix=OVERLOAD, call=self._observe)
+
+    async def log_in(self) -> float:
+        """Write the log-ins, and wait until all processes have them. Returns when that was."""
+        self._cache.update(dict.fromkeys(LOGINS, True))
+        await self._cache.areplicated(to="all", timeout=None)
+        return time.monotonic()
+
+    async def burst(self) -> float:
+        """Write the images, and then delete the log-ins. Returns when that was."""
+        self._cache.update({key: os.urandom(_IMAGE_BYTES) for key in IMAGES})
+        for key in LOGINS:
+            self._cache.delete(key)
+        return time.monotonic()
+
+    def _observe(self, event: Seen) -> None:
+        if event.kind == "deleted" and event.key in LOGINS:
+            self._logouts.append(time.monotonic())
+            self._overtaken = len(IMAGES) - len(self._images)
+        elif event.kind == "set" and event.key in IMAGES and len(event.value) == _IMAGE_BYTES:
+            self._images.append(time.monotonic())
+
+    async def arrivals(self, seconds: float) -> dict[str, Any]:
+        """Wait at most `seconds` for the whole burst. A time is None if something has not arrived."""
+        with trio.move_on_after(seconds):
+            while len(self._logouts) < len(LOGINS) or len(self._images) < len(IMAGES):  # noqa: ASYNC110
+                await trio.sleep(_POLL_EVERY)
+        return {
+            "logouts_at": self._logouts[-1] if len(self._logouts) == len(LOGINS) else None,
+            "images_at": self._images[-1] if len(self._images) == len(IMAGES) else None,
+            "overtaken": self._overtaken,
+        }
+
+    async def clean_up(self) -> float:
+        """Delete the images everywhere, because the next phase needs their room. Returns when that was."""
+        for key in IMAGES:
+            self._cache.delete(key)
+        await self._cache.areplicated(to="all", timeout=None)
+        return time.monotonic()

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from crdtcache.demo.ledger import Ledger, Loss
+from crdtcache.demo.evidence import Ledger, Loss
 
 __all__ = ["Arrivals", "Finding", "Facts", "decide", "percentile"]
 

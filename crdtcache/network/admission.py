@@ -1,4 +1,4 @@
-"""Runs the handshake on new connections, in both directions, and reports why one was refused.
+"""Runs the handshake on new connections, limits those that wait for it, and reports why one was refused.
 
 An exception in a handshake ends that connection only. All refused strangers share one line in `status()` and one
 warning a minute. It has an address and words of this package, so a stranger cannot write into the log.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import weakref
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import AbstractContextManager, suppress
 from functools import partial
@@ -21,18 +22,99 @@ from crdtcache.network.compression import Compression
 from crdtcache.network.conditions import PASSING_S, Conditions
 from crdtcache.network.handshake import FOREIGN, WRONG_SECRET, NotAPeer, Refused, check_opening, greet
 from crdtcache.network.link import FrameStream, LinkLost, hung_up, tune
-from crdtcache.network.quotas import Stranger, Strangers
 from crdtcache.network.tls import Credentials, CredentialSource
 from crdtcache.network.transport import ends
 from crdtcache.process.clocks import TimeSource
+from crdtcache.process.system import open_files
 from crdtcache.tuning import LARGEST_FRAME, Tuning
 
-__all__ = ["Admission", "Admitted", "knock"]
+__all__ = ["Admission", "Admitted", "Stranger", "knock"]
+
+_MOST_STRANGERS = 128
+_SHARE = 8  # an address from which a member has come may have this many times as many connections
+_SILENT = 8  # the weight of a connection that has sent nothing yet
+_MOST_KNOWN = 1_024
+_AT_ONCE = 20  # failed connections that are closed without delay, and so many more in each second
+_HOLD_S = 1.0  # how long a further one is kept
 
 # A handshake may take this many times `silent_ms`. If forty workers start on two cores, giving up only adds work.
 _PATIENCE = 3
 
 _log = logging.getLogger("crdtcache")
+
+
+class Stranger:
+    """A connection that has not completed its handshake. Cancelling `scope` closes it."""
+
+    __slots__ = ("failed", "scope", "source", "spoke")
+
+    def __init__(self, source: str) -> None:
+        self.source = source
+        self.scope = trio.CancelScope()
+        self.spoke = False  # its first bytes were those of a node of this cluster
+        self.failed = False  # its handshake has failed, and `hold` keeps it waiting
+
+
+class Strangers:
+    """All accepted connections that have not completed their handshake.
+
+    A connection whose handshake has failed is closed first. Then follows the oldest connection of the address that has
+    the most. A silent connection counts as eight, because a member speaks as soon as it is connected. So 2,000 silent
+    connections a second do not keep out a member that needs 320 ms for each round trip, even from the same address.
+
+    Decision: no connection is refused before it has spoken, because a node may share its address with an attacker
+    (NAT).
+    """
+
+    def __init__(self) -> None:
+        self._waiting: dict[Stranger, None] = {}  # the oldest first
+        self._of: Counter[str] = Counter()
+        self._known: dict[str, None] = {}  # addresses from which a member has come
+        self._most = max(8, min(_MOST_STRANGERS, open_files() // 8))
+        self._failures = 0.0
+        self._failed_s = 0.0
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def enter(self, source: str) -> Stranger:
+        """Register a new connection from `source`. At the limit, close another one."""
+        if len(self._waiting) >= self._most:
+            first = max(self._waiting, key=self._weight)  # the first of equals: the oldest
+            first.scope.cancel()
+            self.leave(first)
+        stranger = Stranger(source)
+        self._waiting[stranger] = None
+        self._of[source] += 1
+        return stranger
+
+    def _weight(self, stranger: Stranger) -> tuple[bool, float]:
+        share = _SHARE if stranger.source in self._known else 1
+        return stranger.failed, self._of[stranger.source] / share * (1 if stranger.spoke else _SILENT)
+
+    def leave(self, stranger: Stranger) -> None:
+        """Forget a connection that has completed its handshake or is closed. May be called twice."""
+        if stranger in self._waiting:
+            del self._waiting[stranger]
+            self._of[stranger.source] -= 1
+            if not self._of[stranger.source]:
+                del self._of[stranger.source]
+
+    def admitted(self, source: str) -> None:
+        """A member has come from this address."""
+        self._known.pop(source, None)
+        self._known[source] = None
+        if len(self._known) > _MOST_KNOWN:
+            del self._known[next(iter(self._known))]
+
+    async def hold(self) -> None:
+        """After a failed handshake: wait if there were many, so that a caller that retries at once costs little."""
+        now = trio.current_time()
+        self._failures = max(0.0, self._failures - _AT_ONCE * (now - self._failed_s)) + 1
+        self._failed_s = now
+        if self._failures > _AT_ONCE:
+            self._failures = _AT_ONCE
+            await trio.sleep(_HOLD_S)
 
 
 class Admitted(NamedTuple):

@@ -17,11 +17,20 @@ from crdtcache.config.addresses import Address, parse
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.network.conditions import Conditions
-from crdtcache.network.transport import callable_host
+from crdtcache.network.transport import Listening, callable_host
 
-__all__ = ["Reach", "learn_own_address"]
+__all__ = ["Reach", "first_address", "learn_own_address"]
 
 _log = logging.getLogger("crdtcache")
+
+
+def first_address(given: str, listening: Listening) -> str:
+    """The address to advertise at the start: `given` (`advertise=`), else the one listened at; "" for a wildcard."""
+    if not given:
+        return "" if listening.address.wildcard else str(listening.address)
+    if listening.taken is not None and (address := parse(given, "advertise=")).port == listening.taken.port:
+        return str(address._replace(port=listening.address.port))  # another worker has that port
+    return given
 
 
 def learn_own_address(replica: Replica, lock: AbstractContextManager[object], stream: object, port: int) -> None:

@@ -27,7 +27,7 @@ from typing import Any, TypeAlias
 
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.forks import close_in_children
-from crdtcache.process.own_sockets import LOOK_S, listen_at, own_directory, remove_if_left
+from crdtcache.process.socket_folder import LOOK_S, listen_at, own_directory, remove_if_left
 from crdtcache.process.system import Unsupported, close_here, now
 
 __all__ = ["Control", "is_answering"]

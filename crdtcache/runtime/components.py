@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from crdtcache.cache.state import State
 from crdtcache.network.control import Control
-from crdtcache.network.run import Run
+from crdtcache.network.state import Run
 from crdtcache.process.wait import Waiters
 
 if TYPE_CHECKING:  # this imports trio

@@ -1,4 +1,4 @@
-"""The lifecycle of a node: start, changes of role, close, and forks. `network.run` has its states.
+"""The lifecycle of a node: start, changes of role, close, and forks. `network.state` has its states.
 
     trio      async with node      the driver runs in a nursery around the block
     asyncio   async with node      a private daemon thread runs trio; the caller's loop only waits for it
@@ -37,10 +37,10 @@ from crdtcache.followers.driver import FollowerDriver
 from crdtcache.loading.single_flight import Flights
 from crdtcache.network.conditions import Conditions
 from crdtcache.network.control import is_answering
-from crdtcache.network.run import Phase, Run, Running
+from crdtcache.network.state import Phase, Run, Running
+from crdtcache.process.app_servers import check_host, is_green
 from crdtcache.process.exits import needed_at_exit
 from crdtcache.process.forks import free, notice, watch_forks
-from crdtcache.process.host import check_host, is_green
 from crdtcache.process.loops import aside, event_loop
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.process.wake import Waiter
@@ -65,7 +65,7 @@ _log = logging.getLogger("crdtcache")
 class Lifecycle:
     """Starts and ends the drivers of one node. It alone writes `run`, and calls the steps of `roles`.
 
-    To trio it is one driver (`supervisor.Runner`), which runs the driver of each role in turn.
+    To trio it is one driver (`network.thread.Runner`), which runs the driver of each role in turn.
     """
 
     def __init__(self, roles: Roles, state: State, run: Run, flights: Flights) -> None:
@@ -408,7 +408,7 @@ class Lifecycle:
         """Stop the driver that runs in a block. The block itself continues to its end."""
         import trio
 
-        from crdtcache.network.leaving import STOP_S
+        from crdtcache.network.shutdown import STOP_S
 
         if self.driver is not None:
             await self.stop(min(limit_s, STOP_S))
@@ -452,7 +452,7 @@ class Lifecycle:
                 run.phase, self._nursery = Phase.RESTARTING, None
 
     def _review_role(self) -> None:
-        from crdtcache.network.leaving import STOP_S
+        from crdtcache.network.shutdown import STOP_S
 
         if (
             self._nursery is not None
@@ -470,7 +470,7 @@ class Lifecycle:
         """End `run` after at most `seconds`. First make sure that another node has everything that is here."""
         import trio
 
-        from crdtcache.network.leaving import STOP_S
+        from crdtcache.network.shutdown import STOP_S
 
         end = trio.current_time() + (STOP_S if seconds == inf else seconds)
         self.stopping, self._stop_by_s = True, end

@@ -40,9 +40,9 @@ from crdtcache.followers.protocol.queue import QueuedWrite
 from crdtcache.followers.protocol.role import Retirement, Role, RoleMachine
 from crdtcache.followers.protocol.upstream import Service, Upstream
 from crdtcache.followers.server import Server
-from crdtcache.network.run import Phase
+from crdtcache.network.state import Phase
+from crdtcache.process.app_servers import is_green
 from crdtcache.process.forks import abandon
-from crdtcache.process.host import is_green
 from crdtcache.process.wait import now
 from crdtcache.runtime import drivers
 from crdtcache.runtime.backends import identity_of, new_follower, new_origin, new_replica

@@ -12,18 +12,22 @@ from __future__ import annotations
 import sqlite3
 import struct
 import time
-from collections.abc import Callable, Iterable
+from array import array
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
+from crdtcache.core.entry import VALUE, Entry, Key
+from crdtcache.core.table.reference import PythonTable
+from crdtcache.core.table.table import Table
 from crdtcache.process.system import DURABLE_COMMITS
 from crdtcache.storage.records import FORMAT
 from crdtcache.storage.sqlite_file import SqliteFile
 
-__all__ = ["ENTRIES", "Contents", "Database", "Removed", "Unreadable", "set_aside"]
+__all__ = ["ENTRIES", "Contents", "Database", "Removed", "Staged", "Unreadable", "set_aside", "staging_for"]
 
 ENTRIES, _ASIDE = "cache.db", "aside.db"
 _HASH_BYTES = 8
@@ -38,6 +42,9 @@ _SETUP = (
     "PRAGMA journal_size_limit = 0",
     "CREATE TABLE IF NOT EXISTS log (id INTEGER PRIMARY KEY, data BLOB NOT NULL)",
 )
+
+_FORGOTTEN: Final = object()
+_NO_NUMBERS: Final = (0,) * VALUE
 
 
 class Unreadable(Exception):
@@ -176,3 +183,50 @@ def set_aside(folder: Path) -> Path:
         if (folder / f"{ENTRIES}{suffix}").exists():
             (folder / f"{ENTRIES}{suffix}").rename(folder / f"{_ASIDE}{suffix}")
     return folder / _ASIDE
+
+
+class _Columns:
+    """Stages all entries between the table and a file, at a start or a rewrite. It acts as a dict of entries or None.
+
+    The native table holds no Python object for an entry besides its key and value. A dict of tuples would take 260
+    bytes more for each, and the allocator would keep most of that afterwards. So the numbers are staged in one array.
+    """
+
+    def __init__(self) -> None:
+        self._places: dict[Key, int] = {}
+        self._numbers = array("Q")
+        self._values: list[Any] = []
+
+    def __len__(self) -> int:
+        return len(self._places)
+
+    def update(self, changes: Iterable[tuple[Key, Entry | None]], /) -> None:
+        places, numbers, values = self._places, self._numbers, self._values
+        for key, entry in changes:
+            fields, value = (_NO_NUMBERS, _FORGOTTEN) if entry is None else (entry[:VALUE], entry[VALUE])
+            place = places.setdefault(key, len(values))
+            if place == len(values):
+                numbers.extend(fields)
+                values.append(value)
+            else:
+                numbers[VALUE * place : VALUE * (place + 1)] = array("Q", fields)
+                values[place] = value
+
+    def pop(self, key: Key, default: None, /) -> Entry | None:
+        place = self._places.pop(key, None)
+        return default if place is None else self._entry(place)
+
+    def items(self) -> Iterator[tuple[Key, Entry | None]]:
+        yield from zip(self._places, map(self._entry, self._places.values()), strict=True)
+
+    def _entry(self, place: int) -> Any:
+        value = self._values[place]
+        return None if value is _FORGOTTEN else (*self._numbers[VALUE * place : VALUE * (place + 1)], value)
+
+
+Staged: TypeAlias = "dict[Key, Entry | None] | _Columns"
+
+
+def staging_for(table: Table) -> Staged:
+    """An empty place for entries of `table`. The Python table shares its tuples with a dict."""
+    return {} if isinstance(table, PythonTable) else _Columns()

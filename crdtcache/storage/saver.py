@@ -28,12 +28,12 @@ from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.map.clearing import clear_step
 from crdtcache.core.replica import Replica
+from crdtcache.errors import NotSaved
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
 from crdtcache.process.system import lock_for_file
-from crdtcache.storage.commits import Commits
-from crdtcache.storage.database import Database, Removed, Unreadable, set_aside
+from crdtcache.storage.database import Database, Removed, Staged, Unreadable, set_aside, staging_for
 from crdtcache.storage.overflow import Overflow
 from crdtcache.storage.records import (
     decode_accounted,
@@ -44,9 +44,10 @@ from crdtcache.storage.records import (
     portions,
 )
 from crdtcache.storage.sqlite_file import is_damage
-from crdtcache.storage.staging import Staged, staging_for
 
 __all__ = ["Saver"]
+
+_LONGEST_COMMIT_S = 10.0
 
 T = TypeVar("T")
 
@@ -59,6 +60,55 @@ _DYING_S = 1.0  # the system releases the locks of a killed process one after th
 _LAST_S = 10.0  # at the end of the process, for the last changes
 _HUNG_S = 20.0  # without progress of a save
 _ASIDE_S = 3_600.0  # how long `status()` tells of a file that was set aside
+
+
+class Commits:
+    """Notifies callers when their changes are on disk (`durability="safe"`).
+
+    Each checkpoint has a number. A caller waits for the next one that is taken after its change. So all callers that
+    come while the disk writes share the next write.
+    """
+
+    def __init__(self) -> None:
+        self.wanted = threading.Event()  # a caller waits
+        self._turn = threading.Condition(threading.Lock())
+        self._taken = self._saved = 0
+        self._problem = ""
+
+    def wait(self) -> None:
+        """Return when all earlier changes of this thread are on disk. Raises `NotSaved` if they cannot be saved."""
+        with self._turn:
+            number = self._taken + 1
+            self.wanted.set()
+            self._turn.wait_for(lambda: self._saved >= number or self._problem, _LONGEST_COMMIT_S)
+            if self._saved < number:
+                problem = self._problem or f"the disk has not answered for {_LONGEST_COMMIT_S:g} s"
+                raise NotSaved(f"the change was made in memory, but it is not on disk: {problem}")
+
+    def ask(self) -> Callable[[], bool]:
+        """As `wait`, but it returns a function that says whether the wait is over. A failing disk ends it, too."""
+        with self._turn:
+            number = self._taken + 1
+            self.wanted.set()
+        return lambda: self._saved >= number or bool(self._problem)
+
+    def take(self) -> int:
+        """The number of the checkpoint that is taken now. Call it under the lock of the node."""
+        with self._turn:
+            self._taken += 1
+            return self._taken
+
+    def save(self, number: int) -> None:
+        """This checkpoint is on disk, and all earlier ones."""
+        with self._turn:
+            self._saved, self._problem = number, ""
+            self._turn.notify_all()
+
+    def fail(self, problem: str) -> None:
+        """Nothing can be saved until the next `save`."""
+        with self._turn:
+            self._problem = problem
+            self._turn.notify_all()
 
 
 class Saver:

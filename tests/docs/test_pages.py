@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 
-from crdtcache.config.sources import READABLE
+from crdtcache.config.env_and_url import READABLE
 from tests.pages import PAGES, TOP, prose
 
 ALL = "\n".join(PAGES.values())

@@ -15,8 +15,8 @@ import crdtcache
 from crdtcache import Node
 from crdtcache.cache.events import KINDS
 from crdtcache.cli.commands import _parser
+from crdtcache.config.env_and_url import READABLE
 from crdtcache.config.settings import ARGUMENTS
-from crdtcache.config.sources import READABLE
 from crdtcache.server.http.metrics import metrics
 from tests.pages import PAGES, TOP, rows
 

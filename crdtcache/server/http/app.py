@@ -20,11 +20,10 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route, Router
 from starlette.types import ASGIApp
 
-from crdtcache.server.http.dashboard import Dashboard
-from crdtcache.server.http.guard import Gatekeeper
+from crdtcache.server.http.access import Gatekeeper
+from crdtcache.server.http.dashboard import Dashboard, ask_workers
 from crdtcache.server.http.keys import KeyResource
 from crdtcache.server.http.metrics import exposition
-from crdtcache.server.http.workers import ask_workers
 
 __all__ = ["Ask", "web_app"]
 

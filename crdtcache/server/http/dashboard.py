@@ -11,17 +11,17 @@ import base64
 import hashlib
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from importlib.resources import files
 from typing import Any, Final
 
+from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, Response
 
-from crdtcache.network.local_nodes import hot_keys_of
-from crdtcache.server.http.workers import ask_workers
+from crdtcache.network.control_client import ask_nodes, hot_keys_of
 
-__all__ = ["Dashboard"]
+__all__ = ["Dashboard", "ask_workers"]
 
 _EVERY_S: Final = 1.0  # for one tab
 _APART_S: Final = 0.4  # two answers, whichever tabs get them
@@ -75,3 +75,13 @@ class Dashboard:
             "conditions": [*own["conditions"], *others],
         }
         return JSONResponse({**own, **shown, "again_s": round(self._next_s - now, 3)})
+
+
+async def ask_workers(peers: Iterable[Mapping[str, Any]], request: dict[str, Any]) -> dict[str, dict[str, Any]]:
+    """The answers of the connected nodes that run on this host, by name. `peers`: those in `status()`.
+
+    One port shows a single node, so it asks the other workers of its service.
+    """
+    names = {peer["origin"]: peer["name"] for peer in peers if peer["connected"]}
+    answers = await run_in_threadpool(ask_nodes, names, request) if names else {}
+    return {names[origin]: answer for origin, answer in answers.items()}

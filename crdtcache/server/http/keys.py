@@ -30,7 +30,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Version
 from crdtcache.process.loops import in_thread
 from crdtcache.process.wait import await_until
-from crdtcache.server.http.fields import fields_of, has_tag
+from crdtcache.server.http.access import fields_of, has_tag
 from crdtcache.server.redis.conversion import text_of
 from crdtcache.server.redis.keyspace import Keyspace, LoadingError
 from crdtcache.server.redis.replies import CommandError

@@ -7,7 +7,7 @@ from typing import Final
 
 from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import command
-from crdtcache.server.redis.databases import DATABASES
+from crdtcache.server.redis.conversion import DATABASES
 from crdtcache.server.redis.keyspace import LoadingError
 from crdtcache.server.redis.replies import (
     EMPTY,

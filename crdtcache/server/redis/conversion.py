@@ -8,6 +8,13 @@ r"""The keys and values of a node as Redis clients see them: both are bytes.
     anything else                   WRONGTYPE, until it is overwritten
 
 In the other direction, bytes that are valid UTF-8 become a `str`. All other bytes stay `bytes`.
+
+The databases of Redis clients are parts of the one cache.
+
+    SELECT 0, GET user:42       cache["user:42"]
+    SELECT 1, GET user:42       cache.namespace("redis-db1")["user:42"], which is cache["redis-db1:user:42"]
+
+Database 0 has all keys that are in no other database. So its FLUSHDB, KEYS and DBSIZE leave the others out.
 """
 
 from __future__ import annotations
@@ -18,9 +25,15 @@ from typing import Any, Final
 from crdtcache.core.entry import Key
 from crdtcache.server.redis.replies import CommandError
 
-__all__ = ["name_of", "text_of", "text_or_bytes"]
+__all__ = ["DATABASES", "NAMESPACES", "database_of", "key_in", "locate", "name_of", "text_of", "text_or_bytes"]
 
 _WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
+
+DATABASES: Final = 16
+_BEGINNING: Final = "redis-db"
+NAMESPACES: Final = {number: f"{_BEGINNING}{number}" for number in range(1, DATABASES)}
+"""The name of the namespace of each database except 0."""
+_NUMBERS: Final[dict[Key, int]] = {name: number for number, name in NAMESPACES.items()}
 
 
 def text_or_bytes(given: bytes) -> str | bytes:
@@ -59,3 +72,35 @@ def text_of(value: Any) -> bytes:
     if found is None:
         raise CommandError(_WRONG_TYPE)
     return found
+
+
+def key_in(database: int, key: str | bytes) -> Key:
+    r"""The key of the node for `key` in a database from 1 to 15, as `Namespace.key` builds it.
+
+    >>> key_in(1, "a"), key_in(2, b"\xff")
+    ('redis-db1:a', ('redis-db2', b'\xff'))
+    """
+    return f"{NAMESPACES[database]}:{key}" if isinstance(key, str) else (NAMESPACES[database], key)
+
+
+def database_of(key: Key | None) -> int:
+    """The database that a key of the node belongs to."""
+    if key.__class__ is str:
+        if key.startswith(_BEGINNING):
+            name, colon, _ = key.partition(":")
+            return _NUMBERS.get(name, 0) if colon else 0
+    elif key.__class__ is tuple and len(key) == 2 and key[1].__class__ is not str:
+        return _NUMBERS.get(key[0], 0)
+    return 0
+
+
+def locate(key: Key | None) -> tuple[int, bytes | None]:
+    """The database of a key of the node, and its name there; None if Redis clients cannot name it.
+
+    >>> locate("a"), locate("redis-db1:a"), locate(("redis-db1", 42))
+    ((0, b'a'), (1, b'a'), (1, None))
+    """
+    database = database_of(key)
+    if database:
+        key = key[1] if isinstance(key, tuple) else str(key).partition(":")[2]
+    return database, name_of(key)

@@ -14,8 +14,7 @@ from crdtcache.core.entry import Key
 from crdtcache.server.redis import listing
 from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import ONE_KEY, command, container
-from crdtcache.server.redis.conversion import text_of
-from crdtcache.server.redis.databases import DATABASES
+from crdtcache.server.redis.conversion import DATABASES, text_of
 from crdtcache.server.redis.glob import matcher
 from crdtcache.server.redis.replies import DISABLED, OK, ONE, ZERO, CommandError, array, bulk, bulks, number, simple
 from crdtcache.server.redis.string_commands import integer

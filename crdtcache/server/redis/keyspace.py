@@ -12,7 +12,6 @@ from typing import Final, TypeAlias
 
 from crdtcache.cache.backend import Backend
 from crdtcache.cache.hot_keys import HotKeys
-from crdtcache.cache.port_counts import PortCounts
 from crdtcache.config.units import MAX_MS, MISSING
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key, Packed, Value
@@ -20,10 +19,9 @@ from crdtcache.core.map.counter_value import fits
 from crdtcache.core.table.budget import weight
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CounterError, EncodeError
-from crdtcache.server.backing import AllKeys, Backing
+from crdtcache.server.node_interface import AllKeys, Backing, PortCounts
 from crdtcache.server.redis.batched import write_all
-from crdtcache.server.redis.conversion import text_of, text_or_bytes
-from crdtcache.server.redis.databases import NAMESPACES, key_in, locate
+from crdtcache.server.redis.conversion import NAMESPACES, key_in, locate, text_of, text_or_bytes
 from crdtcache.server.redis.protocol import whole_number
 from crdtcache.server.redis.replies import LOADING, CommandError
 from crdtcache.values.format import PLAIN

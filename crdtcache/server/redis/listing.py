@@ -8,7 +8,7 @@ from typing import Final
 
 from crdtcache.core.entry import Key
 from crdtcache.process.forks import rng
-from crdtcache.server.redis.databases import NAMESPACES, database_of, locate
+from crdtcache.server.redis.conversion import NAMESPACES, database_of, locate
 from crdtcache.server.redis.keyspace import Keyspace
 from crdtcache.server.redis.replies import CommandError
 

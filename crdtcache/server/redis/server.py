@@ -16,8 +16,7 @@ from crdtcache.cache.long_keys import SHORTENED
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Key
-from crdtcache.server.redis.conversion import name_of
-from crdtcache.server.redis.databases import locate
+from crdtcache.server.redis.conversion import locate, name_of
 from crdtcache.server.redis.keyspace import Keyspace
 from crdtcache.server.redis.lua.runner import LuaRunner, Scripts
 from crdtcache.server.redis.replies import bulk, push

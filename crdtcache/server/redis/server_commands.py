@@ -11,7 +11,7 @@ from crdtcache.server.redis import listing
 from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import COMMANDS, SUBCOMMANDS, Command, check_count, command, container, find
 from crdtcache.server.redis.connection_commands import VERSION
-from crdtcache.server.redis.databases import DATABASES
+from crdtcache.server.redis.conversion import DATABASES
 from crdtcache.server.redis.glob import matcher
 from crdtcache.server.redis.replies import EMPTY, OK, CommandError, array, bulk, bulks, number, simple, table
 

@@ -1,6 +1,6 @@
 """The worker processes of a test: launched, asked, stopped, killed, and never left behind.
 
-The processes and their lines are the demo's (`crdtcache.demo.crew`); here is what a test says to them.
+The processes and their lines are the demo's (`crdtcache.demo.processes`); here is what a test says to them.
 
 Decision: every wait has a bound, and one that fails says what it saw last; a test that hangs tells nobody anything.
 The bounds that the tests name hold with FULL_SIZES=1, on an idle machine. Otherwise each is a minute at least.
@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from crdtcache.demo.crew import Child, Crew
+from crdtcache.demo.processes import Child, Crew
 from tests.ports import free_port
 from tests.system.chaos.network import Network
 

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import trio
 
-from crdtcache.demo.crew import Child, Crew
+from crdtcache.demo.processes import Child, Crew
 from tests.system.chaos.crew import Worker, Workers
 
 __all__ = ["Timed", "main", "measure"]

@@ -28,8 +28,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from crdtcache import Tuning
-from crdtcache.network.local_nodes import ask
-from crdtcache.process.identity import command_line
+from crdtcache.network.control_client import ask
+from crdtcache.process.pids import command_line
 from tests.ports import free_port
 from tests.system.chaos.growth import Usage, growth, usage
 from tests.system.chaos.network import Network, unavailable

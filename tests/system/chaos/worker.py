@@ -33,7 +33,7 @@ from crdtcache import Node
 from crdtcache.cache.events import Event
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Version
-from crdtcache.demo.lines import commands, run_child, say, unpack_line
+from crdtcache.demo.processes import commands, run_child, say, unpack_line
 from crdtcache.tuning import Tuning
 from tests.system.chaos.growth import usage
 from tests.system.chaos.network import enter

@@ -17,8 +17,8 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.cli import commands
-from crdtcache.network.local_nodes import NotRunning, ask, choose, follow, nodes
-from crdtcache.process.own_sockets import directory
+from crdtcache.network.control_client import NotRunning, ask, choose, follow, nodes
+from crdtcache.process.socket_folder import directory
 from crdtcache.storage.sqlite_file import SqliteFile
 from crdtcache.testing import LocalCluster
 from tests.waiting import eventually
@@ -341,7 +341,7 @@ def test_top_shows_the_others_while_one_node_hangs_or_ends(run, monkeypatch):
 
     with LocalCluster(2) as workers:
         hanging = str(choose(workers[0].name))
-        monkeypatch.setattr("crdtcache.network.local_nodes.ask", answer)
+        monkeypatch.setattr("crdtcache.network.control_client.ask", answer)
         status, said, complaint = run("top", "--count", "2", "--every", "0")
         assert (status, complaint.splitlines()) == (0, ["it does not answer"] * 2)
         assert said.count(f"{workers[1].name} (pid ") == 2

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 import pytest
 
 from crdtcache.cli import commands
-from crdtcache.network.local_nodes import ask, choose
+from crdtcache.network.control_client import ask, choose
 
 pytestmark = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="no Unix sockets here")
 

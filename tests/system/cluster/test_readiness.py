@@ -14,7 +14,7 @@ import pytest
 from crdtcache import JoinRefused, Node, Tuning
 from crdtcache.config.security import new_secret
 from crdtcache.core.report import Report
-from crdtcache.network import listener
+from crdtcache.network import listen_and_dial
 from tests.ports import free_port
 from tests.system.cluster.support import Relay
 from tests.waiting import eventually
@@ -42,7 +42,7 @@ class Site(ExitStack):
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(listener, "_ENDING_S", 4.0)  # a pause would end the probe of a sibling's port
+    monkeypatch.setattr(listen_and_dial, "_ENDING_S", 4.0)  # a pause would end the probe of a sibling's port
     with Site() as made:
         yield made
 

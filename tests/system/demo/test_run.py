@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from crdtcache.demo.crew import ChildGone
+from crdtcache.demo.processes import ChildGone
 from crdtcache.demo.run import _until_done_or_signalled
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from crdtcache import Node, native
-from crdtcache.config.sources import from_env
+from crdtcache.config.env_and_url import from_env
 from tests.unit.native import CAN_COMPILE, needs_extension
 
 NATIVE = Path(native.__file__).parent

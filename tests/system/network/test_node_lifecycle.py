@@ -18,7 +18,6 @@ from crdtcache.config.security import new_secret
 from crdtcache.core.members import readiness
 from crdtcache.core.spread.backlog import Backlog
 from crdtcache.errors import ConfigError, JoinRefused, WouldBlock
-from crdtcache.network import supervisor
 from crdtcache.network import transport as discovery
 from crdtcache.network.driver import Driver
 from crdtcache.network.handshake import pack
@@ -891,7 +890,7 @@ def test_a_network_that_fails_is_started_again_and_the_block_never_notices(threa
 
 
 def test_a_block_that_is_closed_while_its_network_waits_for_the_next_start_stays_closed(monkeypatch):
-    monkeypatch.setattr(supervisor, "_FIRST_S", 0.1)
+    monkeypatch.setattr("crdtcache.network.thread._FIRST_S", 0.1)
 
     async def main():
         async with make() as node:

@@ -11,8 +11,8 @@ import trio
 
 from crdtcache.core.outcome import Dial
 from crdtcache.core.wire.frames import frame
+from crdtcache.network.admission import Strangers
 from crdtcache.network.link import joined
-from crdtcache.network.quotas import Strangers
 from crdtcache.network.thread import running
 from tests.system.network.support import Party, drained, raw
 from tests.waiting import aeventually

@@ -20,7 +20,6 @@ from trio._core._run import unrolled_run
 
 from crdtcache.core.outcome import PeerDown
 from crdtcache.errors import ConfigError
-from crdtcache.network import supervisor
 from crdtcache.network import transport as discovery
 from crdtcache.network.thread import NetworkThread
 from tests.extras import without_warnings
@@ -373,7 +372,7 @@ def test_what_a_busy_peer_does_not_take_at_once_reaches_it_in_order():
 
 
 def test_closing_is_quick_while_the_network_waits_for_its_next_start(monkeypatch):
-    monkeypatch.setattr(supervisor, "_FIRST_S", 30.0)
+    monkeypatch.setattr("crdtcache.network.thread._FIRST_S", 30.0)
     party = Party("a")
     with started(party):
         with party.lock:

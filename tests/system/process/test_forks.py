@@ -828,7 +828,7 @@ def test_a_child_holds_no_connection_of_its_parent_open():
     """Otherwise the other sides do not hear when the parent ends: the next request on such a connection hangs."""
     assert run("""
         import socket
-        from crdtcache.network.local_nodes import nodes
+        from crdtcache.network.control_client import nodes
 
         full = socket.create_server(("127.0.0.1", 0), backlog=0)
         waiting = [socket.socket() for _ in range(3)]

@@ -8,8 +8,8 @@ import re
 import pytest
 
 from crdtcache.demo.board import Board, BoardData, matrix_lines, render, verdict_lines
-from crdtcache.demo.figures import Latencies, ServiceFigures, totals
-from crdtcache.demo.regions import Geography
+from crdtcache.demo.measurements import Latencies, ServiceFigures, totals
+from crdtcache.demo.scenario import Geography
 from crdtcache.demo.verdict import Finding
 
 WORLD = Geography(("eu", "us"), 1)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.demo.ledger import Ledger, honours, stamp_ms
+from crdtcache.demo.evidence import Ledger, honours, stamp_ms
 from crdtcache.demo.verdict import Arrivals, Facts, decide, percentile
 
 WALL = 1_700_000_000_000

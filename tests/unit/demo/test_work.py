@@ -7,10 +7,9 @@ from collections import Counter
 
 import pytest
 
-from crdtcache.demo.analysis import analyse, measure, standard_modules
-from crdtcache.demo.regions import Geography
-from crdtcache.demo.script import MIN_SECONDS, slots
+from crdtcache.demo.scenario import MIN_SECONDS, Geography, slots
 from crdtcache.demo.traffic import Zipf, plan_writes, review_pools
+from crdtcache.demo.workload import analyse, measure, standard_modules
 from crdtcache.errors import ConfigError
 
 SOURCE = """

@@ -9,3 +9,17 @@ Decision: a process, because no hook of Lua 5.1 can stop one call of C. A patter
 `string.find`, or overflows the stack of C, and that would end the service that holds the node. The price is one round
 trip through a socket for each command of a script.
 """
+
+from __future__ import annotations
+
+from typing import Final
+
+# The limits of scripts, which the node and the child process both know.
+TIME_S: Final = 0.7
+"""The work of one script, or of all scripts of one transaction. Peers probe a node after a silent second."""
+MEMORY_BYTES: Final = 64 << 20
+"""Of all values in Lua."""
+SOURCE_BYTES: Final = 1 << 20
+"""Of the text of one script."""
+CACHE_BYTES: Final = 16 << 20
+"""Of all texts that EVALSHA can run."""

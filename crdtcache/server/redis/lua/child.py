@@ -24,7 +24,7 @@ import msgpack
 from lupa import lua51
 
 from crdtcache.process.system import confine
-from crdtcache.server.redis.lua.limits import MEMORY_BYTES, TIME_S
+from crdtcache.server.redis.lua import MEMORY_BYTES, TIME_S
 
 __all__ = ["main"]
 

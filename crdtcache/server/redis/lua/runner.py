@@ -22,7 +22,7 @@ import msgpack
 import trio
 
 from crdtcache.process.system import POSIX, apart_from_terminal, ask_with_gil, close_here
-from crdtcache.server.redis.lua.limits import CACHE_BYTES, MEMORY_BYTES, TIME_S
+from crdtcache.server.redis.lua import CACHE_BYTES, MEMORY_BYTES, TIME_S
 from crdtcache.server.redis.replies import CommandError
 
 __all__ = ["Scripts", "LuaRunner"]

@@ -20,7 +20,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
-from crdtcache.config.secret import read_file
+from crdtcache.config.security import read_file
 from crdtcache.config.settings import ARGUMENTS
 from crdtcache.config.typed import QUOTES, bare
 from crdtcache.errors import ConfigError

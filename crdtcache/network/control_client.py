@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from crdtcache.errors import ConfigError
-from crdtcache.process.own_sockets import check_own, directory, is_stale, other_users, remove_if_left
+from crdtcache.process.socket_folder import check_own, directory, is_stale, other_users, remove_if_left
 
 __all__ = ["NotRunning", "ask", "ask_nodes", "choose", "connected", "follow", "hot_keys_of", "nodes", "running"]
 

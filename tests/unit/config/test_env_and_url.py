@@ -8,7 +8,7 @@ import os
 
 import pytest
 
-from crdtcache.config import sources as configuring
+from crdtcache.config import env_and_url as configuring
 from crdtcache.config.settings import ARGUMENTS
 from crdtcache.errors import ConfigError
 from crdtcache.node import Node

@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Protocol
 
 from crdtcache.cache.backend import Backend, ToUpstream
 from crdtcache.core.entry import Key
 from crdtcache.core.replica import Replica
 
-__all__ = ["AllKeys", "Backing"]
+__all__ = ["AllKeys", "Backing", "PortCounts"]
 
 
 class AllKeys(Protocol):
@@ -35,3 +36,15 @@ class Backing(Protocol):
     @property
     def cluster(self) -> AllKeys: ...
     def stats(self) -> dict[str, int]: ...
+
+
+@dataclass(slots=True)
+class PortCounts:
+    """The lookups and writes of Redis clients and web clients. They outlast the ports, which are new at each start.
+
+    They change under the lock of the node. `Node.stats` adds them to its own.
+    """
+
+    hits: int = 0
+    misses: int = 0
+    writes: int = 0

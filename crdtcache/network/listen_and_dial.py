@@ -5,7 +5,7 @@ in:  accept -> handshake -.
 out: call   -> handshake -'          the core decides which address to call
 
 Connections that have not completed the handshake are limited in number, time and bytes. A further one evicts another
-(`quotas`). A member completes its handshake within milliseconds.
+(`admission`). A member completes its handshake within milliseconds.
 
 All workers of one service want the same port. The first one gets it. The others listen at free ports and call the
 first. When it ends, another worker inherits the port, so that a seed with this port always finds a node.
@@ -24,17 +24,16 @@ from typing import TypeAlias
 import trio
 
 from crdtcache.config.addresses import Address, parse
-from crdtcache.config.xdist import WORKER
+from crdtcache.config.defaults import WORKER
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
 from crdtcache.network import transport
-from crdtcache.network.admission import Admission, Admitted
-from crdtcache.network.advertise import learn_own_address
+from crdtcache.network.admission import Admission, Admitted, Stranger
+from crdtcache.network.advertise import first_address, learn_own_address
 from crdtcache.network.conditions import Conditions
+from crdtcache.network.control_client import nodes
 from crdtcache.network.handshake import check_hello
-from crdtcache.network.local_nodes import nodes
-from crdtcache.network.quotas import Stranger
 from crdtcache.network.tls import NONE, CredentialSource
 from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken, Seeds, SeedSource
 from crdtcache.process.clocks import TimeSource
@@ -132,14 +131,10 @@ class Listener:
             listening = former._replace(listeners=same) if former is not None and same else None
             listening = self._listening = listening or await self._bind(self._listen)
             self.address = str(listening.address)
-            if not advertise and not listening.address.wildcard:
-                advertise = self.address
+            advertise = first_address(self._given, listening)
             _log.info("listening at %s", self.address)
             if listening.taken is not None:
                 _log.info("port %d was taken, so %s was chosen", listening.taken.port, self.address)
-                given = parse(advertise, "advertise=") if advertise else None
-                if given is not None and given.port == listening.taken.port:  # the other worker has that port
-                    advertise = str(given._replace(port=listening.address.port))
         with self._lock:
             self._replica.profile.advertise = advertise
             self._unasked = not self.shared  # the owner of the port looks for neighbours, and the others wait for it

@@ -12,8 +12,8 @@ import pytest
 from crdtcache import Node
 from crdtcache.followers import server
 from crdtcache.network import control
-from crdtcache.network.local_nodes import nodes
-from crdtcache.process.own_sockets import directory
+from crdtcache.network.control_client import nodes
+from crdtcache.process.socket_folder import directory
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="no Unix sockets here")

@@ -8,8 +8,7 @@ import sys
 import pytest
 import trio
 
-from crdtcache.demo.crew import ChildGone, Crew
-from crdtcache.demo.lines import MAX_LINE, pack_line, split_lines, unpack_line
+from crdtcache.demo.processes import MAX_LINE, ChildGone, Crew, pack_line, split_lines, unpack_line
 from tests.waiting import aeventually
 
 RELAY = "crdtcache.demo.relay"
@@ -108,7 +107,7 @@ async def test_children_end_when_their_conductor_is_killed(tmp_path):
             "-c",
             f"""if True:
                 import pathlib, trio
-                from crdtcache.demo.crew import Crew
+                from crdtcache.demo.processes import Crew
                 async def main():
                     async with trio.open_nursery() as nursery:
                         crew = Crew(nursery, pathlib.Path({str(tmp_path)!r}), lambda *heard: None, id)

@@ -1,15 +1,28 @@
-"""The memory limit of the container or systemd unit in which this process runs (Linux cgroups, versions 1 and 2)."""
+"""Defaults that depend on where the process runs: its memory limit (cgroups 1 and 2), its name, and pytest-xdist.
+
+Under pytest-xdist, test processes run side by side. With a shared cache, a test in one would clear it in the middle of
+a test in another. So in a worker of pytest-xdist, the name of the cluster ends in the name of the worker, and the
+default port is another one. Processes that a test starts inherit both, and share the cache with it.
+"""
 
 from __future__ import annotations
 
 import logging
+import os
+import re
+import sys
 from contextlib import suppress
 from functools import cache
 from pathlib import Path, PurePosixPath
+from typing import Final
 
-__all__ = ["beyond_limit", "memory_limit"]
+__all__ = ["WORKER", "beyond_limit", "memory_limit", "own_cluster", "program_name"]
 
 _log = logging.getLogger("crdtcache")
+
+_found = re.fullmatch(r"gw(\d+)", os.environ.get("PYTEST_XDIST_WORKER", ""))
+WORKER: Final = int(_found[1]) + 1 if _found is not None else 0
+"""0 outside of pytest-xdist, 1 in its first worker, and so on."""
 
 
 @cache
@@ -44,3 +57,15 @@ def beyond_limit(max_bytes: int | None, limit: int | None) -> str:
     )
     _log.warning("%s", text)
     return text
+
+
+def program_name() -> str:
+    """Such as "gunicorn", "manage" for manage.py, or the package of `python -m`; "python" if there is no file."""
+    program = Path(sys.argv[0] if sys.argv else "")
+    found = program.parent.name if program.name == "__main__.py" else program.stem
+    return found if found not in ("", "-c", "-m", "-") else "python"
+
+
+def own_cluster(cluster: str) -> str:
+    """The cluster that a node of this process belongs to, if its arguments say `cluster`."""
+    return f"{cluster} gw{WORKER - 1}" if WORKER else cluster

@@ -1,4 +1,4 @@
-"""Decides which web requests may read or change the cache.
+"""Reads the header fields of a web request by RFC 9110, and decides whether it may read or change the cache.
 
 A browser also sends requests to this machine for a hostile page that it shows. Such a page
 
@@ -13,18 +13,18 @@ from __future__ import annotations
 
 import base64
 import binascii
+import re
 import secrets
 from typing import Final
 from urllib.parse import urlsplit
 
-from starlette.datastructures import MutableHeaders
+from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from crdtcache.config.addresses import Address
-from crdtcache.server.http.fields import fields_of
 
-__all__ = ["Gatekeeper"]
+__all__ = ["Gatekeeper", "fields_of", "has_tag"]
 
 _HEADERS: Final = {
     "cache-control": "no-store",
@@ -35,6 +35,8 @@ _HEADERS: Final = {
     "x-content-type-options": "nosniff",
     "x-frame-options": "DENY",
 }
+
+_TAG: Final = re.compile(r'(W/)?("[^"]*")')
 
 
 class Gatekeeper:
@@ -109,3 +111,23 @@ def _shows(headers: dict[str, str], token: bytes) -> bool:
         except binascii.Error:
             return False
     return secrets.compare_digest(shown, token)
+
+
+def fields_of(scope: Scope) -> dict[str, str]:
+    """The header fields by their lower-case names. Several lines of one field are one list (section 5.3)."""
+    fields: dict[str, str] = {}
+    for name, line in Headers(scope=scope).items():
+        fields[name] = f"{fields[name]}, {line}" if name in fields else line
+    return fields
+
+
+def has_tag(field: str, tag: str, *, weak: bool) -> bool:
+    """Whether `field`, a list of ETags or `*`, matches `tag`. `weak`: whether `W/"x"` matches `"x"` (section 8.8.3.2).
+
+    The tag of a missing value is "", and nothing matches it.
+
+    >>> has_tag('"a", W/"b"', '"b"', weak=True), has_tag('"a", W/"b"', '"b"', weak=False)
+    (True, False)
+    """
+    listed = (found for is_weak, found in _TAG.findall(field) if weak or not is_weak)
+    return bool(tag) and (field.strip() == "*" or tag in listed)

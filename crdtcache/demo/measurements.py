@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from crdtcache.demo.regions import Geography
+from crdtcache.demo.scenario import Geography
 from crdtcache.demo.verdict import percentile
 
 __all__ = ["Delivery", "Latencies", "Outage", "ServiceFigures", "Totals", "totals"]
