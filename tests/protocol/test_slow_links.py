@@ -330,3 +330,30 @@ def test_versions_overtake_on_both_hops_of_a_detour(first_mbit, second_mbit):
     assert network.crossed[AP, 2] - before < 1.1 * 651 * 3_000
     for index in far:
         assert ocean.get(index, "old1").strip() == "new"
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_backlog_outlives_the_cap_of_the_log(crashes):
+    ocean = Ocean(4, log_records=100)
+    ocean.burst(0, 2, 3_000, "old")
+    ocean.burst(2, 1, 3_000, "other")
+    ocean.run(1_000)
+    ocean.do(0, "delete", "old0")
+    ocean.burst(0, 350, 3_000)
+    ocean.run(1_500)
+    assert ocean.get(1, "old0") is ocean.get(3, "old0") is None
+    if crashes:
+        ocean.world.nodes[0].stop()
+    assert ocean.until(ocean.has(352, 1, 3)) < 4_500 + 2_000 * crashes
+    assert ocean.crossed() < 1.1 * 353 * 3_000 + 100_000 * crashes  # one window is lost
+    ocean.run(2_000)
+    ocean.burst(2, 10, 10, "later")
+    assert ocean[2].map.log.count <= 100
+
+
+def test_a_backlog_beyond_any_log_is_repaired_by_sessions():
+    ocean = Ocean(4, log_records=50)
+    ocean.burst(0, 350, 3_000)
+    assert ocean[0].map.log.count <= 4 * 50
+    ocean.until(ocean.has(350, 1, 3), 15_000)
+    ocean[0].check()

@@ -14,17 +14,23 @@ that came in a slice may stand for several writes of its key, the first of them 
 
 Decision: columns of references instead of record objects (16 bytes a record instead of about 90). All origins share one
 cap, and the oldest records go first. Refused: a queue per peer. There a slow peer costs memory; here it costs a cursor.
+
+Decision: records that a linked region still lacks outlive the cap, up to `BACKLOG_FACTOR` times as many (X2). Refused:
+to let a session replace the backlog. It needs several round trips of a full link, and repeats values.
 """
 
 from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from crdtcache.core.entry import Key, Order
 
-__all__ = ["Log", "Record"]
+__all__ = ["BACKLOG_FACTOR", "Log", "Record"]
+
+BACKLOG_FACTOR = 4
+"""By this factor a log may exceed its cap while another region lacks its records."""
 
 Record = tuple[int, "Key | None", "Order | None", int]
 """(stamp, key, base, since). `since` equals the stamp if the record stands for one write."""
@@ -51,12 +57,14 @@ class Column:
 
 
 class Log:
-    """The logs of all origins, with at most `cap` records in total."""
+    """The logs of all origins, with at most `cap` records in total, besides a `backlog`."""
 
-    __slots__ = ("_columns", "cap", "count", "least")
+    __slots__ = ("_columns", "_trim_at", "backlog", "cap", "count", "least")
 
     def __init__(self, cap: int) -> None:
-        self.cap = cap
+        self.cap = self._trim_at = cap
+        # Returns pairs of origin and stamp. Another region lacks the records after these.
+        self.backlog: Callable[[], Iterable[tuple[int, int]]] = tuple
         self._columns: dict[int, Column] = {}
         self.count = 0
         self.least = 0  # the prune mark: the log of an origin that is new here begins at it
@@ -82,7 +90,7 @@ class Log:
         if base is not None:
             column.bases[stamp] = base
         self.count += 1
-        if self.count > self.cap:
+        if self.count > self._trim_at:
             self.trim()
 
     def extend(self, origin: int, records: Iterable[Record]) -> None:
@@ -98,7 +106,7 @@ class Log:
         column.stamps.extend(stamps)
         column.keys += keys
         self.count += len(stamps)
-        if self.count > self.cap:
+        if self.count > self._trim_at:
             self.trim()
 
     def records(
@@ -161,7 +169,7 @@ class Log:
     def clear(self) -> None:
         """Forget all records. New slices begin from here."""
         self._columns.clear()
-        self.count = self.least = 0
+        self.count, self.least, self._trim_at = 0, 0, self.cap
 
     def prune(self, origins: Iterable[int], mark: int) -> None:
         """Forget these origins. If one of them returns, its log begins at `mark`."""
@@ -191,8 +199,19 @@ class Log:
         return column.stamps[-1] if column.stamps else column.floor
 
     def trim(self) -> None:
-        """Drop the oldest sixteenth of the records, of whatever origin."""
-        excess = max(1, self.count - self.cap + self.cap // 16)
+        """Drop the oldest sixteenth of the records, of whatever origin. A backlog stays as long as it fits."""
+        most, kept = BACKLOG_FACTOR * self.cap, dict[int, int]()
+        for origin, stamp in self.backlog():
+            if self.floor(origin) <= stamp <= kept.get(origin, stamp):
+                kept[origin] = stamp
+        self._drop_oldest(self.cap, kept)
+        if self.count > most - self.cap // 16:
+            self._drop_oldest(most, {})
+        self._trim_at = max(self.cap, min(most, self.count + self.cap // 16))
+
+    def _drop_oldest(self, cap: int, kept: Mapping[int, int]) -> None:
+        """Drop all but the newest records, a little fewer than `cap`, and those after the stamps in `kept`."""
+        excess = max(1, self.count - cap + self.cap // 16)
         columns = [column for column in self._columns.values() if column.stamps]
         first, end = min(column.stamps[0] for column in columns), max(column.stamps[-1] for column in columns)
 
@@ -201,15 +220,15 @@ class Log:
 
         # To go from record to record takes 0.7 s under the lock if two nodes write in turn.
         last = first + bisect_left(range(first, end), excess, key=until)
-        for column in columns:
-            count = bisect_right(column.stamps, last)
+        for origin, column in self._columns.items():
+            count = bisect_right(column.stamps, min(last, kept.get(origin, last)))
             if count:
                 column.drop(count)
                 self.count -= count
 
     def check(self) -> None:
         """Raise AssertionError unless stamps ascend above the floor, and the count is right."""
-        assert self.count == sum(len(c.stamps) for c in self._columns.values()) <= self.cap
+        assert self.count == sum(len(c.stamps) for c in self._columns.values()) <= self._trim_at
         for origin, column in self._columns.items():
             assert len(column.stamps) == len(column.keys)
             ascending = all(a < b for a, b in zip(column.stamps, column.stamps[1:], strict=False))

@@ -12,7 +12,7 @@ is handed over.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
 from crdtcache.core.compat import TopologyWithPartial, full_members
@@ -39,7 +39,7 @@ class Forwarding:
         self._deferral = deferral
         self._map = state.map
         self._members, self._directory = state.members, state.directory
-        self._links = state.links
+        self._links, self._gaps = state.links, state.gaps
         self._ready = state.ready
         self._tuning = tuning = state.tuning
         self._spread = TopologyWithPartial(state.map.origin, state.region, tuning.star_members, tuning.fan_out)
@@ -49,6 +49,7 @@ class Forwarding:
         self._told: dict[tuple[int, Role], dict[int, Delivery]] = {}
         self._kept: dict[int, None] = {}  # members that stay gateways of own writes until their backlog ends
         self.due_ns = NEVER  # when the view is computed again, after a change
+        state.map.log.backlog = self._backlog
 
     def renamed(self) -> None:
         """The replica has become another member, without links."""
@@ -164,6 +165,23 @@ class Forwarding:
                 if any(targets[each] is Delivery.GATEWAY for each in there):
                     targets = targets | dict.fromkeys(there, Delivery.ROW) | {member: Delivery.GATEWAY}
         return targets
+
+    def _backlog(self) -> Iterator[tuple[int, int]]:
+        """X2: the origins and stamps after which other regions lack writes.
+
+        Rows count besides cursors, because a region pulls from this replica if the writer crashes. The own region
+        lacks what is arriving late: those records are the oldest of the log before they are forwarded.
+        """
+        reached: dict[tuple[str, int], int] = {}
+        for link in self._links.values():
+            if link.window.size:
+                yield from link.feed.cursors.items()
+                for origin, stamp in link.rows.items():
+                    reached[link.hello.region, origin] = max(stamp, reached.get((link.hello.region, origin), 0))
+            elif link.hello.region == self._spread.region:
+                late = filter(self._gaps.ahead_of, link.rows)
+                yield from ((origin, max(link.rows[origin], self._map.log.floor(origin))) for origin in late)
+        yield from ((origin, stamp) for (_, origin), stamp in reached.items())
 
     def drained(self, link: Link, reading: Reading) -> None:
         """A link has no backlog. If its peer was a gateway only for that backlog, its successor takes over."""
