@@ -6,7 +6,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.core.gc.keys import Rounds
 from crdtcache.core.gc.memory_limits import MemoryLimits
-from crdtcache.core.gc.sweeper import Sweeper
+from crdtcache.core.gc.tombstones import Sweeper
 from crdtcache.core.inbox import Inbox
 from crdtcache.core.members.readiness import Joining
 from crdtcache.core.outbox import Outbox

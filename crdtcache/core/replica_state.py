@@ -19,9 +19,8 @@ from crdtcache.core.members.directory import Directory
 from crdtcache.core.members.members import Members
 from crdtcache.core.outcome import Event
 from crdtcache.core.spread.gaps import Gaps
-from crdtcache.core.values.disk_reads import DiskReads
 from crdtcache.core.values.fetches import Fetches
-from crdtcache.core.values.refetch import Refetch
+from crdtcache.core.values.refetch import DiskReads, Refetch
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Message
 from crdtcache.errors import CounterError, KeyTypeError

@@ -5,18 +5,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice
-from typing import Any
+from typing import Any, Final
 
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STATE, VALUE, Entry, Key, Packed, is_pinned
 from crdtcache.core.table.budget import INDEX_BYTES, PythonBudget, weight, weights
 from crdtcache.core.table.digest import Digest
 from crdtcache.core.table.expiry import Wheel
+from crdtcache.core.table.lru import Lru
 from crdtcache.core.table.pins import Pins
-from crdtcache.core.table.policies import POLICIES
 from crdtcache.core.table.prefixes import Prefixes
+from crdtcache.core.table.sieve import Sieve
 from crdtcache.core.table.table import Table, no_text
 
-__all__ = ["PythonTable"]
+__all__ = ["POLICIES", "PythonTable"]
+
+POLICIES: Final[dict[str, type[Lru]]] = {"lru": Lru, "sieve": Sieve}
+"""The eviction policies, by the name that `policy=` takes. A new one is a subclass of `Lru`, and an item here."""
 
 
 class PythonTable(Table):

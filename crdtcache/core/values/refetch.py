@@ -1,4 +1,4 @@
-"""Fetches values that are not here although there is room for them (E9).
+"""Fetches values that are not here although there is room for them (E9), and reads evicted ones from disk for peers.
 
 A write may arrive without its value. The member that passed it on had little memory, and has evicted it since. Or it
 comes from a disk, and the process before this one had less room. The own disk is asked first, then the members.
@@ -10,16 +10,21 @@ have. Then each node would refetch what it has just evicted.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from crdtcache.core.entry import GHOST, STATE, Key
+from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.values.disk_reads import DiskReads
 from crdtcache.core.values.fetches import Fetches
+from crdtcache.core.wire.messages import Fetch
 from crdtcache.core.wire.regional import is_foreign
 
-__all__ = ["Refetch"]
+__all__ = ["DiskReads", "Refetch"]
 
 _BATCH = 256
 _PATIENCE_NS = 1_000_000_000  # for the answers to a batch
+
+_MOST_WAITING = 1_024  # requests that wait; any more are answered at once
 
 
 class Refetch:
@@ -78,3 +83,40 @@ class Refetch:
     def _is_evicted(self, key: Key) -> bool:
         entry = self._map.table.entries.get(key)
         return entry is not None and entry[STATE] == GHOST and not is_foreign(key, self._fetches.region)
+
+
+class DiskReads:
+    """The requests of one replica that wait for its disk.
+
+    `ask(key, wanted)` begins to read a value; it is None without a disk. `wanted`: this replica wants the value itself.
+    If the disk does not have it, the members are asked.
+    """
+
+    def __init__(self, lwwmap: LWWMap, links: dict[int, Link], fetches: Fetches) -> None:
+        self.ask: Callable[[Key, bool], object] | None = None
+        self._map = lwwmap
+        self._links = links
+        self._fetches = fetches
+        self._waiting: dict[Key, list[tuple[int, Fetch]]] = {}
+        self._count = 0
+
+    def request(self, link: Link, fetch: Fetch) -> None:
+        """A peer requests a chunk of a value."""
+        entry = self._map.table.entries.get(fetch.key)
+        evicted = entry is not None and entry[STATE] == GHOST and entry[:2] == fetch[1:3]
+        comes = self._fetches.bytes_here(fetch.key) is not None
+        if self.ask is None or not evicted or comes or not fetch.length or self._count >= _MOST_WAITING:
+            self._fetches.request(link, fetch)
+            return
+        self._count += 1
+        self._waiting.setdefault(fetch.key, []).append((link.number, fetch))
+        self.ask(fetch.key, False)
+
+    def answer(self, key: Key) -> None:
+        """The disk has answered. Its value is in memory again if it had one."""
+        waiting = self._waiting.pop(key, [])
+        self._count -= len(waiting)
+        for number, fetch in waiting:
+            link = self._links.get(number)
+            if link is not None:
+                self._fetches.request(link, fetch)
