@@ -21,6 +21,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.keys import counter_of, space_of
 from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.errors import KeyTypeError
+from crdtcache.native import compiled, extension
 from crdtcache.process.forks import rng
 from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values.custom_codec import decoder, encoder
@@ -86,8 +87,8 @@ class Forms:
         """The key to use in the map: `key` itself, or a short one. Raises `KeyTypeError`, the caller's fault."""
         if key.__class__ is str and len(key) <= SHORT_KEY and key.isascii():
             return key
-        if key is self._checked:
-            return key
+        if key is self._checked or (extension is not None and compiled.is_plain_key(key, LONGEST_KEY)):
+            return key  # type: ignore[return-value]
         if key.__class__ is tuple and space_of(cast("Key", key)) is not None:
             raise KeyTypeError(f"key {key!r} stands for the clear of a namespace; use namespace({key[1]!r}).clear()")
         if key.__class__ is tuple and counter_of(cast("Key", key)) is not None:

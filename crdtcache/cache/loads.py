@@ -7,6 +7,7 @@ import logging
 from collections import deque
 from collections.abc import Sequence
 from functools import partial
+from itertools import starmap
 from math import inf
 from typing import Any, Final, TypeAlias
 
@@ -67,6 +68,7 @@ class Loads:
         self.has_regional = False  # whether a function or namespace of this node is regional
         self.faults: dict[str, str] = {}
         self.refused: deque[tuple[object, int, str]] = deque(maxlen=100)
+        self.native = state.front  # the fast path in C, where the extension runs
         self._state = state
         self._noted: dict[str, None] = {}  # cases that are logged once
 
@@ -157,6 +159,15 @@ class Loads:
             return False
         own = self.forms.as_key(key)
         return ((entry := table.entries.get(own)) is None or entry[STATE] == DEAD) and own not in table.sums
+
+    def begin_if_unknown(self, key: Any) -> tuple[int, Moment] | None:
+        """If `key` `is_unknown`, begin its load: returns the results of `began` and `moment`."""
+        state, replica = self._state, self._state.replica
+        if replica is not None and self.native is not None and state.overflow is None:
+            wall_ms = state.wall_ms()
+            if as_of := replica.batches.began(self.forms.as_key(key), wall_ms, self.native.least_as_of):
+                return as_of, (wall_ms, replica.operations.written[0])
+        return (self.began(key), self.moment()) if self.is_unknown(key) else None
 
     def value_with_marks(self, key: Any, found: object) -> tuple[object, Marks, bool]:
         """The value of `key` or MISSING, its marks, and whether it is valid. `found`: what a lookup has just returned.
@@ -369,28 +380,38 @@ class Loads:
         `marks`: those of its tags before the load. An invalidation of a tag since then wins as a change of `key` does.
         `lag`: if the source may not have shown a recent change yet, the value expires as soon as it does.
         """
-        own, stored = self.forms.as_key(key), wrap(stored, marks)
-        if not all(self.reader.accepts(*mark) for mark in marks):
+        state, forms = self._state, self.forms  # `State.change` is spelled out here, because each miss comes this way
+        if state.interrupts():
+            again = partial(self.put_loaded, key, stored, ttl, as_of, extra_ms, writes=writes, marks=marks, lag=lag)
+            state.postpone(again)
             return None
-        if self._state.line is not None:
-            self._state.recall(own, patient=False)
-
-        def put(reading: Reading) -> Version | None:
-            expires = self.forms.expiry(ttl, None, reading.wall_ms)
-            if expires:
-                expires += extra_ms - (self.forms.jitter_ms(expires - reading.wall_ms) if ttl is not DEFAULT else 0)
-            backend, ordered = self._state.backend, as_of
+        own = forms.as_key(key)
+        if state.disabled or (marks and not all(starmap(self.reader.accepts, marks))):
+            return None
+        if marks:
+            stored = wrap(stored, marks)
+        if state.line is not None:
+            state.recall(own, patient=False)
+        reading, version = state.clock.reading(), None
+        if expires := forms.expiry(ttl, None, reading.wall_ms):
+            has_jitter = forms.ttl_jitter and ttl is not DEFAULT  # the default has it already
+            expires += extra_ms - (forms.jitter_ms(expires - reading.wall_ms) if has_jitter else 0)
+        with state.lock:
+            backend = state.backend
             if lag is not None:
-                ordered = lag.as_of(backend, own, as_of)
+                as_of = lag.as_of(backend, own, as_of)
                 expires = lag.expiry(backend, [own, *(mark[0] for mark in marks)], expires)
-                if 0 < expires <= reading.wall_ms:
-                    return None
-            tagging.keep_alive(backend, marks, expires, reading)
-            version = backend.put_loaded(own, stored, expires, ordered, reading, writes=writes)
-            self._state.writes += version is not None
-            return version
-
-        return self._state.change(put, None)
+            if not 0 < expires <= reading.wall_ms:
+                if marks:
+                    tagging.keep_alive(backend, marks, expires, reading)
+                version = backend.put_loaded(own, stored, expires, as_of, reading, writes=writes)
+                state.writes += version is not None
+            if state.listening:
+                backend.take_events()
+        state.changed()
+        if state.saved is not None:
+            state.saved()
+        return version
 
 
 def _behind_void(stored: Value) -> Value | None:

@@ -6,7 +6,7 @@ anything has changed, and then the Python method runs. It calls back for single 
 A lookup only reads the table. A write needs a permit (`terms` in the code), stamps and stores an entry, and records it
 in a batch. It takes no lock, because it runs no Python code meanwhile, and only while the node's lock is free. Whoever
 takes the lock next first flushes the batch (`settle`, see `core.batches`), which revokes the permit. A permit is
-requested only during a run of writes.
+requested only during a run of writes. The result of a cached function is written in the same way (`put_loaded`).
 
 Decision: the batch is flushed later, in Python. Refused: C code that keeps the log, the context and the journal. It
 would repeat the rules of the protocol where the simulator cannot test them.

@@ -222,7 +222,7 @@ class State:
             driver.wake()
         if self.subscriptions.thread.asleep:
             self.subscriptions.thread.wake()
-        if self.postponed:
+        if self.postponed.calls:
             self.postponed.catch_up()
 
     def postpone(self, call: Callable[[], object]) -> None:

@@ -9,7 +9,7 @@ ever sees the difference.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from crdtcache.core.clock import COUNTER_BITS, STEP, Reading
@@ -55,6 +55,10 @@ class Terms(NamedTuple):
     frees_bytes: bool
     #: Whether the batch keeps the evicted values.
     keeps_values: bool
+    #: A loaded value may be stored for a key without an entry if its `as_of` is at least this.
+    least_as_of: int
+    #: The greatest difference between the stamp and the `as_of` of a loaded value.
+    longest_load: int
 
 
 class Batch(NamedTuple):
@@ -66,6 +70,7 @@ class Batch(NamedTuple):
     replaced: list[Entry]  # the overwritten entries without their values, except own live ones
     evicted_keys: list[Key]  # the keys of `evicted`
     evicted: list[Entry]  # the entries whose values were evicted
+    loads: Sequence[tuple[int, int]] = ()  # the stamp and the `as_of` of each write that was a loaded value
 
 
 class Batches:
@@ -98,7 +103,25 @@ class Batches:
             forgets=alone,
             frees_bytes=not others_go_first,
             keeps_values=spills,
+            least_as_of=self._least_as_of(),
+            longest_load=lwwmap.tuning.load_ms() << COUNTER_BITS,
         )
+
+    def began(self, key: Key, wall_ms: int, least_as_of: int) -> int:
+        """`LoadOrder.began` for a key without an entry, if nothing was cleared or forgotten lately; else 0.
+
+        It needs no lock, so the terms stay valid. If it overlooks a change, that change beats the load.
+        `least_as_of`: that of the terms, raised by the entries that the pending batch has forgotten.
+        """
+        lwwmap = self._map
+        as_of = (wall_ms - lwwmap.tuning.max_drift_ms) << COUNTER_BITS | (STEP - 1)
+        is_quiet = lwwmap.loads.needed and least_as_of <= as_of >= self._least_as_of()
+        return as_of if is_quiet and key not in lwwmap.table.entries and key not in lwwmap.counters.registers else 0
+
+    def _least_as_of(self) -> int:
+        """No key without an entry was changed after this time."""
+        lwwmap = self._map
+        return max(lwwmap.loads.latest_forgotten, lwwmap.clears.latest, lwwmap.context.clear_mark[0])
 
     @recovering
     def keep(self, reading: Reading) -> None:
@@ -114,6 +137,10 @@ class Batches:
             batch.stamps, lwwmap.log.mend(lwwmap.origin, frontier) if again else frontier[lwwmap.origin]
         )
         if logged < len(batch.stamps):
+            if batch.loads:
+                origin, first = lwwmap.origin, batch.stamps[logged]
+                bases = {stamp: (as_of, stamp, origin) for stamp, as_of in batch.loads if stamp >= first}
+                lwwmap.log.column(origin, first - 1).bases.update(bases)
             lwwmap.log.extend_plain(lwwmap.origin, batch.stamps[logged:], batch.keys[logged:])
         lwwmap.clock.last = frontier[lwwmap.origin] = lwwmap.context.last[lwwmap.origin] = batch.stamps[-1]
         for key, old in zip(batch.replaced_keys, batch.replaced, strict=True):

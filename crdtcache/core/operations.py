@@ -34,6 +34,7 @@ from crdtcache.core.wire.regional import home_of, is_foreign
 
 __all__ = ["Operations"]
 
+_new_version = tuple.__new__  # a third of the cost of calling Version
 _FOLDS = 64  # the idle registers of a counter are folded whenever the sum is a multiple of this
 
 
@@ -64,7 +65,7 @@ class Operations:
     @property
     def written(self) -> Version:
         """The version of the last own write."""
-        return Version(self._map.context.last.get(self.origin, 0), self.origin)
+        return _new_version(Version, (self._map.context.last.get(self.origin, 0), self.origin))
 
     def take_events(self) -> list[Event]:
         """All events since the last call: first the changes in their order, then the others."""
@@ -201,9 +202,9 @@ class Operations:
         With `writes` (A3), the result is also None if the function ran too long. `pin` pins the value (V4).
         """
         stamp = self._map.loads.put(key, value, expires_at, as_of, reading, writes=writes, pin=pin)
-        if stamp:
-            self._memory.keep(reading)
-        return Version(stamp, self.origin) if stamp else None
+        if stamp and self.table.budget.over():
+            self._memory.make(reading)
+        return _new_version(Version, (stamp, self.origin)) if stamp else None
 
     @recovering
     def announce(self, key: Key, expires_at: int, reading: Reading, *, by: int = 0) -> bool:

@@ -29,8 +29,9 @@ from crdtcache.cache.loads import Loads
 from crdtcache.config.units import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ConfigError
+from crdtcache.loading.call import Call
 from crdtcache.loading.keys import KeyOf, Tags, TagsOf, key_maker, tag_maker
-from crdtcache.loading.loader import Call, Loader
+from crdtcache.loading.loader import Loader
 from crdtcache.loading.names import Names, function_name
 from crdtcache.loading.native_hits import awaiting, native_call
 from crdtcache.loading.outages import Errors, checked_errors
@@ -346,7 +347,10 @@ class Options(NamedTuple):
         rule = Rule(
             name, self.ttl, stale_ms, self.negative_ttl, self.cache_if, self.single_flight, errors, share, soft_s
         )
-        return rule._replace(lag_ms=cache.lag_ms(self.source_lag), home=cache.home(self.regional))
+        is_uniform = self.cache_if is None and self.negative_ttl is None and not callable(self.ttl)
+        return rule._replace(
+            lag_ms=cache.lag_ms(self.source_lag), home=cache.home(self.regional), is_uniform=is_uniform
+        )
 
 
 def make_cached(

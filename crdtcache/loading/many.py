@@ -30,8 +30,9 @@ from crdtcache.cache.loads import Loads
 from crdtcache.config.units import MISSING
 from crdtcache.errors import ConfigError
 from crdtcache.loading.cached import Cached, Options, check_function, is_async
+from crdtcache.loading.call import Call
 from crdtcache.loading.keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
-from crdtcache.loading.loader import Call, Loader
+from crdtcache.loading.loader import Loader
 from crdtcache.loading.results import Load
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.steps import Steps, await_, block
@@ -108,7 +109,7 @@ class _Batch(Call):
         cache, found = self._cache, []
         for key in cache.reader.prefetched(self._ids):
             value = cache.mapping.get(key, MISSING)
-            if self._loader.is_hit(key, value):
+            if self._source.is_hit(key, value):
                 self._hits[key] = value
             else:
                 self._add_load(key)

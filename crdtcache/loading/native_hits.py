@@ -42,7 +42,7 @@ def native_call(
 
     For a coroutine function, call the result through `awaiting`.
     """
-    front = loader.cache._state.front  # noqa: SLF001
+    front = loader.cache.native
     rule, parameters = loader.rule, key_of.signature.parameters.values()
     if front is None or rule.home is not None or not key_of.has_usual_keys or len(parameters) > _MOST_PARAMETERS:
         return None

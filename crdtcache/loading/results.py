@@ -24,7 +24,19 @@ from crdtcache.loading.single_flight import Flight
 from crdtcache.loading.transactions import at_end, current
 from crdtcache.values.tagged import Marks
 
-__all__ = ["Load", "Rule", "Ttl", "awaited", "forgiven", "invalidate", "plainly", "remove", "source", "store"]
+__all__ = [
+    "Load",
+    "Rule",
+    "Ttl",
+    "awaited",
+    "forgiven",
+    "invalidate",
+    "plainly",
+    "remove",
+    "source",
+    "store",
+    "store_natively",
+]
 
 _NOT_REGIONAL = "it uses a regional result, so it needs regional=True as well"
 
@@ -56,6 +68,8 @@ class Rule(NamedTuple):
     lag_ms: int = 0
     #: The region that the results must not leave. None: they are replicated to all.
     home: str | None = None
+    #: Whether it is known that each result is stored, and with `ttl` itself.
+    is_uniform: bool = False
 
     def stored_key(self, key: Hashable) -> Hashable:
         """The key under which this node keeps the result for `key`."""
@@ -125,11 +139,11 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
     """
     key, result, flight = load.key, load.value, load.flight
     try:
-        wanted, ttl = rule.verdict(result)
+        wanted, ttl = (True, rule.ttl) if rule.is_uniform else rule.verdict(result)
     except Exception as error:  # noqa: BLE001 - the function has succeeded, and its caller gets the result
         wanted, ttl = False, None
         _refuse(cache, rule, load, ConfigError(f"its ttl= or cache_if= failed: {error!r}"))
-    if wanted and load.marks and home_of(key) is None and not all(is_tag(mark[0]) for mark in load.marks):
+    if load.marks and wanted and home_of(key) is None and not all(is_tag(mark[0]) for mark in load.marks):
         wanted = False
         cache.not_stored(rule.name, key, ConfigError(_NOT_REGIONAL))
         cache.note_result(rule.name, _NOT_REGIONAL)
@@ -158,6 +172,19 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
             raise
     if flight is not None and flight.shared:  # also if the key has changed: the callers began to wait before that
         flight.read = functools.partial(cache.reader.open, stored, key)
+
+
+def store_natively(cache: Loads, rule: Rule, load: Load) -> bool:
+    """`store` in C (`cache.shortcuts`), for a load without marks. False if that has declined, and changed nothing."""
+    if cache.native is None or not rule.is_uniform or rule.lag_ms or load.flight is None:
+        return False
+    stored = cache.native.put_loaded(load.key, load.value, rule.ttl, load.as_of, rule.stale_ms)
+    if stored is MISSING:
+        return False
+    load.flight.read = functools.partial(cache.reader.open, stored, load.key)
+    if load.value is not None:
+        cache.note_result(rule.name, "")
+    return True
 
 
 def _refuse(cache: Loads, rule: Rule, load: Load, error: Exception) -> None:

@@ -239,4 +239,7 @@ class Flights:
         with _lock:
             if self._by_key.get(key) is flight:
                 del self._by_key[key]
+            if error is None and not flight.wakers:  # nearly always
+                flight.ended, flight.leader = True, None
+                return
         flight.end(error)

@@ -13,10 +13,10 @@ from collections.abc import Callable, Generator
 from contextvars import ContextVar, Token
 from typing import Any, Final, Protocol, TypeAlias
 
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loads import Loads, Moment
 from crdtcache.cache.tags import VOID
 from crdtcache.process.spans import span
-from crdtcache.process.wait import await_until, now, wait_until
+from crdtcache.process.wait import await_until, wait_until
 from crdtcache.values.tagged import Marks
 
 __all__ = ["Run", "Step", "Steps", "Until", "add_tags", "await_", "block", "inherit", "inside", "running"]
@@ -89,13 +89,15 @@ class Run:
     #: If an old value may stand in for the result, the `Failures` that say whether it must not.
     failures: Any = None
 
-    def __init__(self, cache: Loads, name: str, produce: Callable[[], Any], flights: list[Any]) -> None:
+    def __init__(
+        self, cache: Loads, name: str, produce: Callable[[], Any], flights: list[Any], began: Moment, began_s: float
+    ) -> None:
         self.cache = cache
         #: The flights that wait for this run.
         self.flights = flights
         #: The state of the node when the run began.
-        self.began = cache.moment()
-        self.began_s = now()
+        self.began = began
+        self.began_s = began_s
         self._name = name
         self._produce = produce
 

@@ -162,11 +162,11 @@ def current(arguments: Iterable[object] = ()) -> tuple[Transaction, ...]:
     """The open transactions of the caller. `arguments`: those of its call, which may name a session."""
     for find in finders:
         find(arguments)
-    if _of_task:
+    if _of_task.data:  # type: ignore[attr-defined]  # its own `__len__` is written in Python
         for each in _of_task.get(owner(), ()):
             if each.is_open():
                 each.enter()
-    return still_open()
+    return still_open() if entered.get() else ()
 
 
 def at_end(

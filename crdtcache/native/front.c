@@ -67,12 +67,12 @@ static bool is_plain_part(PyObject *part)
 }
 
 /* Whether `key` is certainly valid, and is stored as it is. */
-bool front_takes_key(const Front *front, PyObject *key)
+bool is_plain_key(PyObject *key, long long longest)
 {
     bool is_tuple = PyTuple_CheckExact(key), is_plain = is_tuple || PyBytes_CheckExact(key) || is_plain_part(key);
     for (Py_ssize_t i = 0; is_tuple && is_plain && i < PyTuple_GET_SIZE(key); i++)
         is_plain = is_plain_part(PyTuple_GET_ITEM(key, i));
-    return is_plain && weight(key) <= front->longest_key;
+    return is_plain && weight(key) <= longest;
 }
 
 static PyObject *front_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
@@ -144,8 +144,10 @@ PyTypeObject FrontType = {
     .tp_dealloc = (destructor)front_free,
     .tp_members = (PyMemberDef[]){{"hits", T_ULONGLONG, offsetof(Front, hits), READONLY},
                                   {"misses", T_ULONGLONG, offsetof(Front, misses), READONLY},
+                                  {"least_as_of", T_ULONGLONG, offsetof(Front, terms.least_as_of), READONLY},
                                   {"until_sample", T_LONGLONG, offsetof(Front, until_sample)}, {NULL}},
     .tp_methods = (PyMethodDef[]){{"use_table", METHOD(use_table), METH_VARARGS},
+                                  {"put_loaded", METHOD(front_put_loaded), METH_VARARGS},
                                   {"allow", METHOD(front_allow), METH_VARARGS},
                                   {"batch", METHOD(front_batch), METH_NOARGS},
                                   {"end_batch", METHOD(front_end_batch), METH_NOARGS}, {NULL}},

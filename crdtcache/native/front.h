@@ -25,13 +25,13 @@ typedef struct { PyObject *key; Entry entry; bool was_evicted; } Displaced;
 typedef struct {
     int count, displaced_count;
     PyObject *keys[BATCH];
-    uint64_t stamps[BATCH];
+    uint64_t stamps[BATCH], as_ofs[BATCH];
     Displaced displaced[2 * BATCH]; /* evicted entries, and replaced ones other than own values */
 } Batch;
 
 /* The numbers of `crdtcache.core.batches.Terms`. */
 typedef struct {
-    unsigned long long origin, last, step, oldest_victim, newest_victim;
+    unsigned long long origin, last, step, oldest_victim, newest_victim, least_as_of, longest_load;
     long long largest_victim, most_ghost_bytes;
     int shift, evictions, forgets, frees_bytes, keeps_values;
 } Terms;
@@ -82,7 +82,7 @@ static inline Table *table_of(const Front *front)
 
 /* front.c */
 bool front_now(Front *front, int64_t *now_ms); /* may run Python code; false with an exception */
-bool front_takes_key(const Front *front, PyObject *key);
+bool is_plain_key(PyObject *key, long long longest);
 
 /* lookups.c */
 PyObject *front_get(Front *front, PyObject *key); /* MISSING for a miss */
@@ -91,6 +91,7 @@ PyObject *front_contains(Front *front, PyObject *key);
 
 /* writes.c */
 PyObject *front_set(Front *front, PyObject *key, PyObject *value, PyObject *ttl, bool wants_version);
+PyObject *front_put_loaded(Front *front, PyObject *arguments);
 PyObject *front_allow(Front *front, PyObject *arguments);
 PyObject *front_batch(Front *front, PyObject *unused);
 PyObject *front_end_batch(Front *front, PyObject *unused);

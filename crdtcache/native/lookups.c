@@ -29,7 +29,7 @@ static PyObject *find_value(Front *front, PyObject *key, bool is_use)
     if (record == NULL && front->is_follower)
         return mirror_find(table, key, now_ms, is_use, true, &shared) ? shared.value : NULL;
     if (record == NULL || record->group == HIDDEN) {
-        bool is_miss = !front->is_follower && front_takes_key(front, key)
+        bool is_miss = !front->is_follower && is_plain_key(key, front->longest_key)
                        && (PyDict_GET_SIZE(table->sums) == 0 || PyDict_Contains(table->sums, key) == 0);
         return is_miss ? Py_NewRef(front->objects[MISSING]) : NULL;
     }

@@ -15,7 +15,16 @@ static PyObject *signal_event(PyObject *module, PyObject *file)
 }
 #endif
 
+static PyObject *check_key(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
+{
+    if (count != 2)
+        return PyErr_Format(PyExc_TypeError, "is_plain_key() takes a key and a limit");
+    long long longest = PyLong_AsLongLong(arguments[1]);
+    return longest == -1 && PyErr_Occurred() ? NULL : PyBool_FromLong(is_plain_key(arguments[0], longest));
+}
+
 static PyMethodDef functions[] = {
+    {"is_plain_key", METHOD(check_key), METH_FASTCALL},
 #ifdef __linux__
     {"signal_event", signal_event, METH_O},
 #endif

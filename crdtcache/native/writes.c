@@ -134,6 +134,8 @@ static bool evict(Front *front, Table *table)
     if (victim->origin == terms->origin ? !is_covered : terms->forgets)
         return false;
     terms->evictions--;
+    if (terms->forgets)
+        terms->least_as_of = Py_MAX(terms->least_as_of, victim->as_of);
     Displaced *displaced = displaced_of(front, victim, true);
     Entry ghost = displaced->entry;
     ghost.state = GHOST;
@@ -142,7 +144,8 @@ static bool evict(Front *front, Table *table)
     return conclude(front, displaced, status);
 }
 
-/* Store and note one write. No Python code runs between the last look at the terms and the end. */
+/* Store and note one write, which is a loaded value if it has an `as_of`.
+ * No Python code runs between the last check of the terms and the end. */
 static bool store(Front *front, PyObject *key, Entry *entry, int64_t now_ms)
 {
     Record *held;
@@ -153,7 +156,11 @@ static bool store(Front *front, PyObject *key, Entry *entry, int64_t now_ms)
     uint64_t stamp = Py_MAX((terms->last | (terms->step - 1)) + 1, (uint64_t)now_ms << terms->shift);
     if (stamp <= terms->last)
         return false;
-    entry->stamp = entry->touch = entry->as_of = stamp;
+    uint64_t as_of = entry->as_of;
+    if (as_of && (held != NULL || as_of < terms->least_as_of || as_of >= stamp || stamp - as_of > terms->longest_load))
+        return false;
+    entry->stamp = entry->touch = stamp;
+    entry->as_of = as_of ? as_of : stamp;
     entry->origin = entry->toucher = terms->origin;
     bool is_noted = held != NULL && (held->origin != terms->origin || held->state != LIVE);
     Displaced *displaced = is_noted ? displaced_of(front, held, false) : NULL;
@@ -161,6 +168,7 @@ static bool store(Front *front, PyObject *key, Entry *entry, int64_t now_ms)
         return false;
     Batch *batch = front->batch;
     batch->keys[batch->count] = Py_NewRef(key);
+    batch->as_ofs[batch->count] = as_of;
     batch->stamps[batch->count++] = terms->last = stamp;
     LOCK_OF(front)->is_in_debt = true;
     front->served++;
@@ -185,19 +193,43 @@ static bool follow_write(Front *front)
     return is_done;
 }
 
-PyObject *front_set(Front *front, PyObject *key, PyObject *value, PyObject *ttl, bool wants_version)
+/* Write `value`, and fill in `entry`. `extra_ms` is added to a time to live that ends. Returns the stored form. */
+static PyObject *write_value(Front *front, PyObject *key, PyObject *value, PyObject *ttl, int64_t extra_ms, Entry *entry)
 {
     int64_t span, now_ms;
     if (!get_terms(front) || (span = span_of(front, ttl)) < 0)
         return NULL;
-    key = front_takes_key(front, key) ? Py_NewRef(key) : PyObject_CallOneArg(front->objects[AS_KEY], key);
-    Entry entry = {.state = LIVE, .value = key != NULL && is_key(key) ? stored_form(front, value) : NULL};
-    bool is_stored = entry.value != NULL && front_now(front, &now_ms) && 0 < now_ms && now_ms < 1000 * LONGEST_SPAN_S;
-    entry.expires = is_stored && span ? now_ms + span : 0;
-    is_stored = is_stored && store(front, key, &entry, now_ms);
+    key = is_plain_key(key, front->longest_key) ? Py_NewRef(key) : PyObject_CallOneArg(front->objects[AS_KEY], key);
+    PyObject *stored = entry->value = key != NULL && is_key(key) ? stored_form(front, value) : NULL;
+    bool is_stored = stored != NULL && front_now(front, &now_ms) && 0 < now_ms && now_ms < 1000 * LONGEST_SPAN_S;
+    entry->state = LIVE;
+    entry->expires = is_stored && span ? now_ms + span + extra_ms : 0;
+    is_stored = is_stored && store(front, key, entry, now_ms);
     Py_XDECREF(key);
-    Py_XDECREF(entry.value);
     if (!is_stored || !follow_write(front))
+        Py_CLEAR(stored);
+    return stored;
+}
+
+/* put_loaded(key, value, ttl, as_of, extra_ms): the stored form of the value, or MISSING to decline. */
+PyObject *front_put_loaded(Front *front, PyObject *arguments)
+{
+    PyObject *key, *value, *ttl, *stored = NULL;
+    unsigned long long as_of;
+    long long extra_ms;
+    if (!PyArg_ParseTuple(arguments, "OOOKL:put_loaded", &key, &value, &ttl, &as_of, &extra_ms))
+        return NULL;
+    Entry entry = {.as_of = as_of};
+    bool needs_jitter = front->jitter && ttl != front->objects[DEFAULT_TTL]; /* a `set` with a ttl has none */
+    if (as_of && !needs_jitter && 0 <= extra_ms && extra_ms < 1000 * LONGEST_SPAN_S)
+        stored = write_value(front, key, value, ttl, extra_ms, &entry);
+    return stored != NULL || PyErr_Occurred() ? stored : Py_NewRef(front->objects[MISSING]);
+}
+
+PyObject *front_set(Front *front, PyObject *key, PyObject *value, PyObject *ttl, bool wants_version)
+{
+    Entry entry = {0};
+    if (!succeeded(write_value(front, key, value, ttl, 0, &entry)))
         return NULL;
     if (!wants_version)
         Py_RETURN_NONE;
@@ -212,11 +244,11 @@ PyObject *front_allow(Front *front, PyObject *arguments)
 {
     Terms terms;
     PyObject *given[LAST_TTL];
-    if (!PyArg_ParseTuple(arguments, "(KKKiO!O!iKKLLppp)O!OO:allow", &terms.origin, &terms.last, &terms.step,
+    if (!PyArg_ParseTuple(arguments, "(KKKiO!O!iKKLLpppKK)O!OO:allow", &terms.origin, &terms.last, &terms.step,
                           &terms.shift, &PyDict_Type, &given[SPECIAL], &PyDict_Type, &given[WATCHED], &terms.evictions,
                           &terms.oldest_victim, &terms.newest_victim, &terms.largest_victim, &terms.most_ghost_bytes,
-                          &terms.forgets, &terms.frees_bytes, &terms.keeps_values, &PyTuple_Type, &given[HEARD],
-                          &given[DRIVER], &given[RANDOM]))
+                          &terms.forgets, &terms.frees_bytes, &terms.keeps_values, &terms.least_as_of,
+                          &terms.longest_load, &PyTuple_Type, &given[HEARD], &given[DRIVER], &given[RANDOM]))
         return NULL;
     if (LOCK_OF(front)->depth == 0 || LOCK_OF(front)->is_in_debt)
         return PyErr_Format(PyExc_RuntimeError, "terms are given under the lock, after the last batch is settled");
@@ -241,13 +273,16 @@ static bool append(PyObject *list, PyObject *item)
 /* The lists of `crdtcache.core.batches.Batch`. The lock is held, so the batch does not change meanwhile. */
 PyObject *front_batch(Front *front, PyObject *unused)
 {
-    enum { STAMPS, KEYS, REPLACED_KEYS, REPLACED, EVICTED_KEYS, EVICTED };
+    enum { STAMPS, KEYS, REPLACED_KEYS, REPLACED, EVICTED_KEYS, EVICTED, LOADS };
     const Batch *batch = front->batch;
-    PyObject *lists = Py_BuildValue("([][][][][][])");
+    PyObject *lists = Py_BuildValue("([][][][][][][])");
     bool is_made = lists != NULL;
-    for (int i = 0; is_made && batch != NULL && i < batch->count; i++)
-        is_made = append(PyTuple_GET_ITEM(lists, STAMPS), PyLong_FromUnsignedLongLong(batch->stamps[i]))
-                  && append(PyTuple_GET_ITEM(lists, KEYS), Py_NewRef(batch->keys[i]));
+    for (int i = 0; is_made && batch != NULL && i < batch->count; i++) {
+        unsigned long long stamp = batch->stamps[i], as_of = batch->as_ofs[i];
+        is_made = append(PyTuple_GET_ITEM(lists, STAMPS), PyLong_FromUnsignedLongLong(stamp))
+                  && append(PyTuple_GET_ITEM(lists, KEYS), Py_NewRef(batch->keys[i]))
+                  && (!as_of || append(PyTuple_GET_ITEM(lists, LOADS), Py_BuildValue("(KK)", stamp, as_of)));
+    }
     for (int i = 0; is_made && batch != NULL && i < batch->displaced_count; i++) {
         const Displaced *each = &batch->displaced[i];
         PyObject *keys = PyTuple_GET_ITEM(lists, each->was_evicted ? EVICTED_KEYS : REPLACED_KEYS);

@@ -6,6 +6,8 @@ rest on every node. An announcement expires soon, so the death of the loading no
 
 from __future__ import annotations
 
+from collections import OrderedDict
+
 from crdtcache.core.clock import COUNTER_BITS, STEP, Clock, Reading
 from crdtcache.core.entry import AS_OF, LOADING, STAMP, Entry, Key, Value, live_entry
 from crdtcache.core.map.author import Author
@@ -34,9 +36,10 @@ class LoadOrder:
     def __init__(self, author: Author, table: Table, clears: Clears, counters: Counters) -> None:
         self._author, self._table, self._clears, self._counters = author, table, clears, counters
         self._shares: dict[int, int] = {}
-        self.loaded: dict[Key, int] = {}
+        self.loaded: OrderedDict[Key, int] = OrderedDict()
         self._of_all = 0  # the latest forgotten change that may concern any key
         self._of_any = 0  # the latest one that may concern any key outside `loaded`
+        self.latest_forgotten = 0  # no forgotten change of any key is later
         self.needed = False  # a load has begun here, or a follower may load; else single keys are not noted
 
     def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
@@ -53,10 +56,10 @@ class LoadOrder:
 
     def watch(self, key: Key) -> None:
         """A load of `key` begins, here or in a follower. Note its changes apart from those of its share."""
-        self.needed = True
-        self.loaded[key] = self.loaded.pop(key) if key in self.loaded else self._forgotten(key)
-        if len(self.loaded) > _MOST_LOADED:
-            del self.loaded[next(iter(self.loaded))]
+        self.needed, loaded = True, self.loaded
+        loaded[key] = loaded.pop(key) if key in loaded else self._forgotten(key)
+        if len(loaded) > _MOST_LOADED:
+            loaded.popitem(last=False)
 
     def put(
         self,
@@ -101,7 +104,10 @@ class LoadOrder:
 
     def changed(self, key: Key) -> int:
         """The `as_of` of the latest change of `key`, including forgotten changes."""
-        return max(self.latest(key), self._forgotten(key))
+        entry, forgotten = self._table.entries.get(key), self.loaded.get(key)
+        if forgotten is None:
+            forgotten = self._forgotten(key)
+        return max(entry[AS_OF] if entry is not None else 0, self._clears.mark_of(key)[0], forgotten, self._of_all)
 
     def known(self, key: Key) -> int:
         """The `as_of` of the latest change of `key`, including forgotten changes and the starts of its registers."""
@@ -112,6 +118,7 @@ class LoadOrder:
         """Note that the latest change of `key` is forgotten."""
         if not self.needed:
             return
+        self.latest_forgotten = max(self.latest_forgotten, as_of)
         if space_of(key) is not None:
             self._of_all = max(self._of_all, as_of)
             return
@@ -123,22 +130,20 @@ class LoadOrder:
     def forgot_many(self, as_of: int) -> None:
         """Many keys are forgotten, up to this time. The caller also calls `forgot` for those that are in `loaded`."""
         self._of_any = max(self._of_any, as_of)
+        self.latest_forgotten = max(self.latest_forgotten, as_of)
 
     def set_back(self, last: int) -> None:
         """The clock was set back to `last`. All changes that are forgotten count as made until then."""
         self._shares.clear()
         self.loaded.clear()
-        self._of_any = self._of_all = last
+        self._of_any = self._of_all = self.latest_forgotten = last
 
     def _share_of(self, key: Key) -> int:
         return self._table.digest.keyhash64(key) >> _SHARE_SHIFT
 
     def _forgotten(self, key: Key) -> int:
-        """The time of the latest forgotten change that may concern `key`; 0 for none."""
-        own = self.loaded.get(key)
-        if own is None:
-            own = max(self._shares.get(self._share_of(key), 0) if self._shares else 0, self._of_any)
-        return max(own, self._of_all)
+        """The time of the latest forgotten change that may concern `key`, which is not in `loaded`; 0 for none."""
+        return max(self._shares.get(self._share_of(key), 0) if self._shares else 0, self._of_any, self._of_all)
 
 
 def beginning(clock: Clock, tuning: Tuning, changed: int, reading: Reading, *, writes: bool) -> int:

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
 from crdtcache import MISSING
-from crdtcache.loading import loader, outages, rechecks
+from crdtcache.loading import execution, outages, rechecks
 from crdtcache.testing import LocalCluster
 from tests.system.transactions.contention import Django, SqlAlchemy
 
@@ -85,7 +85,7 @@ def main(kind, folder, seconds, blind=None):
     database = {"django": Django, "sqlalchemy": SqlAlchemy}[kind](folder)
     outages._FIRST_MS = outages._LONGEST_MS = 5  # or nearly all calls would fall into a pause
     if blind:
-        loader.has_broken = lambda *_: False
+        execution.has_broken = lambda *_: False
     database.run("drop table if exists item, orders")
     database.run(f"create table item as select id, 0 as price from generate_series(0, {ROWS - 1}) as id")
     database.run("create table orders (id int)")

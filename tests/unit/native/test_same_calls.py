@@ -12,12 +12,15 @@ from datetime import timedelta
 from decimal import Decimal
 from enum import StrEnum
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from crdtcache import MISSING, MsgpackCodec, Node, Tuning
 from crdtcache.cache import shortcuts
+from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE
+from crdtcache.core.map.loads import beginning
 from crdtcache.node import parts_of
 from crdtcache.process import forks
 from crdtcache.runtime import backends
@@ -62,11 +65,33 @@ class Twin:
             self.node._front = None
         self.state = parts_of(self.node).state
         self.map = self.state.replica.map
-        self.events, self.spilled = [], []
+        self.events, self.spilled, self.runs = [], [], 0
+        self.functions = [
+            self.node.cached(key="k{number}", **options)(self.load)
+            for options in ({}, {"ttl": "2s", "stale_ttl": 1}, {"ttl": None, "version": 2}, {"ttl": 1, "version": 3})
+        ]
+        for function in self.functions:
+            function._loader.pace = SimpleNamespace(took_s=0, note=bool, outages=function._loader.pace.outages)
+        if not native:
+            self.node._loads.native = SimpleNamespace(least_as_of=0, put_loaded=lambda *_: MISSING)
+            self._began, self.state.replica.batches.began = self.state.replica.batches.began, self.began
+
+    def load(self, number, value, meanwhile):
+        self.runs += 1
+        meanwhile(self)
+        return value
+
+    def began(self, key, wall_ms, least_as_of):
+        """The beginning of a load without the lock is the one that the rule gives."""
+        as_of, known = self._began(key, wall_ms, least_as_of), self.map.loads.known(key)
+        assert as_of in (0, beginning(self.map.clock, self.map.tuning, known, Reading(wall_ms, 0), writes=False))
+        return as_of
 
     def answer(self, call):
         try:
             return repr(call(self))
+        except AssertionError:
+            raise
         except Exception as error:  # noqa: BLE001 - both must raise the same
             return type(error), str(error)
 
@@ -75,7 +100,9 @@ class Twin:
         with self.state.lock:
             reading = self.state.clock.reading()
             stamp = (reading.wall_ms + ahead_ms) << 16
-            return self.map.offer(key, (stamp, OTHER, stamp, OTHER, 0, stamp, LIVE, "theirs"), reading, None)
+            verdict = self.map.offer(key, (stamp, OTHER, stamp, OTHER, 0, stamp, LIVE, "theirs"), reading, None)
+            self.state.backend.take_events()
+            return verdict
 
     def listen(self, kind, prefix):
         self.node.on(kind, prefix=prefix, call=lambda event: self.events.append((event.kind, event.key, event.version)))
@@ -103,7 +130,7 @@ class Twin:
                 "log": list(held.log.after(OWN, floor)) if held.log.cap > 64 else None,  # else it is trimmed in steps
                 "tombstones": [dict(queue) for queue in held.tombstones.queues],
                 "changes": [held.loads.changed(key) for key in KEYS[:45]],
-                "journal": (held.journal.replaced, held.journal.unsaved, self.spilled, self.events),
+                "journal": (held.journal.replaced, held.journal.unsaved, self.spilled, self.events, self.runs),
                 "stats": {name: count for name, count in stats.items() if name != "log_records"},
             }
 
@@ -124,6 +151,21 @@ def usual_call(rng):
             *[lambda twin: operator.setitem(twin.node, key, value)] * 3,
         ]
     )
+
+
+def cached_call(rng):
+    """A call of a cached function. While that runs, its key may change, and the change may be forgotten."""
+    which, number, value = rng.randrange(4), rng.randrange(200), rng.choice(VALUES)
+    key, ahead_ms = f"k{number}", rng.randrange(-1_020, 20)
+    changes = [
+        lambda twin: twin.node.set(key, "newer"),
+        lambda twin: twin.node.delete(key),
+        lambda twin: twin.receive(key, ahead_ms),
+        lambda twin: twin.node.clear(),
+        lambda twin: [twin.node.set(each, "newer") for each in (key, *KEYS[:14])],
+    ]
+    meanwhile = rng.choice(changes) if rng.random() < 0.05 else id
+    return (which, number, value), lambda twin: twin.functions[which](number, value, meanwhile)
 
 
 def other_call(rng):
@@ -152,7 +194,7 @@ def other_call(rng):
     return (key, value), rng.choice(rare if rng.random() < 0.04 else often)
 
 
-def run(seed, patch, calls=1_500):
+def run(seed, patch, calls=1_500, loads=0.0):
     """Returns the shares of the writes and of the lookups that were done in C."""
     rng, clock, batches = Random(seed), FakeClock(1_800_000_000), []
     number = 0
@@ -167,7 +209,7 @@ def run(seed, patch, calls=1_500):
     for number in range(calls):
         if rng.random() < 0.05:
             clock.tick(rng.choice([0.001, 0.3, 1]))
-        arguments, call = (other_call if rng.random() < others else usual_call)(rng)
+        arguments, call = rng.choices([other_call, cached_call, usual_call], [others, loads, 1 - loads])[0](rng)
         assert fast.answer(call) == plain.answer(call), (number, call.__code__, arguments)
         if rng.random() < 0.01 or number == calls - 1:
             assert fast.knowledge() == plain.knowledge(), number
@@ -180,6 +222,22 @@ def test_the_same_answers_and_the_same_knowledge(seed, monkeypatch):
     writes, lookups = run(seed, monkeypatch)
     assert writes > 0.1 or "codec" in SETTINGS[seed]
     assert lookups > 0.6
+
+
+@pytest.mark.parametrize("seed", [0, 1, 2, 4, 5, 8])
+def test_the_same_with_cached_functions(seed, monkeypatch):
+    run(seed, monkeypatch, calls=800, loads=0.9)
+
+
+def test_uncontended_misses_are_stored_in_c():
+    node, batches = Node(listen=None), []
+    replica, square = parts_of(node).state.replica, node.cached(ttl="1h")(lambda number: [number**2])
+    square._loader.pace = SimpleNamespace(took_s=0, note=bool, outages=square._loader.pace.outages)
+    settle = replica.batches.settle
+    replica.batches.settle = lambda batch: (batches.append(len(batch.loads)), settle(batch))
+    assert [square(number) for number in range(200)] == [square.peek(number) for number in range(200)]
+    assert len(node) == 200
+    assert sum(batches) > 100
 
 
 @pytest.mark.parametrize("peers", [(), "127.0.0.1:1"])
@@ -201,4 +259,4 @@ def test_writes_stay_in_c_after_a_namespace_was_used_and_when_the_memory_is_full
 if __name__ == "__main__":
     for each in range(100, 100 + int(sys.argv[1])):
         with pytest.MonkeyPatch.context() as context:
-            print(each, run(each, context), flush=True)
+            print(each, run(each, context, loads=each % 3 * 0.45), flush=True)

@@ -1,0 +1,290 @@
+"""One caller's way to the values that it has missed: from another caller, from another node, or from the function.
+
+The first caller that misses a key runs the function, in its own thread or task, and the others wait for it
+(`single_flight`, `other_nodes`). A caller in a transaction that has written runs it for itself alone (`transactions`).
+
+In the last `stale_ms` of its time a loaded value is stale. The first caller that finds it so runs the function again,
+and the other callers get the stale value.
+
+Decision: a renewal is the caller's own run, unless the function has `refresh_ahead` or `soft_timeout`. In the
+`background` a user's code runs without the caller's transaction and cancellation.
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Any
+
+from crdtcache.config.units import MISSING
+from crdtcache.loading import other_nodes
+from crdtcache.loading.background import is_connection
+from crdtcache.loading.execution import Execution, Source, arguments_of
+from crdtcache.loading.keys import Call as Arguments
+from crdtcache.loading.other_nodes import SLOW_S
+from crdtcache.loading.outages import is_outage
+from crdtcache.loading.results import Load
+from crdtcache.loading.single_flight import Flight, Flights, Joining
+from crdtcache.loading.steps import Steps, inherit, running
+from crdtcache.loading.transactions import Transaction, current, has_changed
+from crdtcache.process.loops import event_loop
+from crdtcache.process.wait import now
+
+__all__ = ["Call"]
+
+
+class Call(Execution):
+    """One call that needs `loads`. `plain`: `produce` is no coroutine function."""
+
+    #: For how long a load waits at most until the nodes of this region have acknowledged its announcement.
+    near_s = 0.0
+
+    def __init__(self, source: Source, loads: list[Load], produce: Callable[[], Any], *, plain: bool) -> None:
+        super().__init__(source, loads, produce)
+        self._plain = plain
+
+    def calls(self, produce: functools.partial[Any]) -> list[Arguments]:
+        """The arguments from which each key is made."""
+        return [(produce.args, produce.keywords)]
+
+    def steps(self, found: Sequence[object] | None) -> Steps:
+        """Give each load its value. `found`: what a lookup of each key has returned; None for a refresh."""
+        source, transactions = self._source, current(arguments_of(self.produce))
+        try:
+            if found is None:
+                yield from self._refresh(transactions)
+                return
+            loads = []
+            for load, value in zip(self.loads, found, strict=False):
+                if self._needs_load(load, value, transactions):
+                    loads.append(load)
+            if source.rule.soft_timeout_s is not None and loads and all(map(self._may_detach, loads)):
+                yield from self._detach(loads, source.rule.soft_timeout_s)
+                loads = [load for load in loads if load.value is MISSING]
+            while loads and self._error is None:
+                own, joined = self._board(loads)
+                if own:
+                    yield from self._lead(own)
+                for load in joined:
+                    yield from self._join(load)
+                loads = joined and [load for load in joined if load.value is MISSING]
+        except GeneratorExit:  # cancelled, as by the caller's deadline: the next caller would wait as long
+            for load in self.loads:
+                if load.old is not MISSING and load.value is MISSING and (load.leads or load.as_of):
+                    source.pace.outages.failed(load.key, self._cache.latest(load.key), self._cache.now_ms())
+            raise
+        finally:
+            for load in self.loads:
+                self._release(load)
+                if load.old is not MISSING:
+                    source.pace.outages.tried(load.key)
+                if load.marks:
+                    inherit(self._cache, load.marks)
+
+    # ---- what is here ------------------------------------------------------------------------------------------------
+
+    def _needs_load(self, load: Load, found: object, transactions: tuple[Transaction, ...]) -> bool:
+        """Sort out the hits, and the old values whose source is in a pause."""
+        source, cache, key = self._source, self._cache, load.key
+        if found is not MISSING or not cache.is_unknown(key):
+            self._look(load, found)
+        if transactions:
+            tags = [*cache.forms.guards(key, load.tags), *(mark[0] for mark in load.marks or load.old_marks)]
+            if has_changed(cache, (key, source, *tags)):
+                load.value = load.old = MISSING
+                load.marks, load.is_stale, load.is_early = (), False, False
+            load.is_private = load.value is MISSING and self._is_private([key, *tags], transactions)
+        if found is not MISSING and (load.value is not MISSING or load.is_early):
+            source.hits += 1
+        elif not self._is_detached:
+            source.misses += 1
+        return load.value is MISSING and (load.old is MISSING or self._is_detached or self._may_try(load))
+
+    def _may_try(self, load: Load) -> bool:
+        """Whether the source shall be asked for a key with an old value. If not, that value is served."""
+        if self._source.pace.outages.may_try(load.key, self._cache.latest(load.key), self._cache.now_ms()):
+            return True
+        load.serve_old()
+        return False
+
+    def _look(self, load: Load, found: object = MISSING) -> None:
+        """Give `load` the value that is here now: as its value if that is fresh, and else as its old one."""
+        source, cache = self._source, self._cache
+        value, marks, is_valid = cache.value_with_marks(load.key, found)
+        if is_valid and not (source.renews and source.is_due(load.key)):
+            load.value, load.marks = value, marks
+            return
+        load.old, load.old_marks, load.is_stale = value, marks, is_valid
+        load.is_early = is_valid and bool(source.rule.refresh_ahead) and cache.is_fresh(load.key, source.rule.stale_ms)
+
+    # ---- other callers -----------------------------------------------------------------------------------------------
+
+    def _may_wait(self) -> bool:
+        """A signal handler or finalizer may not wait if its thread holds a lock: the others need it to go on."""
+        return not (self._cache.interrupts() or Flights.interrupts())
+
+    def _board(self, loads: list[Load]) -> tuple[list[Load], list[Load]]:
+        """The loads for which this caller runs the function, and those for which it waits for another one."""
+        flights, own, joined, may_wait = self._source.flights, [], [], self._may_wait()
+        for load in loads:
+            if (
+                load.is_alone
+                or load.is_private
+                or not (may_wait and (self._source.rule.single_flight or load.is_stale))
+            ):
+                own.append(load)
+                continue
+            load.flight = flights.lead(load.key, load, None, plain=self._plain)
+            while load.flight is None and not self._joins(load, flight := flights.find(load.key)):
+                load.flight = flights.lead(load.key, load, flight, plain=self._plain)
+            if load.flight is not None:
+                load.leads = True
+                own.append(load)
+            elif load.is_stale:
+                load.serve_old()  # another caller is renewing it
+            else:
+                load.flight = flight
+                joined.append(load)
+        return own, joined
+
+    def _joins(self, load: Load, flight: Flight | None) -> bool:
+        """A caller that comes after the invalidation of the key or of a tag joins no flight from before it."""
+        if flight is None or self._cache.latest(load.key) > flight.as_of:
+            return False
+        load.joined_s = load.joined_s or now()
+        tags = self._cache.forms.guards(load.key, load.tags)
+        return flight.marks is None or flight.marks == self._cache.marks_now(tags)
+
+    def _join(self, load: Load) -> Steps:
+        """Wait for another caller. If `load` has no value afterwards, it takes another turn."""
+        flight, cache = load.flight, self._cache
+        if flight is None or self._error is not None:
+            return
+        yield Joining(flight)
+        if not flight.ended:
+            load.is_alone = True
+            return
+        load.flight = None
+        if not flight.shared:
+            load.is_alone = True
+        elif flight.read is not None:
+            # Which tags the run would learn was unknown when this caller joined, perhaps after their invalidation.
+            if flight.began_s > load.joined_s or all(cache.reader.accepts(*mark) for mark in flight.learned):
+                load.value, load.marks = flight.read(), (*(flight.marks or ()), *flight.learned)
+        elif (error := flight.error()) is None:
+            self._look(load)
+            if load.value is MISSING and load.old is not MISSING:
+                self._may_try(load)
+        elif load.old is not MISSING and is_outage(error, self._source.rule.stale_on):
+            load.serve_old()
+        else:
+            self._error, load.marks = error, (*(flight.marks or ()), *flight.learned)
+
+    # ---- other nodes -------------------------------------------------------------------------------------------------
+
+    def _lead(self, loads: list[Load]) -> Steps:
+        """Run the function for `loads`, but for those whose value comes from elsewhere."""
+        cache, name, took_s = self._cache, self._source.rule.name, self._source.pace.took_s
+        may_wait = self._may_wait() and not (self._plain and event_loop() is not None)
+        loads = self._still_needed(loads)
+        shared = [load for load in loads if not load.is_private]
+        if may_wait and (yield from other_nodes.fetch(cache, name, shared, took_s)):
+            loads = self._still_needed(loads)
+        theirs: set[Load] = set()
+        # A renewal is announced even if the function is usually quick: nobody waits for it, and today it may hang.
+        is_slow = took_s >= SLOW_S or self._is_detached
+        if is_slow or any(load.is_stale for load in loads):
+            joins = is_slow and may_wait and not any(run.flights for run in running())
+            announced = [load for load in loads if load.leads and (joins or load.is_stale)]
+            pauses = (self._pause_s(loads), self.near_s) if may_wait and is_slow else (0.0, 0.0)
+            yield from other_nodes.announce(cache, self._source.rule, announced, *pauses)
+            # In this order: a node stores its result before it withdraws its announcement.
+            theirs = {load for load in loads if other_nodes.is_loaded_elsewhere(cache, load)}
+            loads = self._still_needed(loads)
+        if own := [load for load in loads if load not in theirs]:
+            yield from self._run(own)  # before any wait, because the other nodes may wait for these
+        for load in theirs.intersection(loads):
+            if load.is_stale:
+                load.serve_old()
+                self._release(load)
+        if self._error is None and (loads := [load for load in loads if load.value is MISSING]):
+            yield from other_nodes.await_loads(cache, name, loads, took_s)
+            if loads := self._still_needed(loads):
+                yield from self._run(loads)
+
+    def _pause_s(self, loads: list[Load]) -> float:
+        """For how long the acks of all nodes are worth waiting for. A renewal ahead of time has half of its slack."""
+        took_s = self._source.pace.took_s
+        if not (self._is_detached and loads[0].is_early):
+            return took_s / 10
+        fresh_s = self._cache.left_s(loads[0].key) - self._source.rule.stale_ms / 1_000
+        return max(took_s / 10, (fresh_s - took_s) / 2)
+
+    def _still_needed(self, loads: list[Load]) -> list[Load]:
+        """Those of `loads` whose value has not arrived since the caller missed it."""
+        for load in loads:
+            if not (load.is_private or self._cache.is_unknown(load.key)):
+                self._look(load)
+                if load.value is not MISSING:
+                    self._release(load)
+        return [load for load in loads if load.value is MISSING]
+
+    # ---- in the background -------------------------------------------------------------------------------------------
+
+    def _may_detach(self, load: Load) -> bool:
+        return load.is_stale and not self._is_detached
+
+    def _detach(self, loads: list[Load], most_s: float) -> Steps:
+        """Renew `loads` in the background, and wait `most_s` for that. Those without a value are left to the caller."""
+        cache, name = self._cache, self._source.rule.name
+        if self._source.needs_caller or any(map(is_connection, arguments_of(self.produce))):
+            why = "its key= depends on the thread" if self._source.needs_caller else "it gets a connection or session"
+            cache.note_once(f"background {name}", f"{name} is not renewed in the background: {why}")
+        elif self._may_wait() and self._source.flights.background.is_open:
+            yield from self._renew_apart(loads, most_s)
+            return
+        for load in loads:
+            if load.is_early:
+                load.serve_old()
+
+    def _renew_apart(self, loads: list[Load], most_s: float) -> Steps:
+        cache, flights, ended = self._cache, self._source.flights, Flight(None)
+        idle = [
+            load
+            for load in loads
+            if flights.find(load.key) is None and not cache.loads_elsewhere(cache.announcement_key(load.key))
+        ]
+        twin = copy.copy(self)
+        twin.loads, twin._is_detached = [Load(load.key, load.tags) for load in idle], True  # noqa: SLF001 - of this class
+        steps, keys = twin._apart(), [load.key for load in idle]  # noqa: SLF001
+        started = idle and flights.background.start(keys, steps, ended.end, plain=self._plain)
+        waits = started and most_s and not all(load.is_early for load in idle)
+        if waits:
+            ended.releases_at = inf
+            yield Joining(ended, most_s)
+        for load in loads:
+            load.serve_old()
+        if waits and ended.ended:
+            self._error = twin._error  # noqa: SLF001 - of this class
+            for load, renewed in zip(idle, twin.loads, strict=True):
+                if renewed.value is not MISSING:
+                    load.value, load.marks = renewed.value, renewed.marks
+
+    def _apart(self) -> Steps:
+        """The steps in the background. If a key is another one there, the value depends on the caller's thread too."""
+        if self._has_same_keys():
+            yield from self.steps([MISSING] * len(self.loads))
+        else:
+            self._source.needs_caller = True
+
+    def _has_same_keys(self) -> bool:
+        key_of, produce = self._source.key_of, self.produce
+        if key_of is None or key_of.repeats or not isinstance(produce, functools.partial):
+            return True
+        try:
+            keys = {self._source.rule.stored_key(key_of(*call)) for call in self.calls(produce)}
+        except Exception:  # noqa: BLE001 - a variable of the caller's thread is missing
+            return False
+        return keys >= {load.key for load in self.loads}

@@ -1,0 +1,229 @@
+"""Runs a function for the keys that one caller needs, and stores its results or handles its failure.
+
+A result that a transaction has computed from uncommitted rows is neither stored nor shared (`transactions`). If the
+function fails because its source is down, the caller gets the old value (`outages`), unless the failure has broken the
+caller's transaction (`failures`).
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Hashable, Sequence
+from typing import Any
+
+from crdtcache.cache.loads import Loads
+from crdtcache.cache.tags import VOID
+from crdtcache.config.units import MISSING
+from crdtcache.core.clock import stamp_ms
+from crdtcache.loading import other_nodes
+from crdtcache.loading.django_transactions import follow_django
+from crdtcache.loading.failures import Failures, has_broken
+from crdtcache.loading.keys import KeyOf
+from crdtcache.loading.other_nodes import Pace
+from crdtcache.loading.outages import is_outage
+from crdtcache.loading.results import Load, Rule, forgiven, invalidate, store
+from crdtcache.loading.single_flight import Flights
+from crdtcache.loading.steps import Run, Steps, inside
+from crdtcache.loading.transactions import Transaction, current, is_changing, still_open, unseen
+from crdtcache.process.wait import now
+from crdtcache.values.tagged import Marks
+
+__all__ = ["Execution", "Source", "arguments_of"]
+
+
+def arguments_of(produce: Callable[[], Any]) -> tuple[object, ...]:
+    """The arguments of a call of a cached function."""
+    if not isinstance(produce, functools.partial):
+        return ()
+    return (*produce.args, *produce.keywords.values()) if produce.keywords else produce.args
+
+
+class Source:
+    """One cached function, or one place that loads: its rule, and what this process has seen of it."""
+
+    __slots__ = ("cache", "flights", "hits", "key_of", "misses", "needs_caller", "pace", "renews", "rule")
+
+    def __init__(self, cache: Loads, flights: Flights, rule: Rule, pace: Pace | None = None) -> None:
+        self.cache = cache
+        self.flights = flights
+        self.rule = rule
+        self.pace = pace or Pace(one_source=True)
+        #: Whether a value that is found may be due for a renewal.
+        self.renews = bool(rule.stale_ms or rule.refresh_ahead)
+        self.hits = self.misses = 0
+        #: Makes the keys of a cached function.
+        self.key_of: KeyOf | None = None
+        #: Whether a renewal in the background has found that these keys depend on the caller's thread.
+        self.needs_caller = False
+        follow_django()
+
+    def is_hit(self, key: Hashable, value: object) -> bool:
+        """Whether `value`, which a lookup of `key` has just returned, is a hit that needs nothing more. Counts it."""
+        if value is MISSING or (self.renews and self.is_due(key)) or inside.get() or is_changing():
+            return False
+        self.hits += 1
+        return True
+
+    def is_due(self, key: Hashable) -> bool:
+        """Whether the value of `key`, which was found just now, should be renewed."""
+        return not self.cache.is_fresh(key, self.rule.stale_ms, self.rule.refresh_ahead or 1.0)
+
+
+class Execution:
+    """The runs of `produce` that one caller makes for `loads`.
+
+    There is one load, unless a subclass says in `bind`, `split` and `result` how a run gives several values.
+    """
+
+    _error: Exception | None = None
+    _is_detached = False  # it runs in the background
+
+    def __init__(self, source: Source, loads: list[Load], produce: Callable[[], Any]) -> None:
+        self.loads = loads
+        self.produce = produce
+        self._source = source
+        self._cache = source.cache
+
+    def bind(self, loads: list[Load]) -> Callable[[], Any]:  # noqa: ARG002
+        """The run of the function for `loads`."""
+        return self.produce
+
+    def split(self, result: Any, loads: list[Load]) -> Sequence[Any]:  # noqa: ARG002
+        """The value for each of `loads` in the result of that run."""
+        return (result,)
+
+    def result(self) -> Any:
+        """The caller's result, after all steps."""
+        if self._error is not None:
+            self.raise_error()
+        return self.loads[0].value
+
+    def raise_error(self) -> None:
+        """Raise the exception of the function, if the caller is to get one."""
+        try:
+            if self._error is not None:
+                raise self._error
+        finally:
+            self._error = None  # its traceback refers to this call
+
+    def _is_private(self, keys: Sequence[Hashable], transactions: tuple[Transaction, ...]) -> bool:
+        """Whether the caller may read rows that are not committed, or a snapshot from before a change of `keys`."""
+        if any(each.is_dirty() for each in transactions):
+            return True
+        began = [each.began_s for each in transactions if each.began_s is not None]
+        if not (began and keys):
+            return False
+        latest = max(map(self._cache.latest, keys))
+        return stamp_ms(latest) >= self._cache.now_ms() - int(1_000 * (now() - min(began))) - 1
+
+    def _release(self, load: Load, error: Exception | None = None) -> None:
+        """Let the callers go on that wait for `load`, here and on other nodes."""
+        try:
+            if load.announced is not None:
+                other_nodes.withdraw(self._cache, load)
+        finally:
+            flight, load.flight = load.flight, None
+            if flight is not None and (load.leads or flight.read is not None):
+                self._source.flights.end(load.key, flight, error)
+
+    def _refresh(self, transactions: tuple[Transaction, ...]) -> Steps:
+        """Inside a transaction that has written, the results are not stored. So the old ones are invalidated."""
+        for load in self.loads:
+            if any(each.is_dirty() for each in transactions):
+                invalidate(self._cache, load.key)
+            load.old_marks = self._cache.reader.marks_in(self._cache.reader.shown(load.key))
+        if self.loads:
+            yield from self._run(self.loads)
+
+    def _run(self, loads: list[Load]) -> Steps:
+        """Run the function once for `loads`, and store what it returns."""
+        source, cache, transactions = self._source, self._cache, still_open()
+        expected = [mark for load in loads for mark in self._begin(load, transactions)]
+        run = Run(
+            cache,
+            source.rule.name,
+            self.bind(loads),
+            [load.flight for load in loads if load.leads],
+            cache.moment(),
+            now(),
+        )
+        run.expected = tuple(expected)
+        if any(load.old is not MISSING for load in loads):
+            run.failures = Failures(arguments_of(self.produce))
+        try:
+            yield run
+        finally:
+            source.pace.note(now() - run.began_s)
+        self.finish(loads, run, transactions)
+
+    def finish(self, loads: list[Load], run: Run, transactions: tuple[Transaction, ...]) -> None:
+        """Take the outcome of `run`. `transactions`: those that were open when it began."""
+        if run.learned:
+            for load in loads:
+                load.marks = tuple(dict.fromkeys((*load.marks, *run.learned)))
+                if load.flight is not None:
+                    load.flight.learned = tuple(run.learned)
+        if run.has_returned:
+            self._succeed(loads, run)
+        elif run.error is not None:
+            self._fail(loads, run, run.error, transactions)
+        run.result = run.error = run.failures = None
+
+    def _begin(self, load: Load, transactions: tuple[Transaction, ...]) -> Marks:
+        """Note the state of the key and its tags. Returns that of the further tags of the former result."""
+        cache = self._cache
+        tags = cache.forms.guards(load.key, load.tags)
+        if transactions and not load.is_private:
+            load.is_private = self._is_private([load.key, *tags], transactions)
+        load.as_of, load.marks = cache.began(load.key), cache.marks_now(tags, self._lasting_ms()) if tags else ()
+        if load.leads and load.flight is not None:
+            load.flight.as_of, load.flight.marks = load.as_of, load.marks
+        return cache.marks_now([mark[0] for mark in load.old_marks if mark != VOID and mark[0] not in tags])
+
+    def _lasting_ms(self) -> int | None:
+        """For how long a regional result will probably be kept; None for ever."""
+        rule = self._source.rule
+        if rule.home is None or callable(rule.ttl):
+            return 0
+        ttl_ms = self._cache.forms.expiry(rule.ttl, None, 0)
+        return ttl_ms + rule.stale_ms if ttl_ms else None
+
+    def _succeed(self, loads: list[Load], run: Run) -> None:
+        source, cache, transactions = self._source, self._cache, current()
+        # The function itself may have written.
+        is_private = transactions and self._is_private([mark[0] for mark in run.learned or ()], transactions)
+        for load, value in zip(loads, self.split(run.result, loads), strict=False):
+            load.value = value
+            source.pace.outages.succeeded(load.key)
+            if load.is_private or is_private:
+                cache.unstored_in_transaction += 1
+                if load.flight is not None:
+                    load.flight.shared = False
+            else:
+                unseen.note(cache.mapping.delete, load.key)
+                store(cache, source.rule, load, run.began[0])
+                if self._is_detached and source.is_due(load.key):  # not stored, so each hit would start another run
+                    source.pace.outages.failed(load.key, cache.latest(load.key), cache.now_ms())
+            self._release(load)
+
+    def _fail(self, loads: list[Load], run: Run, error: Exception, transactions: tuple[Transaction, ...]) -> None:
+        """Serve the old values if the source is down. If it has answered with `error`, they are removed."""
+        cache, outages, name = self._cache, self._source.pace.outages, self._source.rule.name
+        is_down = is_outage(error, self._source.rule.stale_on)
+        for load in loads:
+            if load.old is not MISSING and is_down:
+                outages.failed(load.key, cache.latest(load.key), cache.now_ms())
+            elif load.old is not MISSING:
+                outages.succeeded(load.key)
+                if cache.latest(load.key) < load.as_of:
+                    with forgiven(cache, name):
+                        cache.mapping.delete(load.key)
+        has_all = is_down and all(load.old is not MISSING for load in loads)
+        if has_all and not has_broken(error, run, transactions):
+            cache.note_once(f"stale {name}", f"{name} failed, a stale value is served: {error!r}")
+        else:
+            self._error = error
+        for load in loads:
+            if self._error is None:
+                load.serve_old()
+            self._release(load, self._error)
