@@ -78,6 +78,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
     rule: Rule
     _cache: Loads
     _call: Callable[..., Any]
+    _entry: Callable[..., Any]  # `_call`, or the C code in front of it
     _loader: Loader
     _native: compiled.CachedCall | None
 
@@ -93,7 +94,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
         functools.update_wrapper(self, function)
         self.__dict__["__call__"] = call  # Celery reads the parameters of a task here, which a partial lacks
         self.key_of, self.tags_of, self.rule = key_of, tags_of, loader.rule
-        loader.key_of = key_of
+        loader.key_of, self._entry = key_of, super().func
         self._cache, self._loader, self._call, self._native = loader.cache, loader, call, None
 
     @property
@@ -208,8 +209,8 @@ class Cached(functools.partial[Any], Generic[P, R]):
     def __get__(self, obj: object, owner: type | None = None) -> Any:
         if obj is None:
             return self
-        bound = self.__class__(self.func, obj)
-        methods = {"__wrapped__": MethodType(self.__wrapped__, obj), "__call__": MethodType(self.func, obj)}
+        bound = self.__class__(self._entry, obj)
+        methods = {"__wrapped__": MethodType(self.__wrapped__, obj), "__call__": MethodType(self._call, obj)}
         bound.__dict__.update(self.__dict__, **methods)
         return bound
 

@@ -20,6 +20,7 @@ import hashlib
 import inspect
 import re
 import string
+import sys
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -60,6 +61,7 @@ _KEPT_OF_LONG: Final = 48  # characters of a long text that its shortened key ce
 _BIG: Final = 1 << 63
 _AS_THEY_ARE: Final = (str, bytes, int)
 _MARK: Final = "\x1f"  # ASCII's unit separator: begins what a template's key adds to the text of its fields
+_DOTTED: Final = re.compile(r"\w+(\.\w+)*")  # a parameter, perhaps with attributes
 _formatter: Final = string.Formatter()
 
 Call: TypeAlias = "tuple[tuple[Any, ...], Mapping[str, Any]]"
@@ -77,11 +79,13 @@ class UsualKey(NamedTuple):
     #: The text around the fields of a template. For a tuple, only its first item.
     literals: tuple[str, ...]
     #: For each field or further item, the number of its parameter.
-    places: bytes
+    parameters: bytes
     #: A field must have none of these characters. None if the key is a tuple.
     separators: bytes | None
     #: The most characters in the items of a tuple.
     room: int = 0
+    #: For each field of a template, the attributes that lead from its argument to its value.
+    attributes: tuple[tuple[str, ...], ...] = ()
 
 
 class KeyOf:
@@ -194,11 +198,11 @@ class _ByArguments(KeyOf):
     def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
         parts: list[Key] = [self.first]
         if not (self._room or self.later) and self.first.isascii():
-            places = [place for place, name in enumerate(self.names) if name not in self.ignored]
-            self._room = _LONGEST - len(self.first) - _MOST_OVERHEAD * (len(places) + 1)
+            kept = [number for number, name in enumerate(self.names) if name not in self.ignored]
+            self._room = _LONGEST - len(self.first) - _MOST_OVERHEAD * (len(kept) + 1)
             self._head = (self.first,) if self.plain and not self.ignored else ()
             if self._notify is not None:
-                self._notify(UsualKey((self.first,), bytes(places), None, self._room))
+                self._notify(UsualKey((self.first,), bytes(kept), None, self._room))
         for name, argument in self.bound(args, kwargs).items():
             if name in self.ignored:
                 continue
@@ -351,21 +355,25 @@ class _ByTemplate(KeyOf):
         #: The characters that may make a key ambiguous: the mark, and the beginning of each separator.
         self._separators = _MARK + "".join(each[:1] for each in self.after[:-1])
         self._unclear = re.compile(f"[{re.escape(self._separators)}]").search
-        bare = all(field in self.names and not spec and not conversion for field, spec, conversion in self.fields)
+        bare = all(_DOTTED.fullmatch(field) and not spec and not conversion for field, spec, conversion in self.fields)
+        direct = all(field in self.names for field, _, _ in self.fields)
         ambiguous = any(each[:1] in "-0123456789" for each in self.after[:-1])
         self.has_usual_keys = bare and not ambiguous and not self._is_variadic
-        self._format = self._positional() if self.has_usual_keys and self.plain else None
+        self._format = self._positional() if self.has_usual_keys and self.plain and direct else None
 
     def on_usual(self, notify: Callable[[UsualKey], None]) -> None:
         *literals, last = self.begin, *self.after
-        places = bytes(self.names.index(field) for field, _, _ in self.fields)
-        notify(UsualKey((*literals, last + self.suffix), places, self._separators.encode(errors="ignore")))
+        paths = [field.split(".") for field, _, _ in self.fields]
+        parameters = bytes(self.names.index(path[0]) for path in paths)
+        attributes = tuple(tuple(map(sys.intern, path[1:])) for path in paths)
+        separators = self._separators.encode(errors="ignore")
+        notify(UsualKey((*literals, last + self.suffix), parameters, separators, 0, attributes))
 
     def _positional(self) -> Callable[..., str]:
         """The template as a function of all arguments."""
         begin, *after = (each.replace("{", "{{").replace("}", "}}") for each in (self.begin, *self.after))
-        places = (f"{{{self.names.index(field)}}}" for field, _, _ in self.fields)
-        return (begin + "".join(map(str.__add__, places, after)) + self.suffix).format
+        fields = (f"{{{self.names.index(field)}}}" for field, _, _ in self.fields)
+        return (begin + "".join(map(str.__add__, fields, after)) + self.suffix).format
 
     def quick(self, args: tuple[Any, ...]) -> Hashable:
         if self._format is None or len(args) != len(self.names):

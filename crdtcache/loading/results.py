@@ -139,7 +139,7 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
     """
     key, result, flight = load.key, load.value, load.flight
     try:
-        wanted, ttl = (True, rule.ttl) if rule.is_uniform else rule.verdict(result)
+        wanted, ttl = rule.verdict(result)
     except Exception as error:  # noqa: BLE001 - the function has succeeded, and its caller gets the result
         wanted, ttl = False, None
         _refuse(cache, rule, load, ConfigError(f"its ttl= or cache_if= failed: {error!r}"))

@@ -87,6 +87,7 @@ class Lock:
     ) -> Self: ...
 
 class Front:
+    renews: bool
     until_sample: int
     @property
     def hits(self) -> int: ...

@@ -9,12 +9,12 @@
 #define LONGEST_FIELD 200
 
 enum { FUNCTION, MISSED, IS_DUE, MAPPING, FRONT, ABSENT, TRANSACTIONS, RUNS, NAMES_OF, DEFAULTS, UUID_TYPE,
-       GET_NAME, LITERALS, PLACES, SEPARATORS, PARTS };
+       GET_NAME, LITERALS, PARAMETERS, SEPARATORS, ATTRIBUTES, PARTS };
 
 typedef struct {
     PyObject_HEAD
     vectorcallfunc call;
-    PyObject *parts[PARTS]; /* the last three are the `UsualKey`; they are NULL until that is known */
+    PyObject *parts[PARTS]; /* the last four are the `UsualKey`; they are NULL until that is known */
     Py_ssize_t positional, room, hits;
     long long stale_ms;
     double share;
@@ -49,7 +49,7 @@ static bool bind_arguments(const CachedCall *cached, PyObject *const *arguments,
 /* The argument of the field with this number. */
 static PyObject *field_of(const CachedCall *cached, PyObject *const *bound, Py_ssize_t number)
 {
-    return bound[(unsigned char)PyBytes_AS_STRING(cached->parts[PLACES])[number]];
+    return bound[(unsigned char)PyBytes_AS_STRING(cached->parts[PARAMETERS])[number]];
 }
 
 static bool is_small_int(PyObject *value, long long *number)
@@ -62,7 +62,7 @@ static bool is_small_int(PyObject *value, long long *number)
 /* (name of the function, argument, ...) */
 static PyObject *tuple_key(const CachedCall *cached, PyObject *const *bound)
 {
-    Py_ssize_t room = cached->room, count = PyBytes_GET_SIZE(cached->parts[PLACES]);
+    Py_ssize_t room = cached->room, count = PyBytes_GET_SIZE(cached->parts[PARAMETERS]);
     long long number;
     for (Py_ssize_t i = 0; i < count; i++) {
         PyObject *field = field_of(cached, bound, i);
@@ -120,6 +120,16 @@ static bool append_field(const CachedCall *cached, Text *text, PyObject *field)
     return is_clear;
 }
 
+/* The value of a template's field: its argument, or an attribute of that, as in "{user.id}". */
+static PyObject *template_field(const CachedCall *cached, PyObject *const *bound, Py_ssize_t number)
+{
+    PyObject *names = PyTuple_GET_ITEM(cached->parts[ATTRIBUTES], number);
+    PyObject *value = Py_NewRef(field_of(cached, bound, number));
+    for (Py_ssize_t i = 0; value != NULL && i < PyTuple_GET_SIZE(names); i++)
+        Py_SETREF(value, PyObject_GetAttr(value, PyTuple_GET_ITEM(names, i)));
+    return value;
+}
+
 /* The literals of a template, with the fields between them. */
 static PyObject *text_key(const CachedCall *cached, PyObject *const *bound)
 {
@@ -127,9 +137,11 @@ static PyObject *text_key(const CachedCall *cached, PyObject *const *bound)
     text.size = 0;
     PyObject *literals = cached->parts[LITERALS];
     bool fits = append_ascii(&text, PyTuple_GET_ITEM(literals, 0));
-    for (Py_ssize_t i = 1; fits && i < PyTuple_GET_SIZE(literals); i++)
-        fits = append_field(cached, &text, field_of(cached, bound, i - 1))
-               && append_ascii(&text, PyTuple_GET_ITEM(literals, i));
+    for (Py_ssize_t i = 1; fits && i < PyTuple_GET_SIZE(literals); i++) {
+        PyObject *field = template_field(cached, bound, i - 1);
+        fits = field != NULL && append_field(cached, &text, field) && append_ascii(&text, PyTuple_GET_ITEM(literals, i));
+        Py_XDECREF(field);
+    }
     PyObject *key = fits ? PyUnicode_New(text.size, 127) : NULL;
     if (key != NULL && text.size > 0)
         memcpy(PyUnicode_DATA(key), text.bytes, text.size);
@@ -238,23 +250,28 @@ static void cached_free(CachedCall *cached)
 /* Take a `UsualKey`. It never changes, so only the first one counts. */
 static PyObject *use_keys(CachedCall *cached, PyObject *usual)
 {
-    PyObject *literals, *places, *separators;
+    PyObject *literals, *parameters, *separators, *attributes;
     Py_ssize_t room;
-    if (!PyArg_Parse(usual, "(O!SOn):use_keys", &PyTuple_Type, &literals, &places, &separators, &room))
+    if (!PyArg_Parse(usual, "(O!SOnO!):use_keys", &PyTuple_Type, &literals, &parameters, &separators, &room,
+                     &PyTuple_Type, &attributes))
         return NULL;
-    bool fits = PyTuple_GET_SIZE(literals) == 1 + (separators == Py_None ? 0 : PyBytes_GET_SIZE(places))
-                && (separators == Py_None || PyBytes_Check(separators));
+    bool fits = PyTuple_GET_SIZE(literals) == 1 + (separators == Py_None ? 0 : PyBytes_GET_SIZE(parameters))
+                && (separators == Py_None || PyBytes_Check(separators))
+                && PyTuple_GET_SIZE(attributes) == PyTuple_GET_SIZE(literals) - 1;
+    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(attributes); i++)
+        fits = fits && PyTuple_CheckExact(PyTuple_GET_ITEM(attributes, i));
     for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(literals); i++)
         fits = fits && PyUnicode_CheckExact(PyTuple_GET_ITEM(literals, i));
-    for (Py_ssize_t i = 0; i < PyBytes_GET_SIZE(places); i++)
-        fits = fits && (unsigned char)PyBytes_AS_STRING(places)[i] < PyTuple_GET_SIZE(cached->parts[NAMES_OF]);
+    for (Py_ssize_t i = 0; i < PyBytes_GET_SIZE(parameters); i++)
+        fits = fits && (unsigned char)PyBytes_AS_STRING(parameters)[i] < PyTuple_GET_SIZE(cached->parts[NAMES_OF]);
     if (!fits)
         return PyErr_Format(PyExc_ValueError, "this form of key does not fit the function");
     if (cached->parts[LITERALS] == NULL) {
         cached->room = room;
         cached->parts[LITERALS] = Py_NewRef(literals);
-        cached->parts[PLACES] = Py_NewRef(places);
+        cached->parts[PARAMETERS] = Py_NewRef(parameters);
         cached->parts[SEPARATORS] = Py_NewRef(separators);
+        cached->parts[ATTRIBUTES] = Py_NewRef(attributes);
     }
     Py_RETURN_NONE;
 }

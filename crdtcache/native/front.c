@@ -145,6 +145,7 @@ PyTypeObject FrontType = {
     .tp_members = (PyMemberDef[]){{"hits", T_ULONGLONG, offsetof(Front, hits), READONLY},
                                   {"misses", T_ULONGLONG, offsetof(Front, misses), READONLY},
                                   {"least_as_of", T_ULONGLONG, offsetof(Front, terms.least_as_of), READONLY},
+                                  {"renews", T_BOOL, offsetof(Front, renews)},
                                   {"until_sample", T_LONGLONG, offsetof(Front, until_sample)}, {NULL}},
     .tp_methods = (PyMethodDef[]){{"use_table", METHOD(use_table), METH_VARARGS},
                                   {"put_loaded", METHOD(front_put_loaded), METH_VARARGS},

@@ -53,6 +53,7 @@ typedef struct {
     uint64_t seen_turn;
     /* lookups.c */
     int is_follower;
+    char renews; /* `[]` may have to renew a stale value, so Python does it */
     long long until_sample; /* `crdtcache.cache.hot_keys.Countdown` */
     unsigned long long hits, misses;
     /* writes.c */

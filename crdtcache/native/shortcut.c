@@ -23,7 +23,7 @@ static PyObject *try_get(Front *front, PyObject *const *arguments, PyObject *oth
 
 static PyObject *try_get_item(Front *front, PyObject *const *arguments, PyObject *unused, PyObject *missing)
 {
-    PyObject *value = front_get(front, arguments[1]);
+    PyObject *value = front->renews ? NULL : front_get(front, arguments[1]);
     if (value == front->objects[MISSING])
         Py_SETREF(value, PyObject_VectorcallMethod(missing, arguments, 2, NULL));
     return value;

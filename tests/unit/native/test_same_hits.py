@@ -6,6 +6,7 @@ import gc
 import sys
 from contextlib import suppress
 from random import Random
+from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
@@ -18,6 +19,7 @@ pytestmark = needs_extension
 
 ARGUMENTS = [0, 1, -7, 10, 2**63 - 1, -(2**63), 2**70, True, None, 1.0, b"a", UUID(int=5), "", "1", "None", "a", "é"]
 ARGUMENTS += ["a:b", "a-b", "\x1f", "x" * 150, "x" * 201]
+ARGUMENTS += [SimpleNamespace(real=each, owner=SimpleNamespace(id=each)) for each in (3, "a", "a:b", None, [])]
 OPTIONS = [
     {},
     {"ignore": ["b"]},
@@ -27,6 +29,8 @@ OPTIONS = [
         for key in ("user:{a}", "{a}:{b}:{c}", "{c}-{a}", "{a}{b}", "{b}/{b}", "é{a}", "{a!r}", "{{{a}}}", "")
     ),
     {"key": "{a}:{b}", "version": 3},
+    {"key": "{a.real}:{b}"},
+    {"key": "{a.owner.id}"},
 ]
 FUNCTIONS = [
     lambda a, b, c: "loaded",
@@ -39,7 +43,7 @@ FUNCTIONS = [
 def outcome(call, args, kwargs):
     try:
         return call(*args, **kwargs)
-    except TypeError:
+    except (TypeError, AttributeError):
         return TypeError
 
 
@@ -105,6 +109,22 @@ def test_the_hits_of_usual_recipes_run_in_c(options):
     assert python_calls(lambda: load(42)) == python_calls(lambda: load(language="en", user_id=42)) == []
     assert [name for name in python_calls(lambda: run(aload(42))) if not name.startswith("__")] == ["run", "acall"]
     assert (load.cache_info()[:2], aload.cache_info()[:2]) == ((10, 1), (5, 0))
+
+
+@pytest.mark.parametrize("options", [{"key": "cart:{self.id}:{user.id}"}, {"ignore": ["self", "user"]}], ids=repr)
+def test_the_hit_of_a_method_only_binds_in_python(options):
+    class Shop:
+        id = 1
+
+        @Node().cached(**options)
+        def cart(self, user):
+            return [self.id, user.id]
+
+    shop, user = Shop(), SimpleNamespace(id=7)
+    bound = shop.cart
+    assert bound(user) == shop.cart.peek(user) == [1, 7]
+    assert python_calls(lambda: bound(user)) == []
+    assert python_calls(lambda: shop.cart(user)) == ["__get__"]
 
 
 def test_a_stale_value_is_no_hit():
