@@ -19,7 +19,7 @@ from crdtcache.contrib.adapter import Adapter, may_pickle
 from crdtcache.contrib.first_use import FirstUse, shared
 from crdtcache.contrib.locations import PRIVATE, Location
 
-__all__ = ["is_session", "node_of", "node_options", "secret_keys", "unknown_session"]
+__all__ = ["is_session", "node_of", "node_options", "secret_keys"]
 
 _OWN_NAMES: Final = {"MAX_ENTRIES": "maxsize"}  # Django's name of an option -> ours
 _NOT_FOR_THE_NODE: Final = ("PICKLE", "WAIT", "CULL_FREQUENCY")  # eviction is exact here

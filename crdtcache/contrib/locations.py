@@ -24,7 +24,7 @@ from crdtcache.config.env_and_url import from_env, from_url
 from crdtcache.config.settings import ARGUMENTS
 from crdtcache.errors import ConfigError
 
-__all__ = ["PRIVATE", "Location", "inherited", "moved"]
+__all__ = ["PRIVATE", "Location", "moved"]
 
 Location: TypeAlias = tuple[str | None, Mapping[str, Any]]
 """A URL, or None for the CRDTCACHE_ variables, and the arguments of `Node` that override it."""

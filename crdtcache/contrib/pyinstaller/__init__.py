@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["hook_dirs"]
-
 
 def hook_dirs() -> list[str]:
     """The folders with hooks."""
