@@ -52,6 +52,15 @@ groups:
           summary: "{{ $labels.instance }} exceeds max_bytes=, or loses more than cached values to keep it"
           description: Raise max_bytes=. `crdtcache status` says what has no room.
 
+      # For each target that has shown a node within a day, whether its scrape fails or merely lacks the node.
+      - alert: CrdtcacheMetricsDown
+        expr: up and on (job, instance) last_over_time(crdtcache_info[1d]) unless on (job, instance) crdtcache_info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} no longer shows the metrics of its cache, so no other alert can fire for it"
+          description: Check that the service runs. `crdtcache status` on the host says if another program has the port.
+
       - alert: CrdtcacheNotReady
         expr: max by (job, instance) (crdtcache_ready) == 0
         for: 300s

@@ -31,8 +31,10 @@ __all__ = [
     "close_here",
     "confine",
     "forbid_shrinking",
+    "is_marked",
     "lock_for_file",
     "lock_for_process",
+    "mark",
     "missing_poller",
     "now",
     "open_files",
@@ -163,6 +165,32 @@ def close_here(sock: Any) -> None:
     number = sock.detach()
     if number >= 0:
         socket.close(number)  # `os.close` takes no socket on Windows
+
+
+def mark(name: str) -> socket.socket | None:
+    """Show `name` to all processes that share these TCP ports, until the socket is closed. None if that fails.
+
+    The name is an abstract Unix socket, so it needs no common user or folder, and a crash leaves nothing behind.
+    """
+    if sys.platform != "linux":
+        return None
+    with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as marker:
+        marker.bind(f"\0{name}")
+        marker.shutdown(socket.SHUT_RD)  # nobody can fill its buffer
+        return marker.dup()
+    return None
+
+
+def is_marked(name: str) -> bool | None:
+    """Whether a process has a `mark` of this name; None if this system cannot say."""
+    if sys.platform != "linux":
+        return None
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+            probe.connect(f"\0{name}")
+    except OSError as error:
+        return False if isinstance(error, ConnectionRefusedError) else None
+    return True
 
 
 def missing_poller() -> str:

@@ -1,4 +1,8 @@
-"""The sockets of a port for clients. Workers of one service share it: the first one has it, and another takes over."""
+"""The sockets of a port for clients. Workers of one service share it: the first one has it, and another takes over.
+
+Decision: the worker that has the port says so by a mark (`process.system.mark`), so the others know whether they wait
+for a sibling or for another program. Refused: a request to the port, which would reach that program.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +20,15 @@ import trio
 from crdtcache.config.ports import PortAddress
 from crdtcache.errors import ConfigError
 from crdtcache.network.conditions import Conditions
-from crdtcache.process.system import close_here
+from crdtcache.process.system import close_here, is_marked, mark
 
 __all__ = ["RETRY_S", "SharedPort"]
 
 RETRY_S: Final = 1.0  # between two attempts to take a port over
+_UNSERVED_CHECKS: Final = 3  # in a row, before the condition begins: a hand-over leaves a short gap
 _RELOAD_S: Final = 60.0  # between two readings of the certificate
 _FAILED_S: Final = 5.0  # the same after a reading that failed: a renewal may have been half done
+_IN_USE: Final = "another program has the port, or a node older than release 0.4"
 
 _log = logging.getLogger("crdtcache")
 
@@ -43,6 +49,9 @@ class SharedPort:
         self._waits = waits
         self._argument, self._given, self._clients = argument, given, clients
         self._fingerprint = b""  # of the files that `tls` was built from
+        self._marker: socket.socket | None = None
+        self._marked_as = f"crdtcache-port-{given.address.port}"
+        self._unbound = ""  # why the latest attempt to listen failed
 
     def open(self, *, shared: bool) -> None:
         """Listen. `shared`: another worker of this service may have the port; then `bind` takes it over later.
@@ -62,6 +71,7 @@ class SharedPort:
 
     def bind(self) -> None:
         """Listen now. Raises OSError, with nothing left open."""
+        self._unbound = ""
         if self._waits():
             raise OSError(errno.EADDRINUSE, "the replica of this host is to have the port")
         host, port = self._given.address
@@ -81,15 +91,36 @@ class SharedPort:
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
                 opened.append(listener)
                 port = listener.getsockname()[1]
-        except OSError:
+        except OSError as failure:
+            self._unbound = _IN_USE if failure.errno == errno.EADDRINUSE else str(failure)
             for listener in opened:
                 listener.close()
             raise
         self.sockets, self.port = opened, port
+        self._mark()
         self.address = str(self._given.address._replace(port=port))
         _log.info("serving %s at %s", self._clients, self.address)
 
-    async def renew_certificate(self, conditions: Conditions) -> None:
+    def _mark(self) -> None:
+        if self.sockets and self._marker is None and self._given.address.port:
+            self._marker = mark(self._marked_as)  # it fails while a node has the same port at another address
+
+    async def watch(self, conditions: Conditions) -> None:
+        """Until cancelled, renew the certificate, and report a port that no worker serves."""
+        case, checks = f"{self._argument}-port", 0
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._renew_certificate, conditions)
+            while True:
+                await trio.sleep(_RELOAD_S if self.sockets and not checks else RETRY_S)
+                self._mark()
+                checks = checks + 1 if self._unbound and is_marked(self._marked_as) is False else 0
+                if checks >= _UNSERVED_CHECKS:
+                    text = f"{self._argument}={str(self._given)!r} is not served: {self._unbound}"
+                    conditions.begin(case, text)
+                else:
+                    conditions.end(case, f"a worker serves {self._clients} now")
+
+    async def _renew_certificate(self, conditions: Conditions) -> None:
         """Follow the files of the certificate until cancelled. While they are unusable, the former one stays in use."""
         case, subject = f"{self._argument}-certificate", f"the certificate for {self._clients}"
         problem = ""
@@ -119,8 +150,9 @@ class SharedPort:
     def abandon(self) -> None:
         """Close the sockets in this process only. The parent of a fork goes on listening."""
         sockets, self.sockets = self.sockets, []
-        for listener in sockets:
-            close_here(listener)
+        marker, self._marker = self._marker, None
+        for each in filter(None, [marker, *sockets]):
+            close_here(each)
 
 
 def _refuse_password() -> bytes:

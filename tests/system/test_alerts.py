@@ -179,6 +179,32 @@ def test_each_fault_fires_its_alert_and_a_rolling_deploy_fires_none(tmp_path):
         assert not [alert for job, alert in fired() if job == "deploy"]
 
 
+def test_lost_metrics_fire_an_alert_but_a_restart_or_a_foreign_target_does_not(tmp_path):
+    """In simulated time, with one sample a minute, and so with the real `for`."""
+    if shutil.which("promtool") is None:
+        missing("needs Prometheus: apt-get install prometheus")
+    up_and_info = {
+        "dead": ("1 1 0x30", "1 1 stale"),
+        "without a node": ("1x32", "1 1 stale"),
+        "restarted": ("1 1 0 0 0 1x27", "1 1 stale _ _ 1x27"),
+        "no cache": ("1 1 0x30", "_"),
+    }
+    series = [
+        {"series": f'{name}{{job="{job}", instance="host"}}', "values": values}
+        for job, both in up_and_info.items()
+        for name, values in zip(("up", "crdtcache_info"), both, strict=True)
+    ]
+    check = {
+        "expr": 'max by (job) (max_over_time(ALERTS{alertname="CrdtcacheMetricsDown", alertstate="firing"}[1h]))',
+        "eval_time": "30m",
+        "exp_samples": [{"labels": f'{{job="{job}"}}', "value": 1} for job in ("dead", "without a node")],
+    }
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+    (tmp_path / "rules.yml").write_text(RULES)
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [test]}))
+    subprocess.run(["promtool", "test", "rules", "test.yml"], cwd=tmp_path, check=True)
+
+
 def test_the_words_that_tell_the_kind_of_a_condition_are_those_of_the_manual():
     page = (TOP / "docs/troubleshooting.md").read_text()
     assert [text for texts in metrics._KINDS.values() for text in texts if text not in page] == []

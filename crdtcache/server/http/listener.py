@@ -59,7 +59,7 @@ class WebPort:
         """Serve clients until cancelled. A failure closes their connections, and becomes a condition."""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._port.renew_certificate, conditions)
+                nursery.start_soon(self._port.watch, conditions)
                 while True:
                     if not self._port.sockets:
                         with suppress(OSError):  # another worker still has it

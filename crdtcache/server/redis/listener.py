@@ -127,7 +127,7 @@ class RedisPort:
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
-                nursery.start_soon(self._port.renew_certificate, conditions)
+                nursery.start_soon(self._port.watch, conditions)
                 while True:
                     try:
                         await self._serve()

@@ -1,14 +1,18 @@
-"""Both ports follow the files of their certificate, and keep the former one while a renewal is half done."""
+"""Both ports follow the files of their certificate, and report a port that another program has."""
 
 from __future__ import annotations
 
+import socket
 import ssl
+import sys
 from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives import serialization
 
 from crdtcache import ConfigError, Node
+from crdtcache.process.system import is_marked
+from tests.ports import free_port
 from tests.unit.network.test_certificates import Authority
 from tests.waiting import eventually
 
@@ -41,3 +45,53 @@ def test_an_encrypted_key_is_refused_without_a_prompt(tmp_path):
     Path(own.key).write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, locked))
     with pytest.raises(ConfigError, match="the key is encrypted"):
         Node(listen=None, resp=f"rediss://127.0.0.1:0?cert={own.cert}&key={own.key}").start()
+
+
+@pytest.fixture
+def quick_retries(monkeypatch):
+    for module in ("shared_port", "http.listener", "redis.listener"):
+        monkeypatch.setattr(f"crdtcache.server.{module}.RETRY_S", 0.02)
+
+
+def unserved(node):
+    return [text for text in node.status()["conditions"] if "is not served" in text]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the marks")
+@pytest.mark.usefixtures("quick_retries")
+@pytest.mark.parametrize("argument", ["resp", "http"])
+def test_a_port_that_another_program_has_is_a_condition_until_it_is_free(argument, caplog):
+    address = f"127.0.0.1:{(port := free_port())}"
+    with (
+        socket.create_server(("127.0.0.1", port)) as program,
+        Node(listen="127.0.0.1:0", control=False) as replica,
+        Node([replica.status()["address"]], follow=True, control=False, **{argument: address}) as node,
+    ):
+        eventually(lambda: any("another program has the port" in line for line in caplog.messages))
+        [text] = unserved(node)
+        assert text.startswith(f"{argument}={address!r}")
+        program.close()
+        eventually(lambda: node.status()[argument] == address and not unserved(node))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the marks")
+@pytest.mark.usefixtures("quick_retries")
+@pytest.mark.parametrize("argument", ["resp", "http"])
+def test_a_port_that_a_sibling_has_is_no_condition(argument, monkeypatch):
+    answers = []
+
+    def recorded(name):
+        answers.append(is_marked(name))
+        return answers[-1]
+
+    monkeypatch.setattr("crdtcache.server.shared_port.is_marked", recorded)
+    port = free_port()
+    settings = {"control": False, argument: f"127.0.0.1:{port}"}
+    with (
+        Node(listen="127.0.0.1:0", **settings) as first,
+        Node([first.status()["address"]], follow=True, **settings) as second,
+    ):
+        eventually(lambda: len(answers) > 5)
+        assert all(answers)
+        assert not unserved(second)
+    eventually(lambda: is_marked(f"crdtcache-port-{port}") is False)
