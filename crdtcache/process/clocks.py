@@ -48,6 +48,7 @@ class SystemClock:
         """Read both clocks: Unix ms, and monotonic ns."""
         wall_ns, mono_ns = time.time_ns(), time.monotonic_ns()
         if abs(wall_ns - mono_ns - self._apart_ns) > _JUMP_NS:
+            wall_ns, mono_ns = time.time_ns(), time.monotonic_ns()  # the thread may have been descheduled between them
             self._suspended_ns = max(self._suspended_ns, suspended_ns())
             self._apart_ns = wall_ns - mono_ns  # last, because other threads then rely on the line above
         return _new_reading(Reading, (wall_ns // 1_000_000, mono_ns + self._suspended_ns - self._before_ns))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from types import SimpleNamespace
 
 from crdtcache.process import clocks
 
@@ -22,3 +23,12 @@ def test_no_thread_sees_a_suspension_before_its_time_is_added(monkeypatch):
     monkeypatch.setattr(time, "time_ns", lambda: wall() + hour_ns)
     clock.reading()
     assert seen[0].mono_ns - before.mono_ns >= hour_ns
+
+
+def test_a_thread_that_is_descheduled_between_the_two_clocks_sees_no_jump(monkeypatch):
+    walls_ns = iter([0, 0, 700_000_000])
+    monos_ns = iter([0, 700_000_000, 700_000_000])
+    with monkeypatch.context() as patch:
+        patch.setattr(clocks, "time", SimpleNamespace(time_ns=walls_ns.__next__, monotonic_ns=monos_ns.__next__))
+        patch.setattr(clocks, "suspended_ns", int)
+        assert clocks.SystemClock().reading() == (700, 700_000_000)
