@@ -15,8 +15,8 @@ from crdtcache.cache.shortcuts import Shortcuts
 from crdtcache.cache.state import State
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.writing import Writer
+from crdtcache.cluster.readiness import BOOTSTRAP_S
 from crdtcache.cluster.status import lag_conditions
-from crdtcache.cluster.waiting import Waiting
 from crdtcache.config.settings import Settings
 from crdtcache.config.units import DEFAULT
 from crdtcache.core.entry import Key, Value
@@ -31,11 +31,12 @@ from crdtcache.network.state import Run
 from crdtcache.process.clocks import CorrectedClock, SystemClock
 from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
-from crdtcache.process.wait import Waiters, await_until
+from crdtcache.process.wait import Waiters, await_until, now
 from crdtcache.runtime.backends import new_follower, new_replica
 from crdtcache.runtime.components import Components
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
+from crdtcache.runtime.waiting import Waiting
 from crdtcache.server.node_interface import PortCounts
 
 if TYPE_CHECKING:  # these import trio, or the packages of the web port
@@ -129,7 +130,10 @@ class Assembly:
         """The ports of `resp=` and `http=`, not open yet."""
         from crdtcache.network.client_port import ClientPorts
 
-        settings, ports, is_filling = self.settings, ClientPorts(), self.roles.cluster.is_filling
+        settings, ports, cluster, end_s = self.settings, ClientPorts(), self.roles.cluster, now() + BOOTSTRAP_S
+
+        def is_filling() -> bool:
+            return (now() < end_s and not cluster.can_serve()) or not cluster.readiness().is_settled
 
         def waits() -> bool:
             return self.roles.waits_for_ports
@@ -153,8 +157,8 @@ class Assembly:
         from crdtcache.server.redis.keyspace import Keyspace
 
         async def elect(key: Key, value: Value, expires_at: int) -> bool:
-            if not self.roles.cluster.is_authoritative():  # after a pause, a free key is not refused at once
-                await await_until(lambda: self.roles.cluster.is_authoritative(), _ELECTION_S)  # noqa: PLW0108
+            # After a pause, a free key is not refused at once.
+            await await_until(lambda: self.roles.cluster.readiness().is_authoritative, _ELECTION_S)
             election = self.roles.cluster.elect(key, value, expires_at, _ELECTION_S, counter=False)
             return await self.waiting.await_(election, _ELECTION_S)
 

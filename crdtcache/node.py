@@ -47,7 +47,7 @@ from crdtcache.cache.watch import Watch
 from crdtcache.cluster.acks import Reach, Replicated
 from crdtcache.cluster.repair import RepairReport
 from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, portrait, regions_of, sentence, summary
-from crdtcache.cluster.waiting import as_version
+from crdtcache.cluster.view import Readiness
 from crdtcache.config.env_and_url import from_env, from_url, in_variables
 from crdtcache.config.ports import read_token
 from crdtcache.config.security import TLS
@@ -81,6 +81,7 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.loops import aside, in_thread, refuse_loop
 from crdtcache.process.reloads import close_in_supervisor
 from crdtcache.process.wait import await_until, wait_until
+from crdtcache.runtime.waiting import as_version
 from crdtcache.tuning import Tuning
 from crdtcache.values.custom_codec import Codec
 from crdtcache.values.format import PLAIN
@@ -855,8 +856,7 @@ class Node(MutableMapping[K, V]):
         refuse_loop("wait_ready()", "await node.aready()")
         self._state.use()
         ready = self._parts.roles.cluster.ready(min_peers, coverage)
-        wait_until(ready.step, seconds(timeout))
-        return ready.result()
+        return self._waiting.wait(ready, timeout)
 
     async def aready(
         self,
@@ -868,8 +868,7 @@ class Node(MutableMapping[K, V]):
         """Wait in trio or asyncio until this node is ready. See `wait_ready`."""
         self._state.use()
         ready = self._parts.roles.cluster.ready(min_peers, coverage)
-        await await_until(ready.step, seconds(timeout))
-        return ready.result()
+        return await self._waiting.await_(ready, timeout)
 
     async def aset(
         self,
@@ -1473,15 +1472,13 @@ class Node(MutableMapping[K, V]):
         refuse_loop("wait_seen()", "await node.aseen()")
         self._state.use()
         seen = self._parts.roles.cluster.seen(as_version(version), seconds(timeout))
-        wait_until(seen.step, seconds(timeout), _REQUEST_S)
-        return seen.result()
+        return self._waiting.wait(seen, timeout)
 
     async def aseen(self, version: Version | str, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
         """Wait in trio or asyncio until the write of `version` is here. See `wait_seen`."""
         self._state.use()
         seen = self._parts.roles.cluster.seen(as_version(version), seconds(timeout))
-        await await_until(seen.step, seconds(timeout), _REQUEST_S)
-        return seen.result()
+        return await self._waiting.await_(seen, timeout)
 
     def digest(self) -> int:
         """64 bits over all visible entries. Nodes of a cluster with equal digests store equal entries.
@@ -1507,7 +1504,7 @@ class Node(MutableMapping[K, V]):
         self._state.recall(own_key)
         reading = self._state.clock.reading()
         entry, mark, seen, peers, evicted, here = self._parts.roles.cluster.trace(own_key)
-        if entry is None and (line := self._state.line) is not None and line.running and line.is_stalled():
+        if entry is None and self._parts.roles.cluster.readiness() is Readiness.SILENT:
             return f"{key!r} is not here, and the replica that this node follows does not answer"
         filling = not self._parts.roles.cluster.can_serve()
         unreadable = ""

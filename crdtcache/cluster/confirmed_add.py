@@ -97,6 +97,8 @@ class Election:
         receipts: Callable[[], Receipts],
         change: Callable[[Callable[[Reading], bool], bool], bool],
     ) -> None:
+        #: The call by which a follower reverts the bid if it gets no reply. Others may have added to a counter since.
+        self.undo = None if bid.counted or bid.in_register else ("withdraw", (bid.key, *bid.version))
         self._replica = replica
         self._bid = bid
         self._begin_receipts = receipts

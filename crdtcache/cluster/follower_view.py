@@ -8,9 +8,10 @@ from typing import Any, Final, Generic, TypeVar
 
 from crdtcache.cluster.acks import Reach, Replicated, check_reach
 from crdtcache.cluster.confirmed_add import add_here
+from crdtcache.cluster.readiness import BOOTSTRAP_S
 from crdtcache.cluster.repair import RepairReport
 from crdtcache.cluster.replica_view import Changer
-from crdtcache.cluster.view import Cluster, Trace
+from crdtcache.cluster.view import Cluster, Readiness, Trace
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Key, Value, Version
 from crdtcache.core.map.keys import text_of
@@ -28,26 +29,24 @@ T = TypeVar("T")
 
 _TAKEOVER_S: Final = 3.0  # by then, another replica has taken over from one that has ended
 _UNDO_NS: Final = 60_000_000_000  # how long a late reply to an `add` is still expected
-_FILL_S: Final = 10.0  # the longest that lookups wait for the new replica to bootstrap
 
 
 class FollowerView:
     """A follower's view. If this process becomes a replica, `successor` is set, and open waits continue there."""
 
-    def __init__(self, line: Connection, run: Run, change: Changer) -> None:
+    def __init__(self, connection: Connection, run: Run, change: Changer) -> None:
         self.successor: Cluster | None = None
         self.was_ready = False
         #: Whether the upstream is the replica process of this host.
         self.follows_process = False
-        self.line, self.lock, self.clock = line, line.lock, line.clock
+        self.connection, self.lock, self.clock = connection, connection.lock, connection.clock
         self._run, self._change = run, change
         self._unsure_s: float | None = None  # since when it has had no current, ready upstream
-        self._began_s = now()
 
     def peers(self, *, fresh: bool = True) -> list[Peer]:
         """The upstream, its peers, and the other followers of its host. Only the upstream is linked."""
-        attachment = self.line.attachment
-        reply = self.line.inquire("peers") if fresh and attachment.welcomed else None
+        attachment = self.connection.attachment
+        reply = self.connection.inquire("peers") if fresh and attachment.welcomed else None
         peers = [*map(peer_of, reply)] if reply else attachment.peers
         others = [peer for peer in peers if peer.origin != attachment.identity.number]
         if attachment.welcomed:
@@ -56,58 +55,58 @@ class FollowerView:
 
     def voters(self) -> list[int]:
         """Who may run `scope="one"` handlers: the replicas, while it has one. A deputy stands in for its upstream."""
-        attachment = self.line.attachment
+        attachment = self.connection.attachment
         if attachment.host.get("deputy"):
             return [peer.origin for peer in attachment.peers if peer.connected and (peer.address or not peer.indirect)]
-        return [] if attachment.welcomed else [self.line.follower.origin]
+        return [] if attachment.welcomed else [self.connection.follower.origin]
 
     def digest(self) -> int:
         """The upstream's digest, after the writes of this process; 0 without an upstream."""
-        return int(self.line.inquire("digest") or 0)
+        return int(self.connection.inquire("digest") or 0)
 
     def count(self) -> int:
         """The upstream's number of values; without an upstream, the number cached here."""
-        reply = self.line.inquire("count", lists=True)
-        return len(self._held("")) if reply is None else int(reply)
+        reply = self.connection.inquire("count", lists=True)
+        return len(self._cached_keys("")) if reply is None else int(reply)
 
     def keys(self) -> list[Key]:
         """The upstream's keys; without an upstream, those cached here."""
-        reply = self.line.inquire("keys", "", False, lists=True)
-        return self._held("") if reply is None else list(reply)
+        reply = self.connection.inquire("keys", "", False, lists=True)
+        return self._cached_keys("") if reply is None else list(reply)
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
         """Those of `keys` that begin with one of `prefixes`."""
-        reply = self.line.inquire("keys_in", *prefixes, lists=True)
-        return self._held(prefixes) if reply is None else list(reply)
+        reply = self.connection.inquire("keys_in", *prefixes, lists=True)
+        return self._cached_keys(prefixes) if reply is None else list(reply)
 
     def known_keys(self) -> list[Key] | None:
         """The upstream's keys, with those of evicted values; None without an upstream."""
-        reply = self.line.inquire("keys", "", True, lists=True)
+        reply = self.connection.inquire("keys", "", True, lists=True)
         return None if reply is None else list(reply)
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
         """All replicas have the same cursors, so a scan goes on after a change of upstream."""
-        reply = self.line.inquire("scan", cursor, count, prefix, lists=True)
-        return (0, self._held(prefix)) if reply is None else (reply[0], list(reply[1]))
+        reply = self.connection.inquire("scan", cursor, count, prefix, lists=True)
+        return (0, self._cached_keys(prefix)) if reply is None else (reply[0], list(reply[1]))
 
-    def _held(self, prefixes: str | tuple[str, ...]) -> list[Key]:
-        follower = self.line.follower
+    def _cached_keys(self, prefixes: str | tuple[str, ...]) -> list[Key]:
+        follower = self.connection.follower
         with self.lock:
             follower.check_lease(self.clock.reading().wall_ms)
             return [key for key in follower.table.keys() if text_of(key).startswith(prefixes)]  # noqa: SIM118
 
     def trace(self, key: Key) -> Trace:
         """The state of `key` at the upstream; without one, the entry that is cached here."""
-        reply = self.line.inquire("trace", key)
+        reply = self.connection.inquire("trace", key)
         if reply is None:
-            entry = self.line.follower.table.entries.get(key)
+            entry = self.connection.follower.table.entries.get(key)
             return Trace(entry if entry and entry[0] else None, Version(0, 0), 0, self.peers(fresh=False), 0, None)
         entry, mark, seen, peers, evicted, here = reply[:6]
         return Trace(entry, Version(*mark), seen, [*map(peer_of, peers)], evicted, here)
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:
         """The conflicts that the upstream has recorded."""
-        return [(key, Version(*kept), Version(*lost)) for key, kept, lost in self.line.inquire("conflicts") or ()]
+        return [(key, Version(*kept), Version(*lost)) for key, kept, lost in self.connection.inquire("conflicts") or ()]
 
     def conditions(self) -> list[str]:
         """None: a follower that is full forgets keys, and asks for them again."""
@@ -117,13 +116,13 @@ class FollowerView:
 
     def _is_fresh(self) -> bool:
         """Whether the upstream has answered since the last keepalive but one."""
-        follower = self.line.follower
+        follower = self.connection.follower
         tuning = follower.tuning
         left_ms = follower.lease_ms - self.clock.reading().wall_ms
         return follower.lease_ms != NEVER and left_ms > tuning.silent_ms - 3 * tuning.keepalive_ms // 2
 
     def _is_ready(self) -> bool:
-        ready = self.line.running and self._is_fresh() and self.line.attachment.ready
+        ready = self.connection.running and self._is_fresh() and self.connection.attachment.ready
         if ready:
             self.was_ready, self._unsure_s = True, None
         return ready
@@ -154,7 +153,7 @@ class FollowerView:
             if self.successor is not None:
                 return False
             enough = sum(peer.connected for peer in self.peers(fresh=False)) >= (min_peers or 0)
-            return enough and (self._is_ready() or (min_peers == 0 and not self.line.attachment.welcomed))
+            return enough and (self._is_ready() or (min_peers == 0 and not self.connection.attachment.welcomed))
 
         def ends() -> bool:
             return bool(self._refusal()) if self.successor is None else moved().step()
@@ -170,43 +169,34 @@ class FollowerView:
 
     def can_serve(self) -> bool:
         """Whether it is ready, or was and still runs."""
-        return self._is_ready() or (self.was_ready and self.line.running)
+        return self._is_ready() or (self.was_ready and self.connection.running)
 
-    def is_filling(self) -> bool:
-        """Whether clients of its ports should wait."""
-        return (now() - self._began_s < _FILL_S and not self.can_serve()) or not self.is_settled()
+    def readiness(self) -> Readiness:
+        """The state of the upstream, as far as it answers."""
+        connection, attachment = self.connection, self.connection.attachment
+        if not self._is_ready():
+            with self.lock:  # a takeover stops the connection long before it sets the successor
+                successor, running = self.successor, connection.running
+            if successor is not None:
+                return successor.readiness()
+            if not running:
+                return Readiness.ALONE
+            if not self._is_fresh():
+                return Readiness.RECONNECTING if self._unsure_for() < _TAKEOVER_S else Readiness.SILENT
+            if attachment.was_ready and not attachment.authoritative and self._unsure_for() < BOOTSTRAP_S:
+                return Readiness.RECONNECTING if self.follows_process else Readiness.TAKING_OVER
+        if connection.is_stalled():
+            return Readiness.SILENT
+        if attachment.ready:
+            return Readiness.READY
+        return Readiness.ALONE if attachment.authoritative else Readiness.BOOTSTRAPPING
 
-    def is_behind(self) -> bool:
-        """Whether it has lost touch with its upstream, or a new replica process may show old entries of its disk."""
-        if self.successor is not None:
-            return self.successor.is_behind()
-        if not self.line.running or self._is_ready():
-            return False
-        return (self.follows_process or not self._is_fresh()) and not self.is_settled()
-
-    def is_settled(self) -> bool:
-        """Whether a key that was not found is missing."""
-        with self.lock:  # a takeover stops the connection long before it sets the successor
-            successor, running = self.successor, self.line.running
-        if successor is not None:
-            return successor.is_settled()
-        if not running or self._is_ready():
-            return True
-        if not self._is_fresh():
-            return self._unsure_for() >= _TAKEOVER_S
-        return not self.line.attachment.was_ready or self._unsure_for() >= _FILL_S
-
-    def is_authoritative(self) -> bool:
-        """Whether the upstream answers, and reports that it is authoritative."""
-        with self.lock:  # as above
-            successor, running = self.successor, self.line.running
-        if successor is not None:
-            return successor.is_authoritative()
-        if not running:  # it is a cache of its own process
-            return True
-        if not self._is_fresh() or self.line.is_stalled():
-            return False
-        return self.line.attachment.ready or self.line.inquire("authoritative") is True
+    def knows(self, key: Key) -> bool:
+        """Whether the entry of `key`, or the fact that it has none, is cached. A closed node has no other entries."""
+        with self.lock:
+            if self.successor is not None:
+                return True
+            return not self.connection.running or self.connection.follower.holds(key, self.clock.reading().wall_ms)
 
     # ---- waits ----------------------------------------------------------------------------------------------------
 
@@ -216,19 +206,19 @@ class FollowerView:
         The replica process of this host does not: it is lost together with its workers.
         """
         check_reach(to)
-        began, follower = now(), self.line.follower
+        began, follower = now(), self.connection.follower
         version = version if version is not None and version.origin != follower.logged.origin else None
         reach = to if not self.follows_process else 2 if to == "one" else to + 1 if isinstance(to, int) else to
 
-        def result(told: Any, _sent: bool) -> Replicated:
-            upstream = [peer.name for peer in self.line.attachment.peers[:1]]
-            if told is not None:
-                ok, acked, missing, _, why = told[:5]
+        def result(reply: Any, _sent: bool) -> Replicated:
+            upstream = [peer.name for peer in self.connection.attachment.peers[:1]]
+            if reply is not None:
+                ok, acked, missing, _, why = reply[:5]
                 if reach != to and why.startswith("to="):
                     why = f"to={to}, and only {len(acked) + len(missing)} of the other hosts can be reached"
                 return Replicated(ok, [*upstream * (not self.follows_process), *acked], [*missing], now() - began, why)
             why = f"not yet heard from {upstream[0]}" if upstream else "no other node is known to be up"
-            why = why if self.line.running else "this node does not run: call start()"
+            why = why if self.connection.running else "this node does not run: call start()"
             return Replicated(False, [], upstream, now() - began, why)
 
         def again(cluster: Cluster) -> Wait[Replicated]:
@@ -239,17 +229,19 @@ class FollowerView:
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:
         """Wait until the upstream has seen `version`. Changes of cached keys arrive before its reply."""
-        logged = self.line.follower.logged
+        logged = self.connection.follower.logged
         if version.origin == logged.origin and version.stamp <= logged.stamp:
             return Done(True)
-        return _Asking(self, "seen", version, seconds, lambda told, _: bool(told), lambda to: to.seen(version, seconds))
+        return _Asking(
+            self, "seen", version, seconds, lambda reply, _: bool(reply), lambda to: to.seen(version, seconds)
+        )
 
     def repair(self, peer: str | None, seconds: float) -> Wait[RepairReport]:
         """Let the upstream run a repair."""
         began = now()
 
-        def result(told: Any, _sent: bool) -> RepairReport:
-            return RepairReport(*told[:5]) if told is not None else RepairReport(False, 0, 0, 0, now() - began)
+        def result(reply: Any, _sent: bool) -> RepairReport:
+            return RepairReport(*reply[:5]) if reply is not None else RepairReport(False, 0, 0, 0, now() - began)
 
         return _Asking(self, "repair", (peer,), seconds, result, lambda to: to.repair(peer, seconds))
 
@@ -257,17 +249,11 @@ class FollowerView:
         self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
     ) -> Wait[bool]:
         """Run a confirmed add with the upstream as the candidate. Without its reply, the add loses."""
-        follower = self.line.follower
+        follower = self.connection.follower
 
-        def undo() -> None:
-            """Undo a win that comes too late, which would leave a lock that no process holds."""
-            reading = self.clock.reading()
-            if not counter and not 0 < expires_at <= reading.wall_ms:
-                follower.delete(key, reading)
-
-        def result(told: Any, sent: bool) -> bool:
-            if told is not None or sent or self._run.driver is not None:
-                return bool(told)
+        def result(reply: Any, sent: bool) -> bool:
+            if reply is not None or sent or self._run.driver is not None:
+                return bool(reply)
             return self._change(
                 lambda at: add_here(follower, key, value, expires_at, at, counter=counter, pin=pin), False
             )
@@ -276,15 +262,15 @@ class FollowerView:
             return cluster.elect(key, value, expires_at, seconds, counter=counter, pin=pin)
 
         arguments = (key, portable_value(value), expires_at, counter if counter or pin else None)
-        return _Asking(self, "elect", arguments, seconds, result, again, skips=True, undo=undo)
+        return _Asking(self, "elect", arguments, seconds, result, again, skips=True, once=True)
 
 
 class _Asking(Generic[T]):
     """A wait that runs on the upstream.
 
     `result` gets the reply or None, and whether the call was sent. `again` begins the same wait on the successor. With
-    `skips`, the wait ends at once while the upstream is stalled. `undo` marks a call with side effects, which is sent
-    only once; it reverts the change if the reply is too late.
+    `skips`, the wait ends at once while the upstream is stalled. `once` marks a call with side effects. It is reverted
+    if its reply is too late (`Calls.end`).
     """
 
     def __init__(
@@ -297,21 +283,26 @@ class _Asking(Generic[T]):
         again: Callable[[Cluster], Wait[T]],
         *,
         skips: bool = False,
-        undo: Callable[[], None] | None = None,
+        once: bool = False,
     ) -> None:
-        self._cluster, self._line, self._result, self._again, self._skips = cluster, cluster.line, result, again, skips
+        self._cluster, self._connection, self._result, self._again, self._skips = (
+            cluster,
+            cluster.connection,
+            result,
+            again,
+            skips,
+        )
         self._next: Wait[T] | None = None
-        self._undo = undo
         with cluster.lock:
-            self._call = self._line.call(name, arguments, seconds, once=undo is not None)
+            self._call = self._connection.call(name, arguments, seconds, once=once)
             if self._is_futile():
-                self._line.follower.calls.end(self._call.number)
+                self._connection.follower.calls.end(self._call.number)
 
     def _is_futile(self) -> bool:
-        return not self._line.running or (self._skips and self._line.is_stalled())
+        return not self._connection.running or (self._skips and self._connection.is_stalled())
 
     def step(self) -> bool:
-        self._line.exchange()
+        self._connection.exchange()
         with self._cluster.lock:  # a takeover ends the call and sets the successor in one critical section
             successor, call = self._cluster.successor, self._call
             ended = call.done or self._is_futile()
@@ -321,16 +312,16 @@ class _Asking(Generic[T]):
 
     def result(self) -> T:
         if not self.step() and self._next is None:
-            self._line.await_last(self._call)
+            self._connection.await_last(self._call)
         if self._next is not None:
             return self._next.result()
         call = self._call
         with self._cluster.lock:
             result = call.result
-            if call.sent and self._undo is not None and not call.done:
-                call.undo, call.until_ns = self._undo, call.until_ns + _UNDO_NS
+            if call.sent and call.once and not call.done:
+                call.abandoned, call.until_ns = True, call.until_ns + _UNDO_NS
             else:
-                self._line.follower.calls.end(call.number)
+                self._connection.follower.calls.end(call.number)
         if call.error:
             raise ValueError(call.error)
         return self._result(result, call.sent)

@@ -1,4 +1,4 @@
-"""Whether a node can serve, for probes and for `wait_ready`. The rule itself is in `core.members.readiness`.
+"""The readiness of a replica, for probes and for callers. The rules are in `core.members.readiness` and `pauses`.
 
 A node that has been ready stays ready while it runs, also without peers, because it still stores their entries.
 """
@@ -6,25 +6,27 @@ A node that has been ready stays ready while it runs, also without peers, becaus
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sized
 from contextlib import AbstractContextManager
+from typing import Final
 
-from crdtcache.cluster.pause_detector import PauseDetector
+from crdtcache.cluster.view import Readiness
 from crdtcache.core.replica import Replica
 from crdtcache.errors import JoinRefused
+from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.network.state import Run
 from crdtcache.process.clocks import TimeSource
 
-__all__ = ["Readiness"]
+__all__ = ["BOOTSTRAP_S", "ReplicaReadiness"]
 
-_FILL_S = 10.0  # the longest that Redis clients are refused while the node bootstraps
+BOOTSTRAP_S: Final = 10.0
+"""The longest that lookups and clients of the ports wait for a bootstrap."""
+
+_TRUSTED_S: Final = 0.1  # between two checks for a pause; far shorter than one
+_READY: Final = Readiness.READY  # faster than the attribute of an enum, and each `fetch` comes here
 
 
-class Readiness:
-    """The readiness of one node. `has_seeds`: whether the node was given `peers=`.
-
-    `siblings`: the followers on its host, which count as connected peers.
-    """
+class ReplicaReadiness:
+    """The readiness of one replica. `has_seeds`: whether the node was given `peers=`."""
 
     def __init__(
         self,
@@ -35,16 +37,13 @@ class Readiness:
         *,
         has_seeds: bool,
     ) -> None:
-        self._replica = replica
-        self._lock = lock
-        self._run = run
-        self._has_seeds = has_seeds
-        self.siblings: Callable[[], Sized] = list
+        #: Set while the replica serves followers. Those of its host count as connected peers.
+        self.upstream: Upstream | None = None
+        self._replica, self._lock, self._run, self._has_seeds = replica, lock, run, has_seeds
         self._former: str | None = None
-        self._takes_over = False
-        self.pause_detector = PauseDetector(replica.joining.pauses, clock, lambda: run.running)
-        self._was_ready = self._begun = False
+        self._takes_over = self._was_ready = self._begun = False
         self._clock, self._started = clock, time.monotonic()
+        self._current_s = 0.0  # when it was last found not to be paused; Unix time, which includes a suspension
 
     def restart(self) -> None:
         """Forget that the node was ready: it starts again."""
@@ -77,7 +76,7 @@ class Readiness:
         driver = self._run.driver
         if self._former is not None or (driver is not None and not driver.running):
             return False  # it failed and is started again: nothing arrives here
-        behind = self.pause_detector.is_behind()
+        behind = self._is_paused()
         with self._lock:
             replica = self._replica
             up = [peer for peer in replica.report.peers() if peer.connected]
@@ -89,7 +88,8 @@ class Readiness:
             )  # without seeds it joins at once
             self._was_ready = self._was_ready or (joined and settled)
             enough = joined or min_peers == 0 or (coverage < 1.0 and replica.joining.has_source())
-            enough, connected = enough and not behind, len(up) + len(self.siblings())
+            siblings = self.upstream.siblings() if self.upstream is not None else ()
+            enough, connected = enough and not behind, len(up) + len(siblings)
             return (
                 enough and connected >= (min_peers or 0) and (not up or (whole and replica.report.caught_up(coverage)))
             )
@@ -100,30 +100,44 @@ class Readiness:
         Under steady writes some are always in flight, so `is_ready` changes many times a second.
         """
         driver = self._run.driver
-        return self.is_ready() or (self._was_ready and driver is not None and driver.running)
+        return (self._was_ready and driver is not None and driver.running) or self.is_ready()
 
-    def is_settled(self) -> bool:
-        """Whether a key that is not here is missing. After a takeover, that is so only after the bootstrap."""
-        if self._takes_over and (not self._run.running or not self.is_filling()):
-            self._takes_over = self._former is not None
-        return not self._takes_over
-
-    def is_authoritative(self) -> bool:
-        """Whether locks may rely on lookups. True for a node that reaches no member, as on each side of a split."""
-        if self._run.driver is None:
-            return True
-        if not self._begun or self.pause_detector.is_behind():
-            return False
+    def state(self) -> Readiness:
+        """See `Cluster.readiness`."""
         replica = self._replica
+        if self._run.driver is None:
+            return Readiness.ALONE
+        if self._is_paused():
+            return Readiness.PAUSED
+        if self._takes_over and self._is_taking_over():
+            return Readiness.TAKING_OVER
+        if not self._begun:
+            return Readiness.BOOTSTRAPPING
         if replica.joining.ready:
-            return True
+            return _READY
         with self._lock:
-            searches = self._takes_over or replica.handover.expects(self._clock.reading())
-            return not (replica.joining.has_source() or (searches and time.monotonic() - self._started < _FILL_S))
+            searches = self._is_young() and replica.handover.expects(self._clock.reading())
+            return Readiness.BOOTSTRAPPING if searches or replica.joining.has_source() else Readiness.ALONE
 
-    def is_filling(self) -> bool:
-        """Whether the node cannot serve yet, and clients should wait. It ends after 10 s in any case."""
-        return time.monotonic() - self._started < _FILL_S and not self.can_serve()
+    def _is_young(self) -> bool:
+        return time.monotonic() - self._started < BOOTSTRAP_S
+
+    def _is_taking_over(self) -> bool:
+        """Whether entries of the former replica may still come: from the members, or from its followers' queues."""
+        with self._lock:
+            awaits = self.upstream is not None and self.upstream.barriers.awaits_writes(self._clock.reading())
+            self._takes_over = self._former is not None or (self._is_young() and (awaits or not self.can_serve()))
+            return self._takes_over
+
+    def _is_paused(self) -> bool:
+        """The calling thread must find that out by itself, because it may run before the network thread does."""
+        at = time.time()
+        if 0.0 <= at - self._current_s < _TRUSTED_S:
+            return False
+        if self._replica.joining.pauses.is_behind(self._clock.reading().mono_ns) and self._run.running:
+            return True
+        self._current_s = at
+        return False
 
     def is_refused(self) -> bool:
         """Whether all its seeds have refused the node, so that a wait can end."""

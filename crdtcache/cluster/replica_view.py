@@ -12,7 +12,7 @@ from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value,
 from crdtcache.cluster.isolation import isolation_of
 from crdtcache.cluster.listing import Swept, keys_below, keys_in, scan
 from crdtcache.cluster.pressure import pressure_of
-from crdtcache.cluster.readiness import Readiness
+from crdtcache.cluster.readiness import ReplicaReadiness
 from crdtcache.cluster.repair import Repairing
 from crdtcache.cluster.view import Trace
 from crdtcache.core.clock import Reading
@@ -40,7 +40,7 @@ class Changer(Protocol):
 class ReplicaView:
     """A replica's view.
 
-    `upstream` is set once it has followers. `former` is this process's state as a follower, before it took over.
+    `former` is this process's state as a follower, before it took over.
 
     `commit`: `Saver.commit`, if the replica has a disk.
     """
@@ -50,22 +50,28 @@ class ReplicaView:
         replica: Replica,
         lock: AbstractContextManager[object],
         clock: TimeSource,
-        readiness: Readiness,
+        readiness: ReplicaReadiness,
         driver: Callable[[], Wakeable | None],
         change: Changer,
         commit: Callable[[], Callable[[], bool]] | None = None,
     ) -> None:
         self._commit = commit
-        self.upstream: Upstream | None = None
         self.former: FollowerState | None = None
-        self.readiness = readiness
+        self.progress = readiness
         #: Whether the replica is a process of its own. A worker then waits as a replica inside that worker would.
         self.is_process = False
-        self.can_serve, self.is_filling = readiness.can_serve, readiness.is_filling
-        self.is_behind, self.is_settled = readiness.pause_detector.is_behind, readiness.is_settled
-        self.is_authoritative = readiness.is_authoritative
+        self.can_serve, self.readiness = readiness.can_serve, readiness.state
         self._replica, self._lock, self._clock, self._driver, self._change = replica, lock, clock, driver, change
         self._stalled: Stalled = {}
+
+    @property
+    def upstream(self) -> Upstream | None:
+        """The replica's side of its followers, once it has some."""
+        return self.progress.upstream
+
+    def knows(self, key: Key) -> bool:  # noqa: ARG002
+        """A replica knows every key."""
+        return True
 
     def peers(self, *, fresh: bool = True) -> list[Peer]:  # noqa: ARG002 - they are always fresh here
         """The members, and the followers of this host."""
@@ -130,7 +136,7 @@ class ReplicaView:
 
     def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
         """Begin the wait of `Node.wait_ready`."""
-        readiness, wanted = self.readiness, (min_peers, coverage)
+        readiness, wanted = self.progress, (min_peers, coverage)
         return Until(partial(readiness.is_ready, *wanted), readiness.is_refused, partial(readiness.result, *wanted))
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
@@ -184,7 +190,7 @@ class ReplicaView:
             self._driver,
             versions,
             to,
-            alone_is_enough=siblings or self.readiness.alone,
+            alone_is_enough=siblings or self.progress.alone,
             stalled=self._stalled if skips else None,
             asks_for=asks_for,
             barriers=barriers,
@@ -215,7 +221,7 @@ class ReplicaView:
         counter: bool,
         pin: bool,
     ) -> Wait[bool]:
-        if not self.is_authoritative():  # the entry of a lock that is held may still be on its way here
+        if not self.readiness().is_authoritative:  # the entry of a lock that is held may still be on its way here
             return Done(False)
         replica = self._replica
 
@@ -251,7 +257,6 @@ class ReplicaView:
             "repair": lambda _, peer: self.repair(peer if peer != replica.name else None, 0),
             "replicated": self._replicated_for,
             "elect": self._elect_for,
-            "authoritative": lambda _: Done(self.is_authoritative()),
             "admits_pin": self._admits_pin_for,
         }
 
@@ -300,7 +305,7 @@ class ReplicaView:
             if earlier.stamp and earlier.origin not in served.versions:
                 if replica.report.has_seen(earlier):
                     served.versions[earlier.origin] = earlier.stamp
-                elif self.upstream is not None and not self.upstream.ready and not self.readiness.is_settled():
+                elif self.upstream is not None and not self.upstream.ready and not self.readiness().is_settled:
                     return None
             return self._versions(served)
 

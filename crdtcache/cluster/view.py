@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import Enum
 from typing import NamedTuple, Protocol
 
 from crdtcache.cluster.acks import Reach, Replicated
@@ -10,7 +11,27 @@ from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.report import Peer
 from crdtcache.followers.protocol.waits import Wait
 
-__all__ = ["Cluster", "Trace"]
+__all__ = ["Cluster", "Readiness", "Trace"]
+
+
+class Readiness(Enum):
+    """How far a caller may rely on the lookups of a node, in either role.
+
+    `is_behind`: an entry that is found may be stale, so `fetch` waits before its lookup.
+    `is_settled`: a key that is not found counts as missing. Otherwise `fetch` waits, and ports answer LOADING.
+    `is_authoritative`: a lock or a session may rely on the result. Time without an answer never makes it so.
+    """
+
+    READY = "it has the entries of the cluster", False, True, True
+    ALONE = "it does not run, or reaches no member to bootstrap from, as on each side of a split", False, True, True
+    BOOTSTRAPPING = "it has just started, and the entries are on their way", False, True, False
+    TAKING_OVER = "it replaces a replica that had the entries, and they are on their way", False, False, False
+    PAUSED = "its process was stalled, and it has not caught up yet", True, True, False
+    RECONNECTING = "it has just lost its upstream, or a new one may show old entries of its disk", True, False, False
+    SILENT = "its upstream does not answer", False, True, False
+
+    def __init__(self, _meaning: str, is_behind: bool, is_settled: bool, is_authoritative: bool) -> None:
+        self.is_behind, self.is_settled, self.is_authoritative = is_behind, is_settled, is_authoritative
 
 
 class Trace(NamedTuple):
@@ -100,21 +121,10 @@ class Cluster(Protocol):
         """Whether lookups find what the cluster stores. Once true, it stays true as long as the node runs."""
         ...
 
-    def is_filling(self) -> bool:
-        """Whether the node cannot serve yet, and clients of its ports should wait. It ends after 10 s in any case."""
+    def readiness(self) -> Readiness:
+        """The present state. It is cheap while the node is ready."""
         ...
 
-    def is_behind(self) -> bool:
-        """Whether local entries may be stale, because the process was paused. It ends by itself. Cheap."""
-        ...
-
-    def is_settled(self) -> bool:
-        """Whether a key that was not found is missing. While the replica of a host changes, it may only be unknown."""
-        ...
-
-    def is_authoritative(self) -> bool:
-        """Whether a lock or a session may rely on what lookups find: the replica answers, and is not bootstrapping.
-
-        Unlike `is_settled`, it does not turn true because time has passed without an answer.
-        """
+    def knows(self, key: Key) -> bool:
+        """Whether this process has the state of `key`. A follower has it once its upstream has answered."""
         ...

@@ -110,7 +110,7 @@ class FollowerDriver:
 
     def wake(self) -> None:
         """Send a write. Any thread may call it. Call it if `asleep`."""
-        if threading.get_ident() in self._waiters.holding:
+        if threading.get_ident() in self._waiters.deferring:
             return
         now_ns = time.monotonic_ns()
         if now_ns - self._sent_ns > _BATCH_NS:

@@ -65,7 +65,7 @@ class Server:
         self._awake = self._closing = False
         self._active_s = self._tick_s = self._look_s = 0.0
         self._selector = selectors.DefaultSelector()
-        self._bell, self._end = socket.socketpair()
+        self._wakeup, self._end = socket.socketpair()
         self._end.setblocking(False)
         self._thread = threading.Thread(target=self._run, name="crdtcache followers", daemon=True)
 
@@ -74,7 +74,7 @@ class Server:
         try:
             if host_lock is not None:
                 self.open(host_lock)
-            self._selector.register(self._bell, selectors.EVENT_READ)
+            self._selector.register(self._wakeup, selectors.EVENT_READ)
             self._thread.start()
         except BaseException:
             self.abandon()
@@ -85,7 +85,7 @@ class Server:
         with self._binding:
             self._host_lock = host_lock
             self._listen(host_lock)
-        self._ring()
+        self._signal()
 
     def _listen(self, host_lock: HostLock) -> None:
         former, self._listener = self._listener, listen_at(host_lock.socket)
@@ -98,15 +98,15 @@ class Server:
     def take(self, channel: Channel) -> None:
         """Serve a follower that has completed its handshake at the port. Any thread may call it."""
         self._coming.append(channel)
-        self._ring()
+        self._signal()
 
     def wake(self) -> None:
         """Wake the thread, because there is something to send. Call it under the lock."""
         if not self._awake:
             self._awake = True
-            self._ring()
+            self._signal()
 
-    def _ring(self) -> None:
+    def _signal(self) -> None:
         with contextlib.suppress(OSError):
             self._end.send(b"!")
 
@@ -122,14 +122,14 @@ class Server:
         """End the thread, and all connections."""
         self.resign()
         self._closing = True
-        self._ring()
+        self._signal()
         if self._thread is not threading.current_thread():
             self._thread.join(1.0)
 
     def abandon(self) -> None:
         """Close all sockets in this process: in a forked child, or when the thread has ended."""
         sockets = [channel.socket for channel in (*self._channels.values(), *self._coming)]
-        for each in (*sockets, self._selector, self._listener, self._bell, self._end):
+        for each in (*sockets, self._selector, self._listener, self._wakeup, self._end):
             if each is not None:
                 each.close()
 
@@ -158,8 +158,8 @@ class Server:
             for key, _ in ready:
                 if key.data is not None:
                     self._read(key.data)
-                elif key.fileobj is self._bell:
-                    self._bell.recv(4_096)
+                elif key.fileobj is self._wakeup:
+                    self._wakeup.recv(4_096)
                 else:
                     self._accept()
             reading = self._clock.reading()
@@ -176,7 +176,7 @@ class Server:
                 self._host.heard()
             self._awake = bool(upstream.due) and any(not self._channels[each.link].unsent for each in upstream.due)
         if changed or worked:
-            self._host.changed(self._ring if busy else None)
+            self._host.changed(self._signal if busy else None)
         if at_s >= self._look_s:
             self._stay_there(at_s)
         if changed or not busy:

@@ -139,7 +139,8 @@ class ProcessSource(HostSource):
         name = f"{self._settings.name.removesuffix(f'-{os.getpid()}')[:200]}-{mark}"
         try:
             if self._lock.take(name):
-                known = {"peers": attachment.peers, "siblings": attachment.siblings(), "ready": attachment.was_ready}
+                workers = [attachment.identity, *attachment.siblings()]
+                known = {"peers": attachment.peers, "siblings": workers, "ready": attachment.was_ready}
                 order = {"arguments": self._arguments, "name": name, "worker": self._worker, **known}
                 self._child = _spawn(self._lock, mark, {**order, "killed": self._lock.former})
         except (OSError, ConfigError) as error:

@@ -130,7 +130,7 @@ class Driver:
 
     def wake(self) -> None:
         """Wake the writers after a write. Any thread may call it. It is cheap. Call it if `asleep`."""
-        if threading.get_ident() in self._waiters.holding:
+        if threading.get_ident() in self._waiters.deferring:
             self._waiters.unsent = True
         else:
             self._send(urgent=False)
@@ -354,7 +354,7 @@ class Driver:
                 self._wake_ready()
                 if not plain:  # plain writes leave the timer asleep, as own ones do
                     self._retime()
-                self._waiters.ring()
+                self._waiters.wake_all()
                 if futile_ns > _FUTILE_NS:
                     await trio.sleep(futile_ns / 1e9)
         except LinkLost as lost:

@@ -1,8 +1,8 @@
-"""Waiting for the cluster: poll what the replica knows, with growing pauses, until a condition holds.
+"""The one way to wait for a condition, in a thread or in a task.
 
-A wait adds at most a quarter to the time that the network takes. Writes that have no waiter pay nothing for it, and a
-wait that ends early leaves nothing behind. A wait for an answer of a peer also polls as soon as a frame has arrived
-(`Waiters`), so on a fast network it adds only the hand-over between two threads.
+A wait for the cluster is woken by each frame that arrives (`Waiters`), so it adds only the hand-over between two
+threads. Many conditions also depend on time, or on a thread that reports nothing. So each wait also polls, with pauses
+of a quarter of the time that it has taken. Writes that have no waiter pay nothing, and a wait leaves nothing behind.
 
 Decision: one thread wakes the tasks of all loops, not a `threading.Timer` for each poll. `Thread.start` waits until the
 new thread runs, and the event loop would stall meanwhile: 3 ms for each task, on a busy machine.
@@ -20,8 +20,8 @@ import itertools
 import os
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from typing import Final, TypeVar
+from collections.abc import Awaitable, Callable, Generator
+from typing import Any, Final, TypeVar
 
 from crdtcache.process.loops import sleeper
 from crdtcache.process.system import now
@@ -29,34 +29,115 @@ from crdtcache.process.system import now
 __all__ = ["Waiters", "await_until", "now", "wait_until"]
 
 T = TypeVar("T")
+S = TypeVar("S", bound=tuple[Callable[[], None], Any])  # a sleeper: the function that wakes it, and what sleeps
 
 _SHORTEST_S, _LONGEST_S = 0.0002, 0.01  # between two polls
-_RINGS: Final = 16  # polls that a frame may trigger early; on a busy link, more of them would only cost time
-_RUNG_S: Final = 0.002  # the longest time between two of those polls
+_WOKEN_S: Final = 0.002  # the shortest pause of a wait that events wake
+_WAKES: Final = 16  # a busy link wakes a wait so often at once, and then once in `_LONGEST_S`; more would cost time
 _LINGER_S: Final = 1.0  # the alarm thread ends if there was no task to wake for so long
 
 
-def _pauses(timeout: float, longest_s: float) -> Iterator[float]:
-    """How long to sleep before each further poll; ends with the timeout."""
-    began = now()
-    end = began + timeout
-    while (at := now()) < end:
-        yield min(end - at, longest_s, max(_SHORTEST_S, (at - began) / 4))
+class Waiters:
+    """The callers of one node that wait for answers of its peers. The driver calls `wake_all` after each read.
+
+    There is no lock, which a fork or a signal handler could find taken.
+    """
+
+    __slots__ = ("deferring", "unsent", "wakes")
+
+    def __init__(self) -> None:
+        #: The functions that the next `wake_all` calls, as an ordered set.
+        self.wakes: dict[Callable[[], None], bool] = {}
+        #: The threads inside `defer`.
+        self.deferring: set[int] = set()
+        #: Whether the driver has left a write of theirs unsent.
+        self.unsent = False
+
+    def wake_all(self) -> None:
+        """Wake each waiter once."""
+        while self.wakes:
+            with contextlib.suppress(KeyError):  # the last one has just left
+                self.wakes.popitem()[0]()
+
+    def defer(self, write: Callable[[], T]) -> T:
+        """Call `write`, and leave its changes unsent, so that they share a frame with the request for acks.
+
+        Afterwards the caller must wake the driver if `unsent`, also after an exception.
+        """
+        thread = threading.get_ident()
+        try:
+            self.deferring.add(thread)
+            return write()
+        finally:
+            self.deferring.discard(thread)
 
 
-def wait_until(done: Callable[[], bool], timeout: float, longest_s: float = _LONGEST_S) -> bool:
-    """Call `done` until it returns True; False if `timeout` seconds pass first. Between calls are at most `longest_s`.
+def _pauses(
+    done: Callable[[], bool], timeout: float, longest_s: float, waiters: Waiters | None, new_sleeper: Callable[[], S]
+) -> Generator[tuple[float, S] | None, None, None]:
+    """Yield each pause with a new sleeper to spend it in, until `done`. Yields None when the time is over.
+
+    The sleeper is registered before `done` is called, so no event is missed.
+    """
+    began, woken = now(), 0
+    at, shortest_s = began, _SHORTEST_S if waiters is None else _WOKEN_S
+    while True:
+        wakes = waiters.wakes if waiters is not None and woken < _WAKES + (at - began) / _LONGEST_S else {}
+        asleep = new_sleeper()
+        wakes[asleep[0]] = True
+        try:
+            if done():
+                return
+            left_s = began + timeout - (at := now())
+            yield (min(left_s, max(shortest_s, min(longest_s, (at - began) / 4))), asleep) if left_s > 0 else None
+        finally:
+            woken += not wakes.pop(asleep[0], False)
+
+
+def _thread_sleeper() -> tuple[Callable[[], None], threading.Lock]:
+    wakeup = threading.Lock()
+    wakeup.acquire()
+    return wakeup.release, wakeup
+
+
+def wait_until(
+    done: Callable[[], bool], timeout: float, longest_s: float = _LONGEST_S, waiters: Waiters | None = None
+) -> bool:
+    """Call `done` until it returns True; False if `timeout` seconds pass first.
+
+    Between two calls are at most `longest_s`. An event of `waiters` ends the pause.
 
     >>> wait_until(lambda: True, timeout=0)
     True
     """
-    pauses = _pauses(timeout, longest_s)
-    while not done():
-        pause = next(pauses, None)
-        if pause is None:
-            return False
-        time.sleep(pause)
-    return True
+    pauses = _pauses(done, timeout, longest_s, waiters, _thread_sleeper)
+    try:
+        for pause in pauses:
+            if pause is None:
+                return False
+            pause_s, (_, wakeup) = pause
+            time.sleep(pause_s) if waiters is None else wakeup.acquire(timeout=pause_s)
+        return True
+    finally:
+        pauses.close()
+
+
+async def await_until(
+    done: Callable[[], bool],
+    timeout: float,  # noqa: ASYNC109
+    longest_s: float = _LONGEST_S,
+    waiters: Waiters | None = None,
+) -> bool:
+    """Wait as `wait_until` does, in trio or asyncio."""
+    pauses = _pauses(done, timeout, longest_s, waiters, sleeper)
+    try:
+        for pause in pauses:
+            if pause is None:
+                return False
+            await _nap(pause[0], *pause[1])
+        return True
+    finally:
+        pauses.close()
 
 
 class _Alarm:
@@ -73,13 +154,13 @@ class _Alarm:
         """Call `wake` in `pause` seconds."""
         with self._changed:
             if not self._runs:
-                _thread.start_new_thread(self._ring, ())
+                _thread.start_new_thread(self._run, ())
                 self._runs = True
             heapq.heappush(self._due, (now() + pause, next(self._numbers), wake))
             if self._due[0][2] is wake:
                 self._changed.notify()
 
-    def _ring(self) -> None:
+    def _run(self) -> None:
         while True:
             with self._changed:
                 if not self._due:
@@ -109,17 +190,6 @@ def _alarm() -> _Alarm:
     return _alarms[0]
 
 
-async def await_until(done: Callable[[], bool], timeout: float, longest_s: float = _LONGEST_S) -> bool:  # noqa: ASYNC109
-    """Poll `done` in trio or asyncio until it returns True; False if `timeout` seconds pass first."""
-    pauses = _pauses(timeout, longest_s)
-    while not done():
-        pause = next(pauses, None)
-        if pause is None:
-            return False
-        await _nap(pause, *sleeper())
-    return True
-
-
 async def _nap(pause: float, wake: Callable[[], None], asleep: Callable[[], Awaitable[object]]) -> None:
     """Sleep until `wake` is called, at the latest after `pause`.
 
@@ -131,74 +201,3 @@ async def _nap(pause: float, wake: Callable[[], None], asleep: Callable[[], Awai
         time.sleep(_SHORTEST_S)  # noqa: ASYNC251 - so that it takes no whole core
         wake()
     await asleep()
-
-
-class Waiters:
-    """The callers of one node that wait for answers of its peers. The driver calls `ring` after each read.
-
-    A waiter registers before it polls, so no frame is missed. There is no lock, which a fork or a signal handler could
-    find taken. `holding` has the threads inside `hold`. `unsent` means that the driver has left a write of theirs
-    unsent.
-    """
-
-    __slots__ = ("_wakes", "holding", "unsent")
-
-    def __init__(self) -> None:
-        self._wakes: dict[Callable[[], None], None] = {}
-        self.holding: set[int] = set()
-        self.unsent = False
-
-    def ring(self) -> None:
-        """Wake each waiter once."""
-        while self._wakes:
-            with contextlib.suppress(KeyError):  # the last one has just left
-                self._wakes.popitem()[0]()
-
-    def once(self, wake: Callable[[], None]) -> None:
-        """Call `wake` at the next `ring`."""
-        self._wakes[wake] = None
-
-    def hold(self, write: Callable[[], T]) -> T:
-        """Call `write`, and leave its changes unsent, so that they share a frame with the request for acks.
-
-        Afterwards the caller must wake the driver if `unsent`, also after an exception.
-        """
-        thread = threading.get_ident()
-        try:
-            self.holding.add(thread)
-            return write()
-        finally:
-            self.holding.discard(thread)
-
-    def wait_until(self, done: Callable[[], bool], timeout: float) -> bool:
-        """Poll `done` until it returns True or `timeout` passes, and also as soon as a frame has arrived."""
-        end = now() + timeout
-        for _ in range(_RINGS):
-            wakeup = threading.Lock()
-            wakeup.acquire()
-            self._wakes[wakeup.release] = None
-            try:
-                if done():
-                    return True
-                if (left := end - now()) <= 0:
-                    return False
-                wakeup.acquire(timeout=min(left, _RUNG_S))
-            finally:
-                self._wakes.pop(wakeup.release, None)
-        return wait_until(done, end - now())
-
-    async def await_until(self, done: Callable[[], bool], timeout: float) -> bool:  # noqa: ASYNC109
-        """Wait as the method `wait_until` does, in trio or asyncio."""
-        end = now() + timeout
-        for _ in range(_RINGS):
-            wake, asleep = sleeper()
-            self._wakes[wake] = None
-            try:
-                if done():
-                    return True
-                if (left := end - now()) <= 0:
-                    return False
-                await _nap(min(left, _RUNG_S), wake, asleep)
-            finally:
-                self._wakes.pop(wake, None)
-        return await await_until(done, end - now())

@@ -130,6 +130,11 @@ class Lifecycle:
         thread, driver = self._thread, self.driver
         return (thread is not None and thread.inside) or (isinstance(driver, FollowerDriver) and driver.inside)
 
+    def is_blocked_by_caller(self) -> bool:
+        """Whether the driver cannot run while the calling thread sleeps. A follower's always has a thread."""
+        in_its_loop = self.mode == "trio" and self._roles.replica is not None and event_loop() == "trio"
+        return in_its_loop or self.inside
+
     def never_sent(self) -> bool:
         """Whether this node has writes, and never ran. A script easily forgets the start."""
         return not self.began and self._state.stats()["log_records"] > 0

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any
 
 from crdtcache.cache.backend import Backend
 from crdtcache.cluster.follower_view import FollowerView
-from crdtcache.cluster.readiness import Readiness
+from crdtcache.cluster.readiness import ReplicaReadiness
 from crdtcache.cluster.replica_view import ReplicaView
-from crdtcache.cluster.view import Cluster
+from crdtcache.cluster.view import Cluster, Readiness
 from crdtcache.config.settings import Settings, digest_seed
 from crdtcache.core.outcome import Event
 from crdtcache.core.replica import Replica
@@ -141,20 +141,22 @@ class Roles:
         driver, line, disk, local = self._parts.run.driver, self.line, self.disk, self._local
         ports = driver.clients if driver is not None else None
         status = {name: ports.address(name) if ports is not None else "" for name in ("resp", "http")}
-        refused = driver.refusal if driver is not None and local is not None and local.readiness.is_refused() else ""
+        refused = driver.refusal if driver is not None and local is not None and local.progress.is_refused() else ""
         return {**status, "disk": disk and disk.state, "refusal": refused, **(line.attachment.host if line else {})}
 
     # ---- backends, under the lock ---------------------------------------------------------------------------------
 
     def _use_replica(self, replica: Replica, killed: str = "", *, was_ready: bool = False) -> ReplicaView:
-        """Make `replica` the backend. After a takeover, the other arguments go to `Readiness.take_over`."""
+        """Make `replica` the backend. After a takeover, the other arguments go to `ReplicaReadiness.take_over`."""
         state, run, settings, saver = self._state, self._parts.run, self.settings, None
         if settings.path is not None:
             from crdtcache.storage.saver import Saver
 
-            saver = Saver(Path(settings.path), replica, state.lock, state.clock, settings.max_disk_bytes, state.changed)
+            saver = Saver(
+                Path(settings.path), replica, state.lock, state.clock, settings.max_disk_bytes, self._read_back
+            )
             saver.succeeds = bool(killed)
-        readiness = Readiness(replica, state.lock, run, state.clock, has_seeds=bool(settings.peers))
+        readiness = ReplicaReadiness(replica, state.lock, run, state.clock, has_seeds=bool(settings.peers))
         readiness.take_over(killed, was_ready=was_ready)  # first: lookups ask `cluster` without the lock
         commit = saver.commit if saver else None
         self._local = ReplicaView(replica, state.lock, state.clock, readiness, lambda: run.driver, state.change, commit)
@@ -162,6 +164,11 @@ class Roles:
         self.cluster, self.replica, self.line = self._local, replica, None
         self._adopt(replica.operations, saver)
         return self._local
+
+    def _read_back(self) -> None:
+        """Evicted values have come back from the disk."""
+        self._state.changed()
+        self._parts.waiters.wake_all()
 
     def _use_follower(self, follower: Follower, writes: Sequence[QueuedWrite] = ()) -> None:
         parts, state = self._parts, self._state
@@ -171,7 +178,7 @@ class Roles:
                 line.missed = False
                 state.subscriptions.notify_gap()
             followed.note_frames()
-            parts.waiters.ring()
+            parts.waiters.wake_all()
             drivers.wake_handlers(parts)
 
         follower.inherit(writes)
@@ -226,7 +233,7 @@ class Roles:
         if peers and peers[0].name == killed:
             replica.links.note_ended(peers[0].origin)
         self.parent = peers[0].address if peers and not killed else ""
-        self._expected = siblings if killed else ()
+        self._expected = siblings if killed and peers else ()
 
     def _serve(self, host_lock: HostLock | None) -> Upstream | None:
         """Begin to serve followers, with `host_lock` also those of this host. None if the system does not allow it."""
@@ -246,10 +253,9 @@ class Roles:
             state.subscriptions.tell(events)
             upstream.tell(events)
 
-        self._server, local.upstream, replica.operations.tell = server, upstream, tell
-        local.readiness.siblings = upstream.siblings
-        expected, self._expected = self._expected, ()
-        upstream.barriers.expect(expected, state.clock.reading())
+        self._server, local.progress.upstream, replica.operations.tell = server, upstream, tell
+        upstream.barriers.expect(self._expected, state.clock.reading())
+        self._expected = self._expected if self._services else ()  # see `open_to_host`
         return upstream
 
     def _keep_apart(self, error: Exception) -> None:
@@ -267,8 +273,7 @@ class Roles:
             with self._state.lock:
                 server.upstream.end()
                 if self.replica is not None and self._local is not None:
-                    self.replica.operations.tell, self._local.upstream = self._state.subscriptions.tell, None
-                    self._local.readiness.siblings = list
+                    self.replica.operations.tell, self._local.progress.upstream = self._state.subscriptions.tell, None
                 self._state.listen()
 
     def _take_follower(self, admitted: Admitted) -> None:
@@ -321,7 +326,7 @@ class Roles:
         else:
             assert self.replica is not None
             assert self._local is not None
-            self._local.readiness.restart()
+            self._local.progress.restart()
             driver = drivers.replica_driver(
                 self.replica, self.settings, self._parts, self.parent, tick, self._take_follower
             )
@@ -431,11 +436,13 @@ class Roles:
             if self._parts.run.phase is Phase.NEW:
                 self._use_replica(self.replica, killed, was_ready=was_ready)
             elif self._local is not None:
-                self._local.readiness.take_over(killed, was_ready=was_ready)
+                self._local.progress.take_over(killed, was_ready=was_ready)
 
     def open_to_host(self) -> None:
         """Let the workers connect. Raises OSError."""
         assert self._server is not None, self.apart
+        with self._state.lock:  # their time to send their queues begins now, however long the disk has taken
+            self.upstream.barriers.expect(self._expected, self._state.clock.reading())
         self._server.open(self.host_lock)
 
     def close_to_host(self) -> int:
@@ -452,7 +459,9 @@ class Roles:
         """Update the upstream's copy of the replica's readiness and address."""
         local, driver = self._local, self._parts.run.driver
         if local is not None and local.upstream is not None:
-            local.upstream.ready = driver is not None and local.can_serve() and not local.is_behind()
+            state = local.readiness() if driver is not None else Readiness.BOOTSTRAPPING
+            local.upstream.authoritative = state.is_authoritative
+            local.upstream.ready = state.is_authoritative and local.can_serve()
             local.upstream.address = driver.address if driver is not None else ""
 
     def heard(self) -> None:
@@ -462,7 +471,7 @@ class Roles:
     def changed(self, wake: Callable[[], None] | None) -> None:
         """Wake the driver, because followers have written or are waiting. `wake` is called once, at the next wakeup."""
         if wake is not None:
-            self._parts.waiters.once(wake)
+            self._parts.waiters.wakes[wake] = True
         self._state.changed()
 
 

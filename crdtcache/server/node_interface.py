@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
 from crdtcache.cache.backend import Backend, ToUpstream
 from crdtcache.core.entry import Key
@@ -21,7 +21,7 @@ class AllKeys(Protocol):
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]: ...
     def known_keys(self) -> list[Key] | None: ...
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]: ...
-    def is_settled(self) -> bool: ...
+    def readiness(self) -> Any: ...
 
 
 class Backing(Protocol):

@@ -301,7 +301,7 @@ class Tidy(FollowerCheck):
             follower, server = process.follower, process.server
             if server is None or process.stream is None or not process.is_at_rest():
                 continue
-            noted, held = server.upstream.served[process.stream.number].held, follower.table.entries
+            noted, held = server.upstream.served[process.stream.number].cached, follower.table.entries
             if lacking := [key for key in held if key not in noted]:
                 raise self.fail(
                     f"does not know that f{process.number} holds it", node=server.node.index, key=lacking[0]

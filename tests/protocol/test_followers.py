@@ -9,9 +9,63 @@ import pytest
 from crdtcache.core.entry import DEAD, GHOST, LIVE, STATE
 from crdtcache.core.report import STATS
 from crdtcache.followers.protocol.from_replica import confirmed_until, unsent_writes
+from crdtcache.followers.protocol.waits import Until
 from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, HOUR_MS
 from tests.protocol.following import WorldWithFollowers, cluster
+
+
+class TestCrashedUpstream:
+    def bid(self, world, process):
+        """`process` calls for an add at a, which writes it. No reply follows."""
+
+        def elect(_):
+            wait = Until(lambda: False)
+            wait.undo = "withdraw", ("lock", *world.put("a", "lock", "mine"))
+            return wait
+
+        world.upstream("a")._services["elect"] = elect
+        call = process.follower.call("elect", (), process.now.mono_ns + 10**10, once=True)
+        process.exchange()
+        return call
+
+    def test_an_add_without_a_reply_is_reverted(self):
+        world = cluster()
+        call = self.bid(world, process := world.follower("a"))
+        world.carry(("a", "c"))
+        world.crash("a")
+        process.attach("b")  # which gets the entry only later
+        world.run(2_000)
+        assert (call.done, call.result, world.everywhere("lock")) == (True, None, [None, None])
+
+    def test_the_equal_value_of_a_rival_stays(self):
+        world = cluster()
+        self.bid(world, process := world.follower("a"))
+        world.run(20)
+        world.put("b", "lock", "mine")
+        world.crash("a")
+        process.attach("b")
+        world.run(2_000)
+        assert world.everywhere("lock") == ["mine", "mine"]
+
+    @pytest.mark.parametrize("comes", [True, False])
+    def test_the_successor_awaits_the_queues_of_the_former_followers_for_one_lease(self, comes):
+        world = cluster("a")
+        process, barriers = world.follower(), world.upstream("a").barriers
+        process.put("session", "new")
+        barriers.expect([process.attachment.identity], world.reading("a"))
+        assert barriers.awaits_writes(world.reading("a"))
+        if comes:
+            process.at, process.link = "a", world.next_link()
+            world.upstream("a").connected(process.link, world.reading("a"), beside=True)
+            process.attachment.connected(process.now)
+            process.send()
+            assert (barriers.awaits_writes(world.reading("a")), world.get("a", "session")) == (True, None)
+            process.exchange()
+            assert world.get("a", "session") == "new"
+        else:
+            world.run(world.tuning.silent_ms)
+        assert not barriers.awaits_writes(world.reading("a"))
 
 
 class TestWrites:

@@ -31,8 +31,8 @@ class Attachment:
     """Connects `follower` to one upstream after the other: `connected`, then `poll` and `receive`, then `lost`.
 
     `peers` is the list that the last upstream sent, with that upstream first. `ready` means that the upstream has all
-    entries of the cluster. `retiring` means that it is about to leave. `dismissed` means that it waits for the follower
-    to close the stream.
+    entries of the cluster. `authoritative` means that locks may rely on it, also if it is not ready. `retiring` means
+    that it is about to leave. `dismissed` means that it waits for the follower to close the stream.
     """
 
     def __init__(self, follower: Follower, identity: Identity) -> None:
@@ -43,17 +43,17 @@ class Attachment:
         self.log_records: deque[tuple[int, str]] = deque(maxlen=1_000)  # of the upstream, to be logged here
         self.may_succeed = False  # F10: this process becomes a replica when its last upstream leaves
         self.retired: set[int] = set()  # the origins of upstreams that were about to leave
-        self.welcomed = self.ready = self.was_ready = self.retiring = self.dismissed = False
+        self.welcomed = self.ready = self.authoritative = self.was_ready = self.retiring = self.dismissed = False
         self._requests: list[Sequence[object]] | None = None  # None: there is no connection
         self._largest = self._number = 0
         self._answers = self._listens = self._leaves = False
         self._ping_ns = self._heard_ns = 0
         # the lease and the cached values at the time when the connection ended
-        self._last_held: tuple[int, list[tuple[Key, Entry]]] = (0, [])
+        self._last_cached: tuple[int, list[tuple[Key, Entry]]] = (0, [])
 
     def connected(self, reading: Reading) -> None:
         """Begin the protocol on a new connection."""
-        self._requests = [(messages.ATTACH, *self.identity, self.identity.region)]
+        self._requests = [(messages.ATTACH, *self.identity, self.identity.region, len(self.follower.queue))]
         self._number, self._ping_ns, self._heard_ns = 0, 0, reading.mono_ns
         self._answers = self._listens = self._leaves = self.retiring = self.dismissed = False
 
@@ -65,7 +65,7 @@ class Attachment:
                 if self.is_current(reading):
                     cached = follower.table.entries.items()
                     values = [each for each in cached if each[1][STATE] == LIVE and each[0] not in follower.near.sums]
-                    self._last_held = follower.lease_ms, values
+                    self._last_cached = follower.lease_ms, values
                 follower.forget()
             follower.queue.rewind()
             follower.calls.rewind(len(follower.queue))
@@ -73,7 +73,8 @@ class Attachment:
             follower.renew()
         follower.use_mirror(None)
         follower.lease_ms, follower.attached = NEVER, False
-        self._requests, self.welcomed, self.ready, self.host = None, False, False, {}
+        self._requests, self.host = None, {}
+        self.welcomed = self.ready = self.authoritative = False
 
     @property
     def upstream_name(self) -> str:
@@ -89,7 +90,7 @@ class Attachment:
 
     def handoff_state(self, reading: Reading) -> list[tuple[Key, Entry]]:
         """The values that were cached when the connection ended, to seed a new replica. Empty after the lease."""
-        lease_ms, values = self._last_held
+        lease_ms, values = self._last_cached
         return values if reading.wall_ms < lease_ms else []
 
     def is_current(self, reading: Reading) -> bool:
@@ -201,6 +202,7 @@ class Attachment:
         if follower.queue.bytes:
             follower.queue.confirm(applied, safe)
         self._number, self._heard_ns, self.ready = number, reading.mono_ns, ready
+        self.authoritative = ready or fields[9:10] == (True,)
         self._answers, self.was_ready = self._answers or answers, self.was_ready or ready
         for notice in notices:
             self._take(notice, reading)
@@ -213,12 +215,14 @@ class Attachment:
             case messages.FOUND:
                 self._found(notice[1], notice[2], reading)
             case messages.ENTRY if notice[1] in follower.table.entries and follower.lease_ms != NEVER:
-                self._hold(notice[1], notice[2], reading, used=False)
+                self._cache(notice[1], notice[2], reading, used=False)
             case messages.ENTRY:
                 follower.near.forget([notice[1]])
                 follower.near.dropped[notice[1]] = None
             case messages.REPLY:
                 follower.calls.end(*notice[1:4])
+            case messages.UNDO if notice[1] in follower.calls.open:
+                follower.calls.open[notice[1]].undo = notice[2:4]
             case messages.FLUSH:
                 follower.forget(notice[1])
             case messages.CHANGE:
@@ -254,9 +258,9 @@ class Attachment:
         follower.calls.rewind(len(follower.queue))
         follower.renew(origin, last)
         follower.attached = True
-        self.welcomed, self._largest, self._last_held = True, largest, (0, [])
+        self.welcomed, self._largest, self._last_cached = True, largest, (0, [])
 
-    def _found(self, number: int, told: Entry, reading: Reading) -> None:
+    def _found(self, number: int, reported: Entry, reading: Reading) -> None:
         follower = self.follower
         call = follower.calls.open.get(number)
         if call is None:
@@ -266,37 +270,37 @@ class Attachment:
         if keeps:
             del follower.calls.asked[key]
         if keeps and follower.lease_ms != NEVER:
-            call.result = self._hold(key, told, reading, used=True)
+            call.result = self._cache(key, reported, reading, used=True)
         elif key not in follower.table.entries:
             follower.near.dropped[key] = None
             if follower.lease_ms != NEVER:  # it was true at some moment of the call
-                call.result = self._shown(key, told, reading)
+                call.result = self._shown(key, reported, reading)
         follower.calls.end(number, call.result)  # last: the waiting thread polls the call without the lock
 
-    def _hold(self, key: Key, told: Entry, reading: Reading, *, used: bool) -> Entry:
+    def _cache(self, key: Key, reported: Entry, reading: Reading, *, used: bool) -> Entry:
         follower = self.follower
-        if sum(told[:-1]).__class__ is not int or len(told) != VALUE + 1:
+        if sum(reported[:-1]).__class__ is not int or len(reported) != VALUE + 1:
             raise Broken("an entry is malformed")
-        if told[STATE] == LIVE and not follower.queue.bytes:  # nearly always: there is nothing to merge
-            follower.hold(key, told, used=used)
-            return told
-        entry = self._shown(key, told, reading)
-        follower.hold(key, entry, used=used, is_sum=told[STATE] == COUNT or follower.queue.counts(key))
+        if reported[STATE] == LIVE and not follower.queue.bytes:  # nearly always: there is nothing to merge
+            follower.hold(key, reported, used=used)
+            return reported
+        entry = self._shown(key, reported, reading)
+        follower.hold(key, entry, used=used, is_sum=reported[STATE] == COUNT or follower.queue.counts(key))
         return entry
 
-    def _shown(self, key: Key, told: Entry, reading: Reading) -> Entry:
+    def _shown(self, key: Key, reported: Entry, reading: Reading) -> Entry:
         """N1: the entry to show, given the upstream's.
 
         The upstream may have evicted a value, or collected a tombstone, that is still cached here.
         """
         cached = self.follower.table.entries.get(key)
-        if told[STATE] == COUNT:
-            told = (*told[:STATE], LIVE, told[-1])
-        elif cached is not None and told[STATE] == GHOST and cached[:2] == told[:2]:
-            told = (*told[:STATE], *cached[STATE:])
-        elif cached is not None and cached[STATE] == DEAD and not told[ORIGIN] and cached[AS_OF] > told[AS_OF]:
-            told = cached
-        return self.follower.queue.over(key, told, reading.wall_ms)
+        if reported[STATE] == COUNT:
+            reported = (*reported[:STATE], LIVE, reported[-1])
+        elif cached is not None and reported[STATE] == GHOST and cached[:2] == reported[:2]:
+            reported = (*reported[:STATE], *cached[STATE:])
+        elif cached is not None and cached[STATE] == DEAD and not reported[ORIGIN] and cached[AS_OF] > reported[AS_OF]:
+            reported = cached
+        return self.follower.queue.over(key, reported, reading.wall_ms)
 
     def _follow_clock(self, wall_ms: int, clock: int, age_ms: int, reading: Reading) -> Reading:
         """N1: adopt the upstream's time if the local clock differs. Returns the corrected reading."""

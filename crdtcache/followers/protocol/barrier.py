@@ -48,12 +48,17 @@ class Barriers:
     def expect(self, followers: Iterable[Identity], reading: Reading) -> None:
         """The former replica of this host had these followers. Each may show its entries until its lease is over."""
         self._expected = {follower.number: follower for follower in followers}
-        self._expected_ns = reading.mono_ns + self._replica.tuning.silent_ms * _MS
+        self._expected_ns = reading.mono_ns + self._replica.tuning.silent_ms * _MS if self._expected else 0
         self.changed()
 
     def arrived(self, follower: int) -> None:
         """A follower has attached, so it has dropped its cache."""
         self._expected.pop(follower, None)
+
+    def awaits_writes(self, reading: Reading) -> bool:
+        """N4: whether a follower of the former replica may still send writes that only that replica had."""
+        behind = any(each.applied < each.backlog for each in self._served.values())
+        return reading.mono_ns < self._expected_ns and (behind or bool(self._expected))
 
     def changed(self) -> None:
         """Call it when followers come or go. Members wait for this replica's confirmations only while it has any."""
@@ -69,7 +74,7 @@ class Barriers:
         others = [served for served in self._served.values() if served is not but and served.identity is not None]
         reports = {}
         for served in others:
-            report = served.number + 1 if ahead and served.told[0] < clock else served.owes()
+            report = served.number + 1 if ahead and served.reported[0] < clock else served.owes()
             if report:
                 reports[served], served.syncs = report, True
                 self._make_due(served)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -35,7 +35,8 @@ class Call:
     done: bool = False
     result: Any = None
     error: str = ""
-    undo: Callable[[], object] | None = None  # set when the caller gives up; called if the result is True after all
+    abandoned: bool = False  # its caller has stopped waiting, and has assumed the result False
+    undo: tuple[str, Sequence[Any]] | None = None  # the call that reverts it, as the upstream has sent it
 
     def request(self, now_ns: int) -> Sequence[object]:
         """The request as it is sent."""
@@ -90,12 +91,15 @@ class Calls:
         return requests
 
     def end(self, number: int, result: object = None, error: str = "") -> Call | None:
-        """Give a call its reply. Returns it, unless it has ended before."""
+        """Give a call its reply. Returns it, unless it has ended before.
+
+        A call is reverted if it may have succeeded without its caller knowing: a lock would have no holder.
+        """
         call = self.open.pop(number, None)
         if call is not None:
             call.result, call.error, call.done = result, error, True
-            if call.undo is not None and result is True:
-                call.undo()
+            if call.undo is not None and (result is None or (result and call.abandoned)):
+                self.begin(*call.undo, 0, NEVER)
         return call
 
     def limit(self, most: int) -> None:

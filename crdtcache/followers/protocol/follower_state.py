@@ -35,40 +35,37 @@ class Batch(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class FollowerState:
-    """The follower at connection `link`. `bit` identifies it in the bit masks of `Holders`.
+    """The follower at one connection."""
 
-    `beside` means that it runs on the upstream's host. `versions` maps each origin to the last stamp that was written
-    for this follower. `number` counts the reports sent, and `acknowledged` those that it has acknowledged. `news` is
-    the number of the last report that changed its cache.
-    """
-
-    link: int
-    bit: int
-    beside: bool
-    heard_ns: int
-    identity: Identity | None = None
+    link: int  # the number of the connection
+    bit: int  # identifies it in the bit masks of `Holders`
+    beside: bool  # whether it runs on the upstream's host
+    heard_ns: int  # when its last frame arrived
+    identity: Identity | None = None  # None until its ATTACH
     home: str = ""  # the region whose regional values it may get; none if it runs an earlier release
     origin: int = 0  # the origin that it was lent
     upstream: int = 0  # the origin of the replica at that time
-    held: dict[Key, None] = field(default_factory=dict)
+    cached: dict[Key, None] = field(default_factory=dict)  # the keys in its cache
     stale: dict[Key, None] = field(default_factory=dict)  # cached keys that have changed since they were last sent
-    flushes: dict[str | None, None] = field(default_factory=dict)
-    gets: list[tuple[int, Key]] = field(default_factory=list)
-    notices: list[Sequence[Any]] = field(default_factory=list)
-    calls: dict[int, Pending] = field(default_factory=dict)
-    versions: dict[int, int] = field(default_factory=dict)
-    unsafe: deque[Batch] = field(default_factory=deque)
-    applied: int = 0
-    safe: int = 0
-    number: int = 0
-    acknowledged: int = 0
-    news: int = 0
+    flushes: dict[str | None, None] = field(default_factory=dict)  # the namespaces to clear; None for all keys
+    gets: list[tuple[int, Key]] = field(default_factory=list)  # the lookups to answer, with their numbers
+    notices: list[Sequence[Any]] = field(default_factory=list)  # to be sent with the next report
+    calls: dict[int, Pending] = field(default_factory=dict)  # the calls without a reply, by their numbers
+    versions: dict[int, int] = field(default_factory=dict)  # by origin, the last stamp that was written for it
+    unsafe: deque[Batch] = field(default_factory=deque)  # applied writes that it must keep for another upstream
+    backlog: int = 0  # the number of writes in its queue when it attached
+    applied: int = 0  # the number of its writes that were applied
+    safe: int = 0  # the number of those that it need not keep
+    number: int = 0  # of the last report
+    acknowledged: int = 0  # the last report that it has acknowledged
+    news: int = 0  # the last report that changed its cache
     asked: int = 0  # the oldest report whose requested ack may be outstanding
-    echo_ms: int = 0
-    told: tuple[int, int, bool] = (0, 0, False)  # in the last report: the clock, `applied`, and whether it is ready
+    echo_ms: int = 0  # the time at which it sent its last frame, on its own clock
+    # of the last report: the clock, `applied`, and whether the upstream was ready and authoritative
+    reported: tuple[int, int, bool, bool] = (0, 0, False, False)
     syncs: bool = False  # the next report asks for an immediate ack
-    listens: bool = False
-    dismissed: bool = False
+    listens: bool = False  # whether it wants all changes as events
+    dismissed: bool = False  # whether it was asked to hang up
 
     def owes(self) -> int:
         """The report that it must acknowledge before it shows the replica as it is now; 0 if it does already."""

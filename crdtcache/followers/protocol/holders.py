@@ -31,20 +31,20 @@ class Holders:
 
     def remove(self, served: FollowerState) -> None:
         """Stop tracking a follower that has gone."""
-        self.drop(served, list(served.held))
+        self.drop(served, list(served.cached))
         del self._by_bit[served.bit]
 
     def hold(self, served: FollowerState, key: Key) -> None:
         """Send a follower the changes of `key` from now on."""
-        if key not in served.held:
-            served.held[key] = None
+        if key not in served.cached:
+            served.cached[key] = None
             self.by_key[key] = self.by_key.get(key, 0) | served.bit
 
     def drop(self, served: FollowerState, keys: Iterable[Key]) -> None:
         """Stop sending a follower the changes of `keys`."""
         for key in keys:
-            if key in served.held:
-                del served.held[key]
+            if key in served.cached:
+                del served.cached[key]
                 served.stale.pop(key, None)
                 if others := self.by_key.pop(key) ^ served.bit:
                     self.by_key[key] = others
@@ -53,7 +53,7 @@ class Holders:
         """Mark `key` as stale for the followers that cache it. None: all keys were cleared."""
         if key is None or (key.__class__ is tuple and space_of(key) is not None):
             for served in self._by_bit.values():
-                if served.held:
+                if served.cached:
                     served.flushes[space_of(key) if key is not None else None] = None
                     self._make_due(served)
             return

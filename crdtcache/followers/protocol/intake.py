@@ -6,7 +6,7 @@ from collections import deque
 from typing import Any, Final
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import Entry, Key
+from crdtcache.core.entry import Entry, Key, Version
 from crdtcache.core.follower_relay import Record
 from crdtcache.core.map.counter_value import fits
 from crdtcache.core.replica import Replica
@@ -30,6 +30,7 @@ class Intake:
 
     def __init__(self, replica: Replica, holders: Holders) -> None:
         self.stranded: deque[tuple[Record, FollowerState, int]] = deque()
+        self.withdrawn: list[tuple[Key, Version, int]] = []  # the adds to revert, each with its time of arrival
         self._replica, self._relay, self._holders = replica, replica.relay, holders
 
     def view(self, served: FollowerState, reading: Reading, key: Key) -> Entry:
@@ -100,6 +101,20 @@ class Intake:
                 break
             self.stranded.popleft()
         self._replica.relay.finish(reading)
+
+    def revert(self, reading: Reading) -> None:
+        """Delete the entries of the `withdrawn` adds. Call it once the replica has bootstrapped.
+
+        An add that has lost to another one deletes nothing. One that is not here may still come from a peer.
+        """
+        operations, withdrawn, self.withdrawn = self._replica.operations, self.withdrawn, []
+        for key, version, since_ns in withdrawn:
+            entry = operations.entry(key, reading)
+            if entry is not None and entry[:2] == version:
+                operations.delete(key, reading)
+                self._replica.take_events()
+            elif not self._replica.report.has_seen(version) and reading.mono_ns - since_ns < _SAFE_NS:
+                self.withdrawn.append((key, version, since_ns))
 
     def note_safe(self, served: FollowerState, now_ns: int) -> None:
         """N4: count the writes of a follower that it need not send again."""

@@ -1,7 +1,8 @@
 """The frames between a follower and its upstream, in msgpack.
 
     up      [sent ms, frames acknowledged, answer at once, requests]
-    down    [number, echoed ms, wall ms, clock, writes applied, writes safe, ready, acknowledge at once, notices]
+    down    [number, echoed ms, wall ms, clock, writes applied, writes safe, ready, acknowledge at once, notices,
+             authoritative]
 
 A request or a notice is an array that begins with its code. Both sides skip codes that they do not know, so a later
 release can add some. Entries travel whole, also large ones.
@@ -26,7 +27,7 @@ from crdtcache.tuning import LONGEST_KEY
 WRITE: Final = 0  # origin, the origin's stamp before, stamp, key, entry; a clear has neither key nor entry
 ADD: Final = 1  # stamp, key, delta, expiry of a new counter
 TOUCH: Final = 2  # key, stamp and origin of the version, expiry
-ATTACH: Final = 3  # `Identity`, its home (H1)
+ATTACH: Final = 3  # `Identity`, its home (H1), the number of its queued writes
 GET: Final = 4  # number of the call, key; the follower caches the key from now on
 DROP: Final = 5  # keys that it no longer caches
 USED: Final = 6  # keys that it has read lately
@@ -47,6 +48,7 @@ MEMBER: Final = 7  # "up", "down" or "gone", origin, name, region, reason
 RETIRE: Final = 8  # the upstream is about to leave, and serves on meanwhile
 DISMISS: Final = 9  # it reads to the end of the stream, and sends nothing more
 HOST: Final = 10  # of a replica in a process of its own: a map with its status and this worker's duties, log records
+UNDO: Final = 11  # number of a CALL, and the name and arguments of the call that reverts it
 
 FRAME_BYTES: Final = 262_144  # a frame ends with the first entry that takes it beyond this size
 

@@ -134,11 +134,11 @@ class Queue:
         self.of_key.setdefault(write.key, []).append(write)
         self.bytes += write.size
 
-    def over(self, key: Key, told: Entry, wall_ms: int) -> Entry:
-        """The upstream's entry `told`, with the writes on top that the upstream had not applied when it sent it."""
+    def over(self, key: Key, reported: Entry, wall_ms: int) -> Entry:
+        """The upstream's entry `reported`, with the writes on top that the upstream had not applied when it sent it."""
         for write in self.of_key.get(key, ()):
-            told = write.over(told, wall_ms)
-        return told
+            reported = write.over(reported, wall_ms)
+        return reported
 
     def counts(self, key: Key) -> bool:
         """Whether an increment of `key` is not applied yet."""
@@ -195,7 +195,7 @@ class Queue:
         """Whether it is beyond its limit. One write is always possible."""
         return self.most_bytes is not None and self.bytes > self.most_bytes and len(self) > 1
 
-    def shrink(self, is_held: Callable[[Key], bool]) -> dict[int, int]:
+    def shrink(self, is_cached: Callable[[Key], bool]) -> dict[int, int]:
         """Make room: forget applied writes, bury values that this process has evicted, then drop the oldest writes.
 
         The next WRITE of an origin is chained to the last one before the dropped writes, or no frontier would ever pass
@@ -208,7 +208,7 @@ class Queue:
         for write in self.unsent:
             if self.bytes <= goal:
                 break
-            if write.key is not None and not is_held(write.key):
+            if write.key is not None and not is_cached(write.key):
                 self._bury(write)
         before: dict[int, int] = {}
         while self.bytes > goal and len(self.unsent) > 1:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from crdtcache.core.clock import NEVER, Reading
-from crdtcache.core.entry import EXPIRES, Key, is_key
+from crdtcache.core.entry import EXPIRES, Key, Version, is_key
 from crdtcache.core.outcome import Change, Event, PeerDown, PeerGone, PeerUp
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer, row_of
@@ -38,7 +38,7 @@ _MOST_NOTICES: Final = 200_000  # events that wait for one follower
 _SHORT: Final = 512  # bytes of a frame that may be a lone GET
 _MOST_CALLS: Final = 10_000
 _MOST_LENT: Final = 1_024
-_UNTOLD: Final = 256  # so many applied writes are acknowledged without waiting for the next keepalive
+_UNREPORTED: Final = 256  # so many applied writes are acknowledged without waiting for the next keepalive
 
 
 class Upstream:
@@ -46,15 +46,16 @@ class Upstream:
 
     Each connection has a number. `services` are the calls that followers may make, in addition to the built-in ones.
     `wake` is called when `due` gains a follower, possibly in the middle of a change of the replica. The driver sets
-    `ready`, whether the replica has all entries of the cluster, and `address`, where it listens.
+    `ready`, `authoritative` and `address`.
     """
 
     def __init__(
         self, replica: Replica, rng: random.Random, services: Mapping[str, Service], wake: Callable[[], None]
     ) -> None:
         self.table = replica.table
-        self.ready = False
-        self.address = ""
+        self.ready = False  # whether the replica has all entries of the cluster
+        self.authoritative = False  # whether locks may rely on it all the same, because it reaches no member
+        self.address = ""  # where it listens
         self.changes = 0  # requests that may have given the replica something to send
         self.served: dict[int, FollowerState] = {}
         self.due: dict[FollowerState, None] = {}  # the followers that are due a report
@@ -65,6 +66,7 @@ class Upstream:
             "fetch": self._fetch,
             "seen": self._seen,
             "sync": lambda _: Done(True),
+            "withdraw": self._withdraw,
             **services,
         }
         self._holders = Holders(self._make_due)
@@ -116,20 +118,20 @@ class Upstream:
             if served.identity is not None:
                 self.notify(served, (messages.DISMISS if dismiss else messages.RETIRE,))
 
-    def succession(self, heir: str) -> str:
+    def succession(self, successor: str) -> str:
         """After `retire`: the state of the successor, "awaited", "filling" (it bootstraps) or "ready"; else "none".
 
-        `heir` names the process that holds the host lock. Followers on other hosts hang up when they have found a
+        `successor` names the process that holds the host lock. Followers on other hosts hang up when they have found a
         replica.
         """
-        if heir and heir != self._replica.name:
-            return "ready" if self._replica.report.is_ready_member(heir) else "filling"
+        if successor and successor != self._replica.name:
+            return "ready" if self._replica.report.is_ready_member(successor) else "filling"
         return "awaited" if self.served else "none"
 
     def inherit(self, attachment: Attachment, reading: Reading) -> FollowerState:
-        """Apply the queue of the follower that this process was. Its calls end without a reply."""
+        """Apply the queue of the follower that this process was. Calls with a caller end without a reply."""
         calls = attachment.follower.calls
-        calls.expire(NEVER + 1)
+        calls.expire(NEVER)
         attachment.follower.listening = False
         attachment.connected(reading)
         self.connected(0, reading, beside=False)
@@ -199,9 +201,9 @@ class Upstream:
         served.echo_ms, served.acknowledged, served.heard_ns = echo_ms, acknowledged, reading.mono_ns
         served.number += 1
         clock = self._replica.map.clock.last
-        served.told = (clock, served.applied, self.ready)
+        served.reported = (clock, served.applied, self.ready, self.authoritative)
         state = (served.number, echo_ms, reading.wall_ms, clock, served.applied, served.safe, self.ready, False)
-        return pack((*state, ((messages.FOUND, call, portable(entry, key, served.home)),)))
+        return pack((*state, ((messages.FOUND, call, portable(entry, key, served.home)),), self.authoritative))
 
     def receive(self, number: int, frame: bytes, reading: Reading) -> None:
         """Process one frame. Raises `Broken`."""
@@ -222,7 +224,7 @@ class Upstream:
             if served.applied != applied:
                 served.unsafe.append(Batch(served.applied, tuple(served.versions.items()), reading.mono_ns))
                 self._replica.relay.finish(reading)
-        if ping or served.gets or served.stale or served.applied - served.told[1] >= _UNTOLD:
+        if ping or served.gets or served.stale or served.applied - served.reported[1] >= _UNREPORTED:
             self.intake.note_safe(served, reading.mono_ns)
             self.due[served] = None
 
@@ -251,6 +253,7 @@ class Upstream:
             case messages.ATTACH:
                 self._welcome(served, Identity(*request[1:6]), reading)
                 served.home = str(request[6]) if len(request) > 6 else ""
+                served.backlog = int(request[7]) if len(request) > 7 else 0
             case messages.SUCCEED:
                 self._replica.handover.await_successor(reading)
             case messages.LEAVE if served.origin:
@@ -292,6 +295,8 @@ class Upstream:
                 self.notify(served, (messages.REPLY, number, None, str(error)))
             else:
                 served.calls[number] = Pending(wait, reading.mono_ns + most_ms * _MS)
+                if undo := getattr(wait, "undo", None):  # it leaves before the lock is released, so before the change
+                    self.notify(served, (messages.UNDO, number, *undo))
 
     def _announce(self, served: FollowerState, key: Key, expires_at: int) -> Wait[object]:
         check_numbers(expires_at, bits=54)
@@ -312,6 +317,11 @@ class Upstream:
     def _seen(self, _served: FollowerState, stamp: int, origin: int) -> Wait[object]:
         check_numbers(stamp, origin, bits=64)
         return Until(lambda: self._replica.report.has_seen((stamp, origin)))
+
+    def _withdraw(self, _served: FollowerState, key: Key, stamp: int, origin: int) -> Wait[object]:
+        check_numbers(stamp, origin, bits=64)
+        self.intake.withdrawn.append((checked_key(key), Version(stamp, origin), self._now.mono_ns))
+        return Done(True)
 
     # ---- events of the replica ------------------------------------------------------------------------------------
 
@@ -347,7 +357,7 @@ class Upstream:
     def is_busy(self) -> bool:
         """Whether something waits for a change of the replica. The driver then calls `advance` often."""
         return (
-            bool(self.intake.stranded)
+            bool(self.intake.stranded or self.intake.withdrawn)
             or self.barriers.is_busy()
             or any(served.calls for served in self.served.values())
         )
@@ -357,6 +367,8 @@ class Upstream:
         now, self._now = reading.mono_ns, reading
         if self.intake.stranded:
             self.intake.rescue(reading, ready=self.ready)
+        if self.intake.withdrawn and (self.ready or self.authoritative):
+            self.intake.revert(reading)
         self.barriers.advance(reading)
         clock, ahead = self._replica.map.clock.last, self.barriers.is_ahead(reading)
         for served in self.served.values():
@@ -364,7 +376,8 @@ class Upstream:
                 if wait.step() or now >= until_ns:
                     del served.calls[number]
                     self.notify(served, (messages.REPLY, number, wait.result(), ""))
-            if served.identity is not None and (served.told[2] != self.ready or (ahead and served.told[0] < clock)):
+            is_outdated = served.reported[2:] != (self.ready, self.authoritative)
+            if served.identity is not None and (is_outdated or (ahead and served.reported[0] < clock)):
                 self.due[served] = None
         if now < self._look_ns:
             return []
@@ -397,12 +410,12 @@ class Upstream:
         served.dismissed = (messages.DISMISS,) in served.notices if self._retiring else False
         parts, clock = served.take(partial(self.intake.view, served, reading)), self._replica.map.clock.last
         state = (served.echo_ms, reading.wall_ms, clock, served.applied, served.safe, self.ready)
-        frames = [pack((served.number, *state, False, part)) for part in parts[:-1]]
+        frames = [pack((served.number, *state, False, part, self.authoritative)) for part in parts[:-1]]
         served.number += 1
-        frames.append(pack((served.number, *state, served.syncs, parts[-1])))
+        frames.append(pack((served.number, *state, served.syncs, parts[-1], self.authoritative)))
         if served.syncs and served.acknowledged >= served.asked:
             served.asked = served.number
-        served.told, served.syncs = (clock, served.applied, self.ready), False
+        served.reported, served.syncs = (clock, served.applied, self.ready, self.authoritative), False
         return frames
 
 

@@ -102,7 +102,7 @@ class Keyspace:
 
     def is_settled(self) -> bool:
         """Whether lookups raise no `LoadingError`. It needs no lock."""
-        return self._backing.cluster.is_settled()
+        return bool(self._backing.cluster.readiness().is_settled)
 
     def begin(self, reading: Reading) -> None:
         """Commands until the next call happen at this moment."""

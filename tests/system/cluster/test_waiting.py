@@ -80,7 +80,7 @@ async def test_all_of_twenty_four_confirm_a_write() -> None:
 
 
 def test_the_receipt_wakes_the_writer(monkeypatch):
-    monkeypatch.setattr(wait, "_RUNG_S", LONG_S)  # only a frame ends a pause in time
+    monkeypatch.setattr(wait, "_WOKEN_S", LONG_S)  # only a frame ends a pause in time
     with LocalCluster(2) as (writer, peer):
         began = wait.now()
         for number in range(10):

@@ -18,7 +18,6 @@ import pytest
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.state import State
 from crdtcache.cluster import follower_view
-from crdtcache.cluster.waiting import Waiting
 from crdtcache.core.entry import VALUE
 from crdtcache.core.members.correction import Correction
 from crdtcache.followers.channel import Channel
@@ -27,6 +26,7 @@ from crdtcache.network.state import Run
 from crdtcache.node import Node, parts_of
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
+from crdtcache.runtime.waiting import Waiting
 from tests.system.followers.support import Worker, address_of, led
 from tests.waiting import eventually
 
@@ -70,11 +70,11 @@ def test_the_wait_for_an_upstream_does_not_count_from_an_earlier_loss(monkeypatc
         cluster, fresh, at_s = parts_of(follower).roles.cluster, False, 1.0
         monkeypatch.setattr(cluster, "_is_fresh", lambda: fresh)
         monkeypatch.setattr(follower_view, "now", lambda: at_s)
-        assert not cluster.is_settled()
+        assert not cluster.readiness().is_settled
         fresh = True
         eventually(lambda: cluster._unsure_s is None)  # by a keepalive, without any lookup
         fresh, at_s = False, 3_600.0
-        assert not cluster.is_settled()
+        assert not cluster.readiness().is_settled
 
 
 def test_wait_ready_goes_on_while_another_thread_closes_the_follower(monkeypatch):
@@ -97,7 +97,7 @@ def test_wait_ready_goes_on_while_another_thread_closes_the_follower(monkeypatch
 @pytest.mark.parametrize("in_loop", [False, True], ids=["fetch", "afetch"])
 def test_a_fetch_that_is_under_way_outlives_the_full_node(host, monkeypatch, in_loop):
     monkeypatch.setattr(tempfile, "tempdir", str(host))
-    begin_fetch, is_settled = Loads.begin_fetch, Waiting.is_settled
+    begin_fetch, is_sure = Loads.begin_fetch, Waiting._is_sure
 
     def begin_and_kill(loads, key, far_s):
         if first.process.returncode is not None:
@@ -109,8 +109,8 @@ def test_a_fetch_that_is_under_way_outlives_the_full_node(host, monkeypatch, in_
         first.process.wait()
         return comes
 
-    def fill_if_awaited(waiting):
-        settled = is_settled(waiting)
+    def fill_if_awaited(waiting, strict):
+        settled = is_sure(waiting, strict=strict)
         if not settled:
             far.process.send_signal(signal.SIGCONT)
         return settled
@@ -121,7 +121,7 @@ def test_a_fetch_that_is_under_way_outlives_the_full_node(host, monkeypatch, in_
         with Node([far.address], listen="127.0.0.1:0", one_copy_per_host=True) as second:
             assert second.wait_ready(20, min_peers=2)
             monkeypatch.setattr(Loads, "begin_fetch", begin_and_kill)
-            monkeypatch.setattr(Waiting, "is_settled", fill_if_awaited)
+            monkeypatch.setattr(Waiting, "_is_sure", fill_if_awaited)
             value = asyncio.run(second.afetch("session", None, 30)) if in_loop else second.fetch("session", None, 30)
             far.process.send_signal(signal.SIGCONT)
             assert (value, first.process.returncode) == ("Ada", -signal.SIGKILL)
@@ -132,7 +132,7 @@ def test_no_key_counts_as_missing_while_a_small_node_begins_to_follow(monkeypatc
 
     def look_and_make(roles, tick):
         if roles.line is not None:
-            settled.append(roles.cluster.is_settled())
+            settled.append(roles.cluster.readiness().is_settled)
         return make_driver(roles, tick)
 
     monkeypatch.setattr(Roles, "make_driver", look_and_make)

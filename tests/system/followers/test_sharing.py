@@ -219,7 +219,7 @@ def test_no_key_counts_as_missing_while_a_follower_builds_its_replica(host, monk
         with Node([far.address], listen="127.0.0.1:0", one_copy_per_host=True) as second:
             assert second.wait_ready(20, min_peers=2)
             settled, build = [], roles.new_replica
-            asking = threading.Thread(target=lambda: settled.append(second._waiting.is_settled()))
+            asking = threading.Thread(target=lambda: settled.append(second._parts.roles.cluster.readiness().is_settled))
             monkeypatch.setattr(roles, "new_replica", build_slowly)
             far.freeze()
             first.process.kill()

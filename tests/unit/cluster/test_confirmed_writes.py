@@ -18,28 +18,30 @@ LONG_S = 60
 @pytest.fixture
 def no_polling(monkeypatch):
     """Only a frame ends a pause in time."""
-    monkeypatch.setattr(wait, "_RUNG_S", LONG_S)
+    monkeypatch.setattr(wait, "_WOKEN_S", LONG_S)
 
 
 @pytest.mark.usefixtures("no_polling")
 @pytest.mark.parametrize("in_loop", [False, True])
-def test_a_ring_between_the_look_and_the_sleep_is_not_lost(in_loop):
+def test_an_event_between_the_check_and_the_sleep_is_not_lost(in_loop):
     waiters, looks, began = Waiters(), [], wait.now()
 
     def done():
         looks.append(None)
-        ringer = threading.Thread(target=waiters.ring)
-        ringer.start()
-        ringer.join()
+        waker = threading.Thread(target=waiters.wake_all)
+        waker.start()
+        waker.join()
         return len(looks) == 3
 
-    assert asyncio.run(waiters.await_until(done, LONG_S)) if in_loop else waiters.wait_until(done, LONG_S)
+    arguments = (done, LONG_S, LONG_S, waiters)
+    assert asyncio.run(wait.await_until(*arguments)) if in_loop else wait.wait_until(*arguments)
     assert wait.now() - began < LONG_S
 
 
-def test_a_wait_that_is_rung_without_end_times_out():
+def test_a_wait_that_is_woken_without_end_times_out():
     waiters = Waiters()
-    assert not waiters.wait_until(lambda: bool(waiters.ring()), 0.05)
+    assert not wait.wait_until(lambda: bool(waiters.wake_all()), 0.05, waiters=waiters)
+    assert not waiters.wakes
 
 
 def test_a_held_write_is_sent_although_the_call_fails():
@@ -52,4 +54,4 @@ def test_a_held_write_is_sent_although_the_call_fails():
         with pytest.raises(KeyError):
             writer._parts.waiting.write_confirmed(write, LONG_S)
         eventually(lambda: "k" in peer)
-        assert not writer._parts.waiting._waiters.holding
+        assert not writer._parts.waiting._waiters.deferring
