@@ -111,6 +111,14 @@ def _own_control_sockets(tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
     shutil.rmtree(folder, ignore_errors=True)
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _short_collections() -> Iterator[None]:
+    """Freeze what a file of tests leaves behind. A full collection of it would stall the nodes of later tests."""
+    yield
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(scope="session")
 def many() -> Iterator[Many]:
     """What takes many runs of the simulator. They use the time in which other tests wait."""

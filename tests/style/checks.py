@@ -12,19 +12,19 @@ from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 
 
-@functools.cache
+@functools.lru_cache(maxsize=1)
 def parsed(source: str) -> ast.Module:
     """The syntax tree of `source`; most files are read by several rules."""
     return ast.parse(source)
 
 
-@functools.cache
+@functools.lru_cache(maxsize=1)
 def nodes(source: str) -> list[ast.AST]:
     """All nodes of that tree. To walk it takes longer than to parse it."""
     return list(ast.walk(parsed(source)))
 
 
-@functools.cache
+@functools.lru_cache(maxsize=1)
 def imports(source: str) -> list[tuple[int, str]]:
     """(line, full module name) of every import, wherever it stands; `from a import b` counts as both a and a.b."""
     found = []
@@ -37,7 +37,7 @@ def imports(source: str) -> list[tuple[int, str]]:
     return found
 
 
-@functools.cache
+@functools.lru_cache(maxsize=1)
 def for_types_only(source: str) -> list[int]:
     """The lines inside `if TYPE_CHECKING:`, which never run."""
     return [

@@ -86,9 +86,12 @@ def loaded_by(program: str) -> list[str]:
 
 
 def test_every_file_keeps_the_style_rules():
-    sources = {path: path.read_text() for path in {*PACKAGE, *SIMULATOR, *TESTS}}
     faults = [
-        f"{path.relative_to(TOP)}: {fault}" for rule, paths in RULES for path in paths for fault in rule(sources[path])
+        f"{path.relative_to(TOP)}: {fault}"
+        for path in (*PACKAGE, *SIMULATOR, *TESTS)  # file by file, so that one syntax tree is kept at a time
+        for rule, paths in RULES
+        if path in paths
+        for fault in rule(path.read_text())
     ]
     faults += [
         f"{path.relative_to(TOP)}: {fault}" for path, text in text_files() for fault in checks.machine_paths(text)
