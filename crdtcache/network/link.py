@@ -71,7 +71,7 @@ async def read_some(stream: trio.abc.Stream) -> bytes | bytearray:
 
     Trio tries the read first. On an idle link that fails each time, and costs half as much as the frame that follows.
     """
-    if not POSIX or not isinstance(stream, trio.SocketStream):
+    if not POSIX or type(stream) is not trio.SocketStream:  # `isinstance` runs Python code for an abstract class
         return await stream.receive_some(READ_BYTES)
     while (number := stream.socket.fileno()) >= 0:
         await trio.lowlevel.wait_readable(number)
@@ -148,7 +148,7 @@ class FrameStream:
         if self._splitter.stuck:
             self._splitter.feed(b"")
         try:
-            data = await read_some(self.stream)
+            data = await (read_some(self.stream) if self._layer is None else self._layer.receive_some(READ_BYTES))
         except _NETWORK as error:
             raise LinkLost(f"reading failed: {_cause(error)}") from None
         if not data:

@@ -53,24 +53,22 @@ def take_slice(lwwmap: LWWMap, part: Slice, reading: Reading) -> list[Key] | Non
     keys, frontier, registers = items.keys, context.frontier.get(origin, -1), lwwmap.counters.registers
     if not keys or items.odd or part.clears or lwwmap.clears.pending or lwwmap.large.awaited:
         return None
-    stamps, origins, touches, _, expires, begins, states, _ = zip(*items.entries, strict=True)
+    if not (stamps := _plain_stamps(items.entries, origin, reading.wall_ms)):
+        return None
     first = stamps[0]
     if not (
         part.lo <= frontier < first > context.clear_mark[0]
         and lwwmap.clears.latest < first
         and lwwmap.horizon.latest < first <= stamps[-1] <= part.hi <= lwwmap.clock.limit(reading.wall_ms)
-        and stamps == touches == begins
-        and origins.count(origin) == states.count(LIVE) == len(keys)
-        and (len(keys) == 1 or list(stamps) == sorted({*stamps}))
-        and (not any(expires) or min(filter(None, expires)) > reading.wall_ms)
         and not context.dots_of(origin)
         and (not registers or registers.keys().isdisjoint(keys))
     ):
         return None
     new: list[tuple[Key, Entry]] = []
     replaced: list[tuple[Key, Entry, Entry]] = []
-    for key, entry, old in zip(keys, items.entries, map(lwwmap.table.entries.get, keys), strict=True):
-        if old is None:
+    stored = lwwmap.table.entries.get
+    for key, entry in zip(keys, items.entries):  # noqa: B905 - the keyword would cost as much as a single write
+        if (old := stored(key)) is None:
             new.append((key, entry))
         elif entry[STAMP] > old[STAMP] <= (lwwmap.sent if old[ORIGIN] == lwwmap.origin else context.reach(old[ORIGIN])):
             replaced.append((key, entry, old))
@@ -85,6 +83,22 @@ def take_slice(lwwmap: LWWMap, part: Slice, reading: Reading) -> list[Key] | Non
     context.frontier[origin] = part.hi
     context.note_last(origin, max(part.last, stamps[-1]))
     return [key for key, _ in new] + [key for key, _, _ in replaced] if new and replaced else keys
+
+
+def _plain_stamps(entries: list[Entry], origin: int, now_ms: int) -> tuple[int, ...]:
+    """The stamps of `entries` if all are live, unexpired, untouched writes of `origin`, in their order; else ()."""
+    if len(entries) == 1:
+        stamp, writer, touch, _, end, as_of, state, _ = entries[0]
+        is_plain = stamp == touch == as_of and writer == origin and state == LIVE and not 0 < end <= now_ms
+        return (stamp,) if is_plain else ()
+    stamps, origins, touches, _, expires, begins, states, _ = zip(*entries, strict=True)
+    is_plain = (
+        stamps == touches == begins
+        and origins.count(origin) == states.count(LIVE) == len(entries)
+        and list(stamps) == sorted({*stamps})
+        and (not any(expires) or min(filter(None, expires)) > now_ms)
+    )
+    return stamps if is_plain else ()
 
 
 def _add(lwwmap: LWWMap, new: list[tuple[Key, Entry]]) -> None:

@@ -35,7 +35,6 @@ __all__ = ["decode_column", "decode_entries", "decode_slice", "encode_column", "
 _SIZED: frozenset[type[Any]] = frozenset((str, bytes, Packed))
 _VALUES = _SIZED | {int, float, bool, type(None)}
 _STAMP = itemgetter(STAMP)
-_INT = frozenset((int,))
 
 
 def encode_slice(part: Slice) -> tuple[object, ...]:
@@ -175,20 +174,22 @@ def _one_write(part: tuple[Any, ...], limits: Limits) -> Slice | None:
             _, origin, lo, hi, last, (at, by), (), (key,),
             ((maker,), None, column, ends, None, None, packed, (value,)), (), *flags,
         ):  # fmt: skip
-            numbers = origin, maker, lo, hi, last, at, by
+            are_ints = int is type(origin) is type(maker) is type(lo) is type(hi) is type(last) is type(at) is type(by)
         case _:
             return None
-    if len(flags) > 1 or {*map(type, numbers)} != _INT or min(numbers) < 0 or not origin == maker > 0:
+    if len(flags) > 1 or not (are_ints and origin == maker > 0 <= lo and last >= 0 <= at and by >= 0):
+        return None
+    if type(column) is not bytes or len(column) != 8 or not (ends is None or (type(ends) is bytes and len(ends) == 8)):
         return None
     if packed is True and value.__class__ is bytes:
         value = Packed(value)
     elif packed is not None or value.__class__ not in _VALUES:
         return None
-    stamp, end = decode_column(column, 1)[0], decode_column(ends, 1)[0] if ends is not None else 0
+    stamp, end = int.from_bytes(column), int.from_bytes(ends) if ends else 0
     if not lo < stamp <= hi >= last or (value.__class__ in _SIZED and len(value) > limits.value_bytes):
         return None
     items = ItemColumns([as_key(key, limits)], [(stamp, origin, stamp, origin, end, stamp, LIVE, value)], {})
-    return Slice(origin, lo, hi, last, part[5], (), items, bool(flags) and flags[0] is True)
+    return tuple.__new__(Slice, (origin, lo, hi, last, part[5], (), items, bool(flags) and flags[0] is True, False))
 
 
 def decode_slice(part: tuple[Any, ...], limits: Limits) -> Slice:
