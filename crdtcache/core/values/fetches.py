@@ -9,6 +9,9 @@ the value of a ghost that was evicted (`bring`). Then the members of the own reg
 first, and after them all others at once (L7). If no other one has the value, the slow ones are asked again, with more
 patience.
 
+A gateway defers a request for a value that has not begun to arrive: it answers with a promise, and withdraws that at
+the first chunk. An open request would fill the receiver's window, and block the values that the gateway does have.
+
 Decision: the receiver decides which chunks it needs, and from which member. A source keeps no state but the requests
 that it has not answered. So a transfer goes on with another source after a link is lost.
 """
@@ -26,10 +29,13 @@ from crdtcache.core.members.connection import PeerFault
 from crdtcache.core.members.members import Members
 from crdtcache.core.values.transfer import Transfer
 from crdtcache.core.wire.frames import encode
-from crdtcache.core.wire.messages import Fetch, Part
+from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT, home_of, is_foreign
 
-__all__ = ["Fetches"]
+__all__ = ["PROMISED", "Fetches"]
+
+PROMISED = 254
+"""The kind of a PUSH after which the receiver requests nothing of the value, until one of kind `ABSENT` comes."""
 
 _UNREAD = Reading(0, 0)  # for changes that need no clock
 _MOST_REQUESTS = 1_024  # of one peer that are not answered yet; it loses its link if it has more
@@ -223,7 +229,7 @@ class Fetches:
         transfer.due_ns = now_ns + (self._map.tuning.busy_ms << min(transfer.rounds, _SLOWEST)) * MS
         transfer.rounds += 1
         self.due_ns = min(self.due_ns, transfer.due_ns)
-        self._follow(transfer, ends=True)
+        self._follow(key, transfer, ends=True)
         if not transfer.got:
             self._restart(key, transfer)
         if not transfer.teller and not self._map.large.is_awaited(key):
@@ -321,6 +327,12 @@ class Fetches:
         if transfer is None or asked is None or transfer.version != part[1:3]:
             self._ask(link, now_ns)  # another member was quicker, or the value is not wanted any more
             return
+        if asked[1] == link.number and part.kind == ABSENT and link.values.promised.get(key) == transfer.version:
+            del transfer.asked[part.offset]
+            transfer.missing.append((part.offset, asked[0]))
+            link.values.pace.waiting -= asked[0]
+            self._ask(link, now_ns)
+            return
         if asked[1] == link.number:
             link.values.pace.answered(asked[0], asked[2], now_ns)
         elif part.kind == ABSENT:
@@ -341,7 +353,7 @@ class Fetches:
             transfer.add(part.offset, part.data)
             if length < asked[0] and part.offset + length < part.size:
                 transfer.missing.append((part.offset + length, asked[0] - length))
-            self._follow(transfer)
+            self._follow(key, transfer)
             if transfer.got == part.size:
                 self._finish(key, transfer, link, reading)
             else:
@@ -367,7 +379,7 @@ class Fetches:
         return True
 
     def resume(self, link: Link, key: Key, now_ns: int) -> None:
-        """A push has ended. Request what is still missing of the value."""
+        """A promise has ended. Request what is still missing of the value."""
         link.values.fetches[key] = None
         self._ask(link, now_ns)
 
@@ -400,7 +412,7 @@ class Fetches:
         for link in self._links.values():
             transfer.take_back(link)
             link.values.fetches.pop(key, None)
-        self._follow(transfer, ends=True)
+        self._follow(key, transfer, ends=True)
         if self._begun.pop(key, None) is not None:  # it has made room for others
             for link in self._links.values():
                 self._ask(link, now_ns)
@@ -419,16 +431,21 @@ class Fetches:
             raise PeerFault(f"it waits for more than {_MOST_REQUESTS} parts of values")
         transfer = self._transfers.get(fetch.key)
         if (
-            transfer is not None
-            and transfer.version == fetch[1:3]
-            and not transfer.part(fetch.offset, 1)
+            transfer is None
+            or transfer.version != fetch[1:3]
+            or transfer.part(fetch.offset, 1)
             # No circle of members waits for each other: each waits for its announcer, or has a chunk already.
-            and transfer.source not in (None, link.number)
-            and (transfer.source == transfer.teller or transfer.got)
+            or transfer.source in (None, link.number)
+            or not (transfer.source == transfer.teller or transfer.got)
         ):
+            self._answer_soon(link, fetch)
+        elif transfer.got or transfer.far_ns is None or not link.hello.regional:  # up to 0.3.0, no peer knows PUSH
             transfer.followers.append((link.number, fetch))
         else:
-            self._answer_soon(link, fetch)
+            link.values.requested -= 1
+            transfer.deferred[link.number] = None
+            link.say(encode(Push(*fetch[:3], 0, 0, PROMISED, b"")))
+            link.say(encode(Part(*fetch[:4], 0, ABSENT, b"")))
 
     def _answer_soon(self, link: Link, fetch: Fetch) -> None:
         entry = self._map.table.entries.get(fetch.key)
@@ -436,8 +453,12 @@ class Fetches:
         link.values.requests.append((fetch, entry if here else None))  # it may be evicted before the link is free
         self._ready[link.number] = None
 
-    def _follow(self, transfer: Transfer, *, ends: bool = False) -> None:
+    def _follow(self, key: Key, transfer: Transfer, *, ends: bool = False) -> None:
         """Answer the requests for chunks that are here now, in their order; all of them if the transfer ends."""
+        while transfer.deferred:
+            if (link := self._links.get(transfer.deferred.popitem()[0])) is not None:
+                link.say(encode(Push(key, *transfer.version, 0, 0, ABSENT, b"")))
+                self._ready[link.number] = None
         while transfer.followers and (ends or transfer.part(transfer.followers[0][1].offset, 1)):
             number, fetch = transfer.followers.popleft()
             link = self._links.get(number)

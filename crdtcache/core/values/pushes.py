@@ -20,13 +20,13 @@ from crdtcache.core.content import part_of, value_of
 from crdtcache.core.entry import LIVE, STATE, VALUE, Key
 from crdtcache.core.link_state import Link, Outgoing
 from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.values.fetches import PROMISED
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT, is_foreign
 
 __all__ = ["Pushes"]
 
-_PROMISED = 254  # the kind of a push that promises a value; ABSENT withdraws the promise
 _DECLINED = 1  # the offset of a FETCH that ends a push
 _MOST_PROMISED = 512  # on one link; further values are requested
 
@@ -49,7 +49,7 @@ class Pushes:
             if is_new and is_here and (key in values.pushes or len(values.pushes) < _MOST_PROMISED):
                 values.pushes[key] = version
                 values.note_request(Fetch(key, *version, 0, 1))
-                promises.append(encode(Push(key, *version, 0, 0, _PROMISED, b"")))
+                promises.append(encode(Push(key, *version, 0, 0, PROMISED, b"")))
         return promises
 
     def next_chunk(self, link: Link, length: int) -> Push:
@@ -96,16 +96,16 @@ class Pushes:
     def take(self, link: Link, push: Push, reading: Reading) -> None:
         """A promise has come, a chunk, or the withdrawal of a promise."""
         values, key, version = link.values, push.key, push[1:3]
-        if push.kind == _PROMISED:
-            if key in values.promised or len(values.promised) < 2 * _MOST_PROMISED:
+        if push.kind == PROMISED:
+            if key in values.promised or len(values.promised) < 2 * _MOST_PROMISED + len(self._map.large.awaited):
                 values.promised[key] = version
-            return
-        if not push.offset:
-            values.incoming, values.chunks, values.got = (key, version), [], 0
-        if push.kind == ABSENT:
+        elif push.kind == ABSENT:
             self._end(link, key, version, reading)
-        elif values.incoming == (key, version):  # otherwise it was declined
-            self._take_chunk(link, push, reading)
+        else:
+            if not push.offset:
+                values.incoming, values.chunks, values.got = (key, version), [], 0
+            if values.incoming == (key, version):  # otherwise it was declined
+                self._take_chunk(link, push, reading)
 
     def _take_chunk(self, link: Link, push: Push, reading: Reading) -> None:
         values, lwwmap, key, version = link.values, self._map, push.key, push[1:3]
@@ -129,7 +129,8 @@ class Pushes:
         self._end(link, key, version, reading)
 
     def _end(self, link: Link, key: Key, version: tuple[int, int], reading: Reading) -> None:
-        link.values.incoming, link.values.chunks = None, []
+        if link.values.incoming == (key, version):
+            link.values.incoming, link.values.chunks = None, []
         if link.values.promised.get(key) == version:
             del link.values.promised[key]
             self._fetches.resume(link, key, reading.mono_ns)

@@ -40,6 +40,7 @@ class Transfer:
         self._ahead: dict[int, int] = {}  # offset -> length, of chunks after it
         self.got = 0  # the bytes that are here
         self.followers: deque[tuple[int, Fetch]] = deque()  # link and request, for chunks that are not here yet
+        self.deferred: dict[int, None] = {}  # the links whose peers ask again when the first chunk is here
 
     def left(self, links: Collection[Link]) -> list[Link]:
         """The links to peers that may have the value: at last, once, those that did not answer in time."""
