@@ -202,8 +202,7 @@ class Log:
         """Drop the oldest sixteenth of the records, of whatever origin. A backlog stays as long as it fits."""
         most, kept = BACKLOG_FACTOR * self.cap, dict[int, int]()
         for origin, stamp in self.backlog():
-            if self.floor(origin) <= stamp <= kept.get(origin, stamp):
-                kept[origin] = stamp
+            kept[origin] = min(stamp, kept.get(origin, stamp))
         self._drop_oldest(self.cap, kept)
         if self.count > most - self.cap // 16:
             self._drop_oldest(most, {})

@@ -57,7 +57,7 @@ class Forwarding:
         self._look(0)
 
     def changed(self, reading: Reading) -> None:
-        """A link has come or gone, or the standing of a member has changed."""
+        """A link has come or gone, a member has become ready, or its standing has changed."""
         # At once, too, when there first are too many members for a full mesh. Otherwise all would be dialled meanwhile.
         known = len(self._members.known)
         few = known < self._tuning.full_mesh and len(full_members(self._members.known.values())) == known
@@ -82,6 +82,7 @@ class Forwarding:
         # A member that should have a link but has none can receive nothing. Members without a useful link get writes
         # from others.
         self._spread.see(_places(m for m in alive if m.link is not None or not self._members.worth(m.row.origin)))
+        self._spread.joiners = {member: None for member, link in self.link_of.items() if not link.is_ready}
         self._told.clear()
         self.detours.review(now_ns)
         own, context = self._map.origin, self._map.context
@@ -154,7 +155,7 @@ class Forwarding:
 
     def turn(self, origin: int) -> int:
         """X3: how many members of this region pull writes of `origin` from another one before this replica does."""
-        return self._spread.order(self._spread.region, group_of(origin)).index(self._map.origin)
+        return self._spread.gateways(self._spread.region, group_of(origin)).index(self._map.origin)
 
     def _keep_gateways(self, origin: int, targets: dict[int, Delivery]) -> dict[int, Delivery]:
         """X3: a gateway stays one until its backlog ends. A second feed would take half of the bottleneck."""
@@ -179,8 +180,7 @@ class Forwarding:
                 for origin, stamp in link.rows.items():
                     reached[link.hello.region, origin] = max(stamp, reached.get((link.hello.region, origin), 0))
             elif link.hello.region == self._spread.region:
-                late = filter(self._gaps.ahead_of, link.rows)
-                yield from ((origin, max(link.rows[origin], self._map.log.floor(origin))) for origin in late)
+                yield from ((origin, stamp) for origin, stamp in link.rows.items() if self._gaps.ahead_of(origin))
         yield from ((origin, stamp) for (_, origin), stamp in reached.items())
 
     def drained(self, link: Link, reading: Reading) -> None:

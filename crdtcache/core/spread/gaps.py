@@ -42,6 +42,7 @@ class _Gap:
     feeder: int = 0  # the link on which they came
     lo: int | None = None  # the frontier at the last check; None: no further slices are expected
     is_fill: bool = False  # no write of the origin was accounted for when the gap opened
+    is_gateway: bool = False  # slices beyond the gap have come to this replica as the gateway
     whole: bool = False  # the pull asked for all writes of the origin
 
 
@@ -63,13 +64,14 @@ class Gaps:
     def __bool__(self) -> bool:
         return bool(self._wanted)
 
-    def want(self, origin: int, target: int, due_ns: int, frontier: int | None = None) -> None:
+    def want(
+        self, origin: int, target: int, due_ns: int, frontier: int | None = None, *, is_gateway: bool = False
+    ) -> None:
         """Note that writes of `origin` up to `target` are missing. Pull them at `due_ns` unless they come before."""
         gap = self._wanted.get(origin)
         if gap is None:
-            self._wanted[origin] = _Gap(target, due_ns, due_ns, lo=frontier, is_fill=frontier == 0)
-        else:
-            gap.target = max(gap.target, target)
+            gap = self._wanted[origin] = _Gap(target, due_ns, due_ns, lo=frontier, is_fill=frontier == 0)
+        gap.target, gap.is_gateway = max(gap.target, target), gap.is_gateway or is_gateway
 
     def overtaken(self, origin: int, upto: int, link: Link, now_ns: int) -> None:
         """Versions up to `upto` have come on `link`. Their slices are on their way.
@@ -183,7 +185,7 @@ class Gaps:
             gap.due_ns = now + self._tuning.context_ms * MS
             if moved or not gap.still_ns:
                 gap.lo, gap.still_ns = lo, now
-            if moved and any(link.number == gap.source and _has(link, origin, lo) for link in links):
+            if moved and gap.fed and any(link.number == gap.source and _has(link, origin, lo) for link in links):
                 continue  # the gap is being filled: one pull is answered by all slices up to the head
             if moved:
                 compat.reopen(links, origin)
@@ -223,6 +225,8 @@ class Gaps:
             return self._tuning.silent_ms
         if far is None:
             return 0
+        if gap.is_gateway and reading.wall_ms - stamp_ms(gap.lo or 0) < 2 * self.turn_ms:
+            return self._tuning.graft_delay_ms  # a short hole from a change of gateways, which holds up the region
         pushes = any(link.hello.origin == origin and not link.too_old for link in others)
         if pushes or gap.fed:
             return max(patience_ms(origin), self.turn_ms)

@@ -81,6 +81,7 @@ class Topology:
         self._fan_out = fan_out
         self._regions: dict[str, tuple[int, ...]] = {}
         self._region_of: dict[int, str] = {}
+        self.joiners: Container[int] = ()  # the linked members that are not ready yet
         self.see(())
 
     def see(self, members: Iterable[Receiver]) -> None:
@@ -96,6 +97,10 @@ class Topology:
         """The members of `region` in the order of `group`. The first is its gateway."""
         return _orders(self._regions[region])[group]
 
+    def gateways(self, region: str, group: int) -> list[int]:
+        """The `order` in which other regions try the members. Joiners come last: a bootstrap delays forwarding."""
+        return sorted(self.order(region, group), key=self.joiners.__contains__)
+
     def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
         """The members of `linked` that this replica notifies of writes of `origin`, and in which form."""
         group = group_of(origin)
@@ -109,7 +114,7 @@ class Topology:
         if self._crosses(origin, role):
             for region in self._regions:
                 if region != self.region:
-                    self._enter(self.order(region, group), linked, told)
+                    self._enter(self.gateways(region, group), linked, told)
         if not star:
             told |= dict.fromkeys(below[self.origin], Delivery.COPY)
         told.pop(self.origin, None)
@@ -121,7 +126,7 @@ class Topology:
         entries: dict[int, Delivery] = {}
         for region in regions:
             if region in self._regions and region != self.region:
-                self._enter(self.order(region, group_of(origin)), linked, entries)
+                self._enter(self.gateways(region, group_of(origin)), linked, entries)
         return entries
 
     def _crosses(self, origin: int, role: Role) -> bool:
@@ -132,7 +137,7 @@ class Topology:
         at_home = role in (Role.WRITER, Role.RELAYED) or self._region_of.get(origin) == self.region
         return role is not Role.MEMBER and at_home
 
-    def _enter(self, order: tuple[int, ...], linked: Container[int], told: dict[int, Delivery]) -> None:
+    def _enter(self, order: Sequence[int], linked: Container[int], told: dict[int, Delivery]) -> None:
         """A copy for the first member of `order` that can be reached from here, a row for the second."""
         reached = [origin for origin in order if origin in linked and origin != self.origin]
         told |= zip(reached[:2], (Delivery.GATEWAY, Delivery.ROW), strict=False)

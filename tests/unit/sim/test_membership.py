@@ -86,7 +86,7 @@ def test_a_long_split_is_whole_again_within_ten_seconds(count):
 
 
 def test_many_that_join_at_once_hold_up_nobody():
-    """A writer waits for a joiner that is its gateway only as X3 says, and no seed sends much more than the map."""
+    """No writer waits for a joiner, not even for its gateway, and no seed sends much more than the map."""
     old, new = 5, 200 if FULL else 12
     late = {index: {"start_ms": 5_000, "seeds": (0, 1, 2)} for index in range(old, old + new)}
     work = {"count": 1_000, "keys": 300, "writers": range(old), "mix": {"put": 1}}
@@ -117,7 +117,7 @@ def test_many_that_join_at_once_hold_up_nobody():
     took = seconds_until(world, filled, within=3, step_ms=50)
     loads = [sent.get(seed, 0) for seed in range(3)]
     print(f"{new} whole in {took:.2f} s; a seed sent {max(loads):,} bytes; writers {max(lags)} ms behind each other")
-    assert max(lags) < 1_500  # one turn of X3, a context message and a round trip
+    assert max(lags) < 1_000
     assert max(loads) < new * 20_000
     assert held_to_be_gone(world) == []
 
