@@ -87,7 +87,7 @@ def _keep_limits(up: Timers, reading: Reading) -> None:
     up.sweeper.lead_ms = line_of(*reading)
     up.memory.keep(reading)
     if up.sweeper.refills():
-        up.state.refetch.look(reading.mono_ns)
+        up.state.refetch.look(reading.mono_ns, up.state.gaps.target)
 
 
 def _detect(up: Timers, reading: Reading) -> None:
@@ -136,11 +136,13 @@ def _patience_ms(up: Timers, reading_ns: int, origin: int) -> int:
     links = [state.links[member.link] for member in older if member.link is not None]
     if any(not link.is_ready for link in links):
         return _FILL_MS  # that one is being bootstrapped, and a session shows no progress until its end
+    if len(links) < len(older):
+        return state.tuning.silent_ms + turn_ms  # by then one of the two has dialled the other
     return turn_ms if older else turn_ms // 2 if near else turn_ms // 4  # pods of one deploy meet in that time
 
 
 def _end_waits(up: Timers, reading: Reading) -> None:
-    up.held.end_waits(reading, values_follow=up.state.gaps.values_follow)
+    up.held.end_waits(reading, up.state.gaps.target)
 
 
 def _dial(up: Timers, reading: Reading) -> None:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 
 from crdtcache.core.entry import GHOST, STATE, Key
 from crdtcache.core.link_state import Link
+from crdtcache.core.map.large import Early
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.values.fetches import Fetches
 from crdtcache.core.wire.messages import Fetch
@@ -59,8 +60,12 @@ class Refetch:
         """The disk has answered. If it lacks the value, the members are being asked by now."""
         self._unread.pop(key, None)
 
-    def look(self, now_ns: int) -> None:
-        """Ask for the next batch if the last one has come, or has had its time."""
+    def look(self, now_ns: int, target: Callable[[int], int]) -> None:
+        """Ask for the next batch if the last one has come, or has had its time.
+
+        `target`: the stamp up to which slices of an origin are expected. A bootstrap during a backlog delivers the
+        ghosts of overtaken values (X4). Fetching these would make them cross twice.
+        """
         lacking, table = self._map.journal.lacking, self._map.table
         missed = [key for key in self._asked if self._is_evicted(key)]
         coming = any(key in self._unread or self._fetches.asks(key, now_ns) for key in missed)
@@ -71,13 +76,18 @@ class Refetch:
         self._asked, self._unread = [], {}
         while lacking and not self._rests and len(self._asked) < _BATCH and table.budget.has_room(len(self._asked)):
             key, _ = lacking.popitem()
-            if self._is_evicted(key):
-                self._asked.append(key)
-                if self._recalls.ask is None:
-                    self._fetches.bring(key, now_ns)
-                else:
-                    self._unread[key] = None
-                    self._recalls.ask(key, True)
+            if not self._is_evicted(key):
+                continue
+            stamp, origin = version = table.entries[key][:2]
+            if self._map.context.reach(origin) < stamp <= target(origin):
+                self._map.large.early.setdefault(key, Early(version, None, now_ns))
+                continue
+            self._asked.append(key)
+            if self._recalls.ask is None:
+                self._fetches.bring(key, now_ns)
+            else:
+                self._unread[key] = None
+                self._recalls.ask(key, True)
         self._until_ns = now_ns + _PATIENCE_NS
 
     def _is_evicted(self, key: Key) -> bool:
