@@ -1,4 +1,4 @@
-"""X1 to X6 with the default tuning: two regions, 160 ms apart, whose connections share one bottleneck."""
+"""X1 to X5 with the default tuning: two regions, 160 ms apart, whose connections share one bottleneck."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Changes(Check):
 class Ocean:
     """Nodes with even numbers are in one region, those with odd numbers in the other. All have node 0 as their seed."""
 
-    def __init__(self, count=2, *, mbit=2, starts=None, machine=None, regions=2, **tuning):
+    def __init__(self, count=2, *, mbit=2, starts=None, machine=None, regions=2, joins=True, **tuning):
         machines = [
             Machine(index=i, region=at, region_name=f"r{at}", seeds=(0,), start_ms=(starts or {}).get(i, 0))
             for i, at in zip(range(count), cycle(range(regions)))
@@ -44,7 +44,7 @@ class Ocean:
         self.world = PlannedWorld(plan, [Changes])
         self.changes = self.world.checks[0].of
         self.world.schedule_faults()
-        for index, at_ms in (starts or {}).items():  # as a driver does
+        for index, at_ms in (starts if starts and joins else {}).items():  # as a driver does
             self.world.engine.at(at_ms * MS + 1, Rank.FAULT, lambda index=index: self[index].joining.begin())
         self.throttle(mbit)
         self.run(3_000)
@@ -276,7 +276,7 @@ def test_both_sides_see_the_lag_of_values(count, size):
 
 
 def test_a_gateway_stays_one_until_its_backlog_ends():
-    ocean, writers = Ocean(6, starts={3: 4_000, 5: 4_000}), (0, 2, 4)
+    ocean, writers = Ocean(6, starts={3: 4_000, 5: 4_000}, joins=False), (0, 2, 4)
 
     def gateways():
         links = [link for index in writers for link in ocean[index]._state.links.values()]
@@ -357,3 +357,51 @@ def test_a_backlog_beyond_any_log_is_repaired_by_sessions():
     assert ocean[0].map.log.count <= 4 * 50
     ocean.until(ocean.has(350, 1, 3), 15_000)
     ocean[0].check()
+
+
+def test_values_that_wait_at_a_gateway_block_no_others():
+    ocean = Ocean(4)
+    ocean.burst(0, 40, 50_000)
+    ocean.burst(2, 4, 50_000, "other")
+    ocean.run(500)
+    for writer, reader in ((1, 3), (3, 1)):
+        ocean.do(writer, "put", f"near{writer}", "x" * 50_000)
+        assert ocean.until(lambda: ocean.get(reader, f"near{writer}")) < 300  # noqa: B023
+    ocean.until(ocean.has(46, 1, 3))
+    assert ocean.crossed() < 1.07 * 44 * 50_000
+
+
+@pytest.mark.parametrize(("size", "least_hits"), [(150_000, 1), (300_000, 0.2), (600_000, 0)])
+def test_a_hot_value_that_crosses_slowly_is_shown_as_long_as_it_may_be(size, least_hits):
+    """These need 0.6, 1.2 and 2.4 s. None is shown two seconds after the next write."""
+    ocean, seen = Ocean(4), []
+    for number in range(80):
+        ocean.do(0, "put", "board", str(number).ljust(size))
+        ocean.run(100)
+        seen += [(number, ocean.get(index, "board")) for index in (1, 3) if number >= 30]
+    behind = [number - int(value) for number, value in seen if value]
+    assert len(behind) >= least_hits * len(seen)
+    assert max(behind, default=0) < 20
+    ocean.until(lambda: int(ocean.get(1, "board") or 0) == int(ocean.get(3, "board") or 0) == 79, 5_000)
+
+
+def test_a_joiner_is_no_gateway_before_it_is_ready():
+    ocean, late = Ocean(6, mbit=20, starts={3: 6_000, 5: 6_000}, log_records=100), []
+    ocean.burst(0, 500, 3_000)
+    ocean.run(2_900)
+    for index in (3, 5):
+        ocean.world.network.slow_down(1, index, delay_ms=200)  # so that the bootstrap takes seconds
+    for number in range(30):
+        for writer in (0, 2, 4):
+            ocean.do(writer, "put", f"w{writer}", f"v{number}")
+        late.append(ocean.until(lambda: all(ocean.get(1, f"w{w}") == f"v{number}" for w in (0, 2, 4))))  # noqa: B023
+        ocean.run(100)
+    assert max(late) < 500
+
+
+def test_a_joiner_does_not_fetch_the_values_of_a_backlog():
+    ocean = Ocean(4, starts={3: 5_000}, log_records=250)
+    ocean.burst(1, 300, 10, "old")
+    ocean.burst(0, 650, 3_000)
+    ocean.until(lambda: ocean[3] is not None and ocean.has(950, 1, 3)())
+    assert ocean.crossed() < 1.1 * 650 * 3_000
