@@ -68,7 +68,7 @@ __all__ = [
     "register",
 ]
 
-_ROOMS = {
+_MODULES = {
     "DEFAULT": "crdtcache.config.units",
     "MISSING": "crdtcache.config.units",
     "TLS": "crdtcache.config.security",
@@ -107,12 +107,12 @@ def __getattr__(name: str) -> object:
         text = "crdtcache.Unknown is deprecated and never returned: a value that cannot be decoded is a miss"
         warnings.warn(text, DeprecationWarning, stacklevel=2)
         return Unknown
-    room = _ROOMS.get(name)
-    if room is None:
+    module = _MODULES.get(name)
+    if module is None:
         raise AttributeError(f"module 'crdtcache' has no attribute {name!r}")
     from importlib import import_module
 
-    found = getattr(import_module(room), name)
+    found = getattr(import_module(module), name)
     globals()[name] = found  # the next use costs a dict lookup
     return found
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-from crdtcache.cache.backend import Backend
+from crdtcache.cache.backend import Backend, Front
 from crdtcache.cache.events import Handler, Kind, Prefix
 from crdtcache.cache.forms import Forms
-from crdtcache.cache.front import Front
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.shortcuts import Shortcuts

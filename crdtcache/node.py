@@ -41,8 +41,8 @@ from crdtcache.cache import shortcuts
 from crdtcache.cache.counter import Counter
 from crdtcache.cache.events import Handler, Kind, Prefix, Scope
 from crdtcache.cache.forms import several
+from crdtcache.cache.reading import Items, Values
 from crdtcache.cache.subscriptions import Subscription
-from crdtcache.cache.views import Items, Values
 from crdtcache.cache.watch import Watch
 from crdtcache.cluster.acks import Reach, Replicated
 from crdtcache.cluster.repair import RepairReport

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Any
 
-from crdtcache.cache.front import Front
+from crdtcache.cache.backend import Front
 from crdtcache.config.units import Default, Seconds
 from crdtcache.process.forks import free, in_children
 

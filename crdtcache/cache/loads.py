@@ -12,8 +12,8 @@ from math import inf
 from typing import Any, Final, TypeAlias
 
 from crdtcache.cache import tags as tagging
+from crdtcache.cache.backend import Front
 from crdtcache.cache.forms import Forms
-from crdtcache.cache.front import Front
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.cache.writing import Writer

@@ -1,18 +1,22 @@
-"""The lock of a node. With the extension, it also flushes the writes that were made without it (`cache.shortcuts`)."""
+"""The lock of a node, and the calls that interrupt its holder: from a `__del__`, or from a signal handler."""
 
 from __future__ import annotations
 
+import logging
 import threading
+from collections import deque
 from collections.abc import Callable
 from typing import Any, cast
 
 from crdtcache.native import compiled, extension
 
-__all__ = ["new_lock"]
+__all__ = ["Postponed", "new_lock"]
+
+log = logging.getLogger("crdtcache")
 
 
 def new_lock(settle: Callable[[], None]) -> threading.RLock:
-    """A reentrant lock. If there are such writes, each critical section begins with a call of `settle`."""
+    """A reentrant lock. If writes were made without it (`cache.shortcuts`), the next holder first calls `settle`."""
     return threading.RLock() if extension is None else cast("threading.RLock", _SettlingLock(settle))
 
 
@@ -33,3 +37,48 @@ if extension is not None:
         def _at_fork_reinit(self) -> None:
             self._inner._at_fork_reinit()  # noqa: SLF001
             self.depth = 0
+
+
+class Postponed:
+    """The postponed calls, in order. `owned`: returns whether the calling thread holds the lock already.
+
+    The garbage collector may run a finalizer at any allocation, also while this thread holds the lock of a node.
+    Waiting for that lock would be a deadlock, so the thread may take it again. A lookup then reads the map as it is. A
+    change is postponed until the interrupted one has ended, and returns the result for a key that is not here.
+
+    Decision: postponed, not refused. Python prints an exception in a `__del__` and drops it, and the write would be
+    lost.
+    """
+
+    __slots__ = ("_catching_up", "calls", "owned")
+
+    def __init__(self, owned: Callable[[], bool]) -> None:
+        self.owned = owned
+        self.calls: deque[Callable[[], object]] = deque()
+        self._catching_up = False
+
+    def __bool__(self) -> bool:
+        return bool(self.calls)
+
+    def renew(self) -> None:
+        """In a forked child: forget the thread that made the calls. The calls themselves are still to be made."""
+        self._catching_up = False
+
+    def add(self, call: Callable[[], object]) -> None:
+        """Postpone `call`."""
+        self.calls.append(call)
+
+    def catch_up(self) -> None:
+        """Make all postponed calls, unless this call interrupts one of them. Their errors are logged."""
+        if self._catching_up:
+            return  # each call ends here; one loop makes them all
+        self._catching_up = True
+        try:
+            while self.calls and not self.owned():
+                call = self.calls.popleft()
+                try:
+                    call()
+                except Exception:
+                    log.exception("a call of a finalizer or signal handler failed")
+        finally:
+            self._catching_up = False

@@ -15,8 +15,11 @@ import re
 import time
 from collections.abc import (
     Callable,
+    ItemsView,
     Iterable,
     Iterator,
+    Mapping,
+    ValuesView,
 )
 from itertools import islice
 from typing import Any, TypeVar, cast
@@ -44,7 +47,7 @@ from crdtcache.process.forks import notice, same_process
 from crdtcache.values.pickled import PICKLED, BadSignature
 from crdtcache.values.tagged import TAGGED, Marks, is_tagged, unwrap
 
-__all__ = ["Reader"]
+__all__ = ["Items", "Reader", "Values"]
 
 T = TypeVar("T")
 
@@ -52,6 +55,9 @@ log = logging.getLogger("crdtcache")
 
 _BATCH = 1_000  # keys that a follower asks for in one round trip
 _VALUE_BYTES = 2_000  # a guess at the size of their values
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 
 class Reader:
@@ -262,3 +268,43 @@ class Reader:
         """The countdown has reached this lookup."""
         if is_key(key):  # a long key is noted by its short one, or it would stay in memory
             self._state.countdown.until_sample = self.hot_keys.note(self._forms.as_key(key))
+
+
+class Values(ValuesView[V]):
+    """Values without use of them: no recency, no statistics."""
+
+    __slots__ = ()
+    _mapping: Any  # with `peek`
+
+    def __iter__(self) -> Iterator[V]:
+        for _, value in self._mapping.items():  # noqa: PERF102 - this is values()
+            yield value
+
+    def __contains__(self, value: object) -> bool:
+        return any(found is value or found == value for found in self)
+
+
+class Items(ItemsView[K, V]):
+    """Items without use of them: no recency, no statistics. `prefetched`: as in `Reader`.
+
+    Decision: the views peek at one key after the other. Those of `collections.abc` would look each key up as a user
+    does, and reverse the order of eviction. Keys that are removed during an iteration are left out.
+    """
+
+    __slots__ = ("_prefetched",)
+    _mapping: Any
+
+    def __init__(self, mapping: Mapping[K, V], prefetched: Callable[[Iterable[K]], Iterable[K]]) -> None:
+        super().__init__(mapping)
+        self._prefetched = prefetched
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        for key in self._prefetched(self._mapping):
+            value = self._mapping.peek(key, MISSING)
+            if value is not MISSING:
+                yield key, value
+
+    def __contains__(self, item: object) -> bool:
+        key, value = cast("tuple[K, V]", item)
+        found = self._mapping.peek(key, MISSING)
+        return found is value or (found is not MISSING and found == value)

@@ -19,8 +19,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 
 from crdtcache.cache.backend import Backend, ToUpstream
 from crdtcache.cache.hot_keys import NEVER_SAMPLED, Countdown
-from crdtcache.cache.leased import Leased
-from crdtcache.cache.lock import new_lock
+from crdtcache.cache.lock import Postponed, new_lock
 from crdtcache.cache.subscriptions import Subscriptions
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import (
@@ -33,10 +32,10 @@ from crdtcache.core.outcome import Dial
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.choice import new_table
 from crdtcache.core.table.table import Table
+from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.forks import notice, same_process
-from crdtcache.process.interrupts import Postponed
 from crdtcache.process.wake import Waiter, Wakeable
 
 __all__ = ["OverflowLookup", "State"]
@@ -44,6 +43,35 @@ __all__ = ["OverflowLookup", "State"]
 T = TypeVar("T")
 
 _BEGIN_S: Final = 5.0  # the longest wait for another thread that starts the node; it usually takes a few ms
+
+
+class Leased(dict[Any, Entry]):
+    """Stands in for the young group of `follower`, and shows its entries only while its lease lasts (N6).
+
+    Once the lease is over, it calls `end_lease`, which empties the group.
+
+    The lookup itself must check the clock. A process that was paused may serve a request before any other thread runs.
+    """
+
+    __slots__ = ("_end_lease", "_follower", "_wall_ms", "_young")
+
+    def __init__(self, follower: Follower, wall_ms: Callable[[], int], end_lease: Callable[[], None]) -> None:
+        super().__init__()
+        self._follower = follower
+        self._young = cast("dict[Any, Entry]", follower.table.young)
+        self._wall_ms = wall_ms
+        self._end_lease = end_lease
+
+    def __getitem__(self, key: object) -> Entry:
+        if self._wall_ms() >= self._follower.lease_ms:
+            self._end_lease()
+        return self._young[key]
+
+    def get(self, key: object, default: Any = None) -> Any:
+        """The entry of `key`, or `default`. This does not count as a use of the key."""
+        if self._wall_ms() >= self._follower.lease_ms:
+            self._end_lease()
+        return self._young.get(key, default)
 
 
 class OverflowLookup(Protocol):
@@ -154,7 +182,7 @@ class State:
         connection = self.line if not self.disabled else None
         self.table = table
         young = cast("dict[Any, Entry]", table.young)
-        self.young = young if connection is None else Leased(connection.follower, self.wall_ms, self._lapse)
+        self.young = young if connection is None else Leased(connection.follower, self.wall_ms, self._end_lease)
         self._show_table()
 
     def use_backend(self, backend: Backend, line: ToUpstream | None) -> None:
@@ -164,7 +192,7 @@ class State:
         if not self.disabled:
             self.use_table(backend.table)
 
-    def _lapse(self) -> None:
+    def _end_lease(self) -> None:
         """Let a follower drop its cache, if its lease is over."""
         connection = self.line
         if connection is not None and not self.interrupts():
@@ -242,7 +270,7 @@ class State:
             return
         self.use()
         self.postponed.catch_up()
-        self._lapse()
+        self._end_lease()
         while True:
             reading = self.clock.reading()
             with self.lock:

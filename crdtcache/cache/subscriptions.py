@@ -42,11 +42,11 @@ class Buffer:
     take them out.
     """
 
-    __slots__ = ("_bytes", "_events", "_most", "_told", "dropped")
+    __slots__ = ("_bytes", "_events", "_most", "_reported", "dropped")
 
     def __init__(self, most: int) -> None:
         self.dropped = 0
-        self._told = 0  # how many of the dropped events were reported
+        self._reported = 0  # how many of the dropped events were reported
         self._most = most
         self._bytes = 0  # of all events that were ever put in
         self._events: deque[tuple[int, Event]] = deque()  # each with the bytes of all events before it
@@ -70,8 +70,8 @@ class Buffer:
     def take(self) -> Event | None:
         """The next event, or None."""
         dropped = self.dropped
-        if dropped != self._told:
-            count, self._told = dropped - self._told, dropped
+        if dropped != self._reported:
+            count, self._reported = dropped - self._reported, dropped
             return Event("lost", count=count)
         try:
             return self._events.popleft()[1]

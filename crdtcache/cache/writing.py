@@ -50,11 +50,11 @@ _YEARS_S: Final = 1 << 32  # a shorter ttl needs no check
 _KEEP_HOUSE: Final = 4_095  # without a driver, one write in 4,096 does the housekeeping
 
 
-def _allowed(held: bool, if_absent: bool, if_present: bool, keep_ttl: bool) -> bool:
-    """Whether the conditions of a `set` hold. `held`: the key is visible here."""
+def _allowed(present: bool, if_absent: bool, if_present: bool, keep_ttl: bool) -> bool:
+    """Whether the conditions of a `set` hold. `present`: the key is visible here."""
     if if_absent and (if_present or keep_ttl):
         raise ValueError("if_absent=True contradicts if_present=True and keep_ttl=True")
-    return not (if_absent if held else if_present)
+    return not (if_absent if present else if_present)
 
 
 class Writer:
@@ -111,7 +111,7 @@ class Writer:
             else:
                 expires = forms.expiry(ttl, expires_at, now)
             if if_absent or if_present or keep_ttl:
-                found = self._held(key, recalled, Reading(now, 0))
+                found = self._present(key, recalled, Reading(now, 0))
                 if not _allowed(found is not None, if_absent, if_present, keep_ttl):
                     return None
                 expires = found[EXPIRES] if keep_ttl and found is not None else expires
@@ -147,7 +147,7 @@ class Writer:
         known, recalled = self.recall_tags(keys), self.recall_tagged(own) if any(conditions) else None
 
         def put(reading: Reading) -> Version | None:
-            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._held(own, recalled, reading)
+            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._present(own, recalled, reading)
             if not _allowed(found is not None, *conditions):
                 return None
             expires = found[EXPIRES] if conditions[2] and found is not None else expires
@@ -184,7 +184,7 @@ class Writer:
         is_refused = state.inquire("admits_pin", own, weight(stored)) is False
 
         def put(reading: Reading) -> Version | None:
-            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._held(own, recalled, reading)
+            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._present(own, recalled, reading)
             if not _allowed(found is not None, *conditions):
                 return None
             expires = found[EXPIRES] if conditions[2] and found is not None else expires
@@ -207,7 +207,7 @@ class Writer:
             self._state.recall(tag)
         return entry
 
-    def _held(self, key: Key, recalled: Entry | None, reading: Reading) -> Entry | None:
+    def _present(self, key: Key, recalled: Entry | None, reading: Reading) -> Entry | None:
         """The entry that a condition finds. A value with an invalidated tag counts as missing."""
         entry = self._state.backend.entry(key, reading) or recalled
         return entry if self._reader.invalid_tag(entry) is None else None
@@ -353,7 +353,7 @@ class Writer:
 
         def renew(reading: Reading) -> bool:
             if marks := self._reader.marks_in(self._state.backend.entry(own, reading)):
-                if self._held(own, None, reading) is None:
+                if self._present(own, None, reading) is None:
                     return False
                 tagging.keep_alive(self._state.backend, marks, expires, reading)
             return self._state.backend.touch(own, expires, reading)

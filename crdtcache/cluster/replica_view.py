@@ -8,10 +8,9 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from crdtcache.cluster.acks import Reach, Receipts, Stalled, check_reach
+from crdtcache.cluster.conditions import isolation_of, pressure_of
 from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value, has_all_voters
-from crdtcache.cluster.isolation import isolation_of
 from crdtcache.cluster.listing import Swept, keys_below, keys_in, scan
-from crdtcache.cluster.pressure import pressure_of
 from crdtcache.cluster.readiness import ReplicaReadiness
 from crdtcache.cluster.repair import Repairing
 from crdtcache.cluster.view import Trace

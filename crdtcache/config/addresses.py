@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from crdtcache.config.defaults import WORKER
-from crdtcache.config.typed import QUOTES
+from crdtcache.config.units import QUOTES
 from crdtcache.errors import ConfigError
 
 __all__ = ["ANY", "DEFAULT_PORT", "Address", "parse", "parse_peers", "split_peers", "without_scheme"]

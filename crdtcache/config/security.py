@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from math import log2
 from pathlib import Path
 
-from crdtcache.config.typed import bare
+from crdtcache.config.units import bare
 from crdtcache.errors import ConfigError
 
 __all__ = ["LEAST_BITS", "TLS", "bits", "exposed", "new_secret", "read_file", "read_secrets"]

@@ -1,4 +1,4 @@
-"""Times and sizes as users write them, and the markers for "not given".
+"""Times, sizes and quoted text as users write them, and the markers for "not given".
 
 Times are seconds, a `timedelta`, or text such as "90" and "1h30m". Sizes are bytes or text such as "256MB". Inside the
 package a time is whole milliseconds and a size whole bytes, so no other module parses them.
@@ -22,10 +22,12 @@ from crdtcache.errors import ConfigError
 __all__ = [
     "DEFAULT",
     "MISSING",
+    "NUMBER",
+    "QUOTES",
     "Default",
     "Missing",
-    "NUMBER",
     "Seconds",
+    "bare",
     "byte_count",
     "milliseconds",
     "moment",
@@ -36,6 +38,16 @@ __all__ = [
 ]
 
 Seconds: TypeAlias = "float | int | timedelta | str"
+
+QUOTES = "\"'\u201c\u201d\u201e\u2018\u2019"
+"""Straight quotes, and the curly ones that a wiki or a word processor makes of them."""
+
+_QUOTED = re.compile(
+    r"""(?:"([^"]*)"|'([^']*)'|[\u201c\u201e]([^\u201c\u201d]*)[\u201c\u201d]|\u2018([^\u2019]*)\u2019)(?:\s*#.*)?"""
+    r"""|"(\[.*\])"(?:\s*#.*)?""",  # a JSON list has quotes of its own
+    re.DOTALL,
+)
+_COMMENT = re.compile(r"(?:^#\s|\s#(?!\d)).*")  # "web #2" is a name
 
 
 class _Sentinel(Enum):
@@ -232,3 +244,18 @@ def byte_count(size: object, name: str) -> int:
     if count <= 0:
         raise ValueError(f"{name}={size!r}: must be positive")
     return count
+
+
+def bare(text: str) -> str:
+    """`text` without the whitespace and quotes around it, and without a comment after it.
+
+    A shell removes both from a file of variables. systemd removes only quotes, and `docker run --env-file` removes
+    neither. So one file gives a process different texts, depending on the program that starts it.
+
+    >>> bare('"shop" # production'), bare("shop # production"), bare("'a # b'"), bare("a#b")
+    ('shop', 'shop', 'a # b', 'a#b')
+    """
+    quoted = _QUOTED.fullmatch(text.strip())
+    if quoted is not None:
+        return quoted[quoted.lastindex or 0].strip()
+    return _COMMENT.sub("", text).strip()

@@ -125,9 +125,9 @@ class PartialMembers:
         """Answer as many questions as fill a frame. Large values are only announced: the peer fetches their chunks."""
         while link.compat.questions and link.waiting < self._map.tuning.frame_bytes:
             question, behind = link.compat.questions.popleft()
-            told = self._answer(question, reading)
-            entries = [(key, self._map.large.as_sent(key, entry)) for key, entry in told.entries]
-            link.say(encode(told._replace(behind=behind, entries=entries)))
+            notified = self._answer(question, reading)
+            entries = [(key, self._map.large.as_sent(key, entry)) for key, entry in notified.entries]
+            link.say(encode(notified._replace(behind=behind, entries=entries)))
 
     def _answer(self, question: Question, reading: Reading) -> Answer:
         """The entries of a key, with the clears of its namespaces, and whether the asker may know of newer ones."""
@@ -188,10 +188,10 @@ class TopologyWithPartial(Topology):
 
     def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
         """The targets of `Topology.targets`, and the linked partial members that this replica feeds."""
-        told = [leaf for leaf, above in self._above.items() if above == self.origin]
+        notified = [leaf for leaf, above in self._above.items() if above == self.origin]
         if self._crosses(origin, role):
-            told += self._alone
-        copies = {member: Delivery.COPY for member in told if member in linked and member != origin}
+            notified += self._alone
+        copies = {member: Delivery.COPY for member in notified if member in linked and member != origin}
         return super().targets(origin, role, linked) | copies
 
     def neighbours(self) -> dict[int, None]:

@@ -307,10 +307,10 @@ class Outbox:
             here = {member.row.origin: None for member in used}
             idle, news = [], []
             for row in rows:
-                told = said.get(row.origin, 0)
-                if row.last > told or row.origin == self._map.origin:
+                sent = said.get(row.origin, 0)
+                if row.last > sent or row.origin == self._map.origin:
                     news.append(row)
-                elif row.now != told and (row.last or row.origin in here):
+                elif row.now != sent and (row.last or row.origin in here):
                     idle.append(row)
             named = [member for member in used if member.number <= link.gossip.met]
             others = _in_turn(named, self._turn * _OLD_MEMBERS, _OLD_MEMBERS)

@@ -105,7 +105,7 @@ class Board:
         self._live = live
         self._colour = colour
         self._drawn = 0
-        self._told = 0
+        self._printed = 0
         self._next_plain = 0.0
         if live:
             self._write("\x1b[?25l")
@@ -121,9 +121,9 @@ class Board:
         if self._live:
             self._redraw(view)
             return
-        for line in view.news[self._told :]:
+        for line in view.news[self._printed :]:
             self._write(line + "\n")
-        self._told = len(view.news)
+        self._printed = len(view.news)
         # Only these phases have requests. Summaries in the others would only show entries that expire.
         if view.phase in PHASES[1 : PHASES.index("quiet")] and view.seconds >= self._next_plain:
             self._next_plain = view.seconds - view.seconds % _PLAIN_EVERY + _PLAIN_EVERY
@@ -184,7 +184,7 @@ def _total_line(services: list[ServiceFigures]) -> str:
     counts = total._asdict()
     return (
         f"{'all':<10}{'':>8}{rate:>8.1f}{_share(counts, 'hits'):>8}{_share(counts, 'shared'):>8}"
-        f"{_duration(total.saved_ms):>10}{'':>7}{'':>7}  {_digests_told(services)}"
+        f"{_duration(total.saved_ms):>10}{'':>7}{'':>7}  {_digests_printed(services)}"
     )
 
 
@@ -194,11 +194,11 @@ def _plain_line(view: BoardData) -> str:
     return (
         f"{view.seconds:6.1f} s  {rate:.0f} requests/s, {_share(counts, 'hits')} hits, "
         f"{_share(counts, 'shared')} on results of other processes, {_duration(total.saved_ms)} saved, "
-        f"{_digests_told(view.services)}"
+        f"{_digests_printed(view.services)}"
     )
 
 
-def _digests_told(services: list[ServiceFigures]) -> str:
+def _digests_printed(services: list[ServiceFigures]) -> str:
     digests = [each.digest for each in services if each.digest]
     if len(set(digests)) > 1:
         return f"{len(set(digests))} different digests, writes are on their way"

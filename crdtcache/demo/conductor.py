@@ -319,7 +319,7 @@ class Conductor:
         """Tell `child` which keys of `target` have changed again since, because traffic goes on."""
         while True:
             await trio.sleep(_FRAME)
-            await child.tell("waive", keys=self.facts.ledger.superseded(target))
+            await child.send("waive", keys=self.facts.ledger.superseded(target))
 
     def _sides(self) -> list[tuple[bool, list[str]]]:
         """(whether this side was cut off, its services) for both sides."""

@@ -125,8 +125,8 @@ def _parse(row: Sequence[object]) -> tuple[str, LedgerOp]:
 
 
 def _raise(ops: dict[str, LedgerOp], key: str, op: LedgerOp) -> None:
-    held = ops.get(key)
-    if held is None or op > held:
+    known = ops.get(key)
+    if known is None or op > known:
         ops[key] = op
 
 

@@ -98,7 +98,7 @@ class ChildGone(Exception):
 
 
 class Child:
-    """One process: `ask` waits for the answer to a command, `tell` does not."""
+    """One process: `ask` waits for the answer to a command, `send` does not."""
 
     def __init__(self, name: str, process: trio.Process, log: Path) -> None:
         self.name = name
@@ -111,7 +111,7 @@ class Child:
         self._answers: dict[int, dict[str, Any]] = {}
         self._asked: dict[int, trio.Event] = {}
 
-    async def tell(self, do: str, **fields: Any) -> int:
+    async def send(self, do: str, **fields: Any) -> int:
         """Send a command and do not wait for the answer; returns its id."""
         number = next(self._ids)
         await self._send({"do": do, "id": number, **fields})

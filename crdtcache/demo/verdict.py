@@ -200,12 +200,12 @@ def _deaths(facts: Facts) -> list[Finding]:
 def _differing(facts: Facts) -> list[str]:
     """The first keys with different versions on some nodes, with the version in each process."""
     keys = sorted({key for shown in facts.finals.values() for key in shown})
-    told = []
+    phrases = []
     for key in keys:
         shown = {node: states.get(key) for node, states in facts.finals.items()}
         if len(set(shown.values())) > 1:
-            told.append(f"{key}: {', '.join(f'{node} {version}' for node, version in shown.items())}")
-    return told[:_FIRST]
+            phrases.append(f"{key}: {', '.join(f'{node} {version}' for node, version in shown.items())}")
+    return phrases[:_FIRST]
 
 
 def _complete(facts: Facts) -> bool:

@@ -2,7 +2,7 @@
 
 A result that a transaction has computed from uncommitted rows is neither stored nor shared (`transactions`). If the
 function fails because its source is down, the caller gets the old value (`outages`), unless the failure has broken the
-caller's transaction (`failures`).
+caller's transaction (`transactions.has_broken`).
 """
 
 from __future__ import annotations
@@ -17,14 +17,13 @@ from crdtcache.config.units import MISSING
 from crdtcache.core.clock import stamp_ms
 from crdtcache.loading import other_nodes
 from crdtcache.loading.django_transactions import follow_django
-from crdtcache.loading.failures import Failures, has_broken
 from crdtcache.loading.keys import KeyOf
 from crdtcache.loading.other_nodes import Pace
 from crdtcache.loading.outages import is_outage
 from crdtcache.loading.results import Load, Rule, forgiven, invalidate, store
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.steps import Run, Steps, inside
-from crdtcache.loading.transactions import Transaction, current, is_changing, still_open, unseen
+from crdtcache.loading.transactions import Failures, Transaction, current, has_broken, is_changing, still_open, unseen
 from crdtcache.process.wait import now
 from crdtcache.values.tagged import Marks
 

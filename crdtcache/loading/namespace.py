@@ -32,7 +32,7 @@ from typing import Any, Self, TypeVar, cast
 
 from crdtcache.cache.forms import several
 from crdtcache.cache.loads import Loads
-from crdtcache.cache.views import Items, Values
+from crdtcache.cache.reading import Items, Values
 from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds
 from crdtcache.core.entry import Version, key_bytes
 from crdtcache.core.map.keys import begins_with

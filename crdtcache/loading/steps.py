@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from crdtcache.cache.loads import Loads, Moment
 from crdtcache.cache.tags import VOID
-from crdtcache.process.spans import span
+from crdtcache.process.log import span
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.values.tagged import Marks
 

@@ -76,7 +76,7 @@ class Splitter:
         return frames
 
     @property
-    def held(self) -> int:
+    def buffered(self) -> int:
         """The size of the unfinished frame, in bytes."""
         return len(self._rest)
 

@@ -140,9 +140,9 @@ class FrameStream:
             raise LinkLost(f"a malformed compressed frame: {error}") from None
 
     @property
-    def held(self) -> int:
+    def buffered(self) -> int:
         """The size of everything that was read and not yet received, in bytes."""
-        return self._splitter.held + sum(map(len, self._ready))
+        return self._splitter.buffered + sum(map(len, self._ready))
 
     async def _read(self) -> list[bytes]:
         if self._splitter.stuck:

@@ -24,10 +24,10 @@ async def hand_over(
     replica: Replica,
     lock: AbstractContextManager[object],
     clock: TimeSource,
-    rouse: Callable[[], None],
+    wake: Callable[[], None],
     seconds: float,
 ) -> None:
-    """Wait for less than `seconds`, and log what could not be handed over. `rouse` wakes the writers.
+    """Wait for less than `seconds`, and log what could not be handed over. `wake` wakes the writers.
 
     Up to 0.6 s are spent waiting for a first link, because a process may write and end at once. If all dials have
     failed for a second, it does not wait.
@@ -40,7 +40,7 @@ async def hand_over(
     def is_done() -> bool:
         with lock:
             done = replica.handover.step(clock.reading())
-        rouse()
+        wake()
         return done
 
     last_s = 0.25 * min(seconds, GOODBYE_S)  # to close the links

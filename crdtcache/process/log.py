@@ -1,4 +1,4 @@
-"""The log of the package. Warnings and errors reach stderr unless the application has a handler for them.
+"""The log of the package, and its spans for OpenTelemetry. Warnings reach stderr unless the application handles them.
 
 Decision: no `NullHandler`, which libraries usually add. The background work of a node never raises, so the log is its
 only voice, and Django's default LOGGING has no handler for it. Refused: Python's own `logging.lastResort`. It neither
@@ -13,10 +13,11 @@ import re
 import sys
 import time
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from math import inf
-from typing import Final
+from typing import Any, Final
 
-__all__ = ["ConditionLog", "HarmlessFormatter", "harmless", "speak_on_stderr"]
+__all__ = ["ConditionLog", "HarmlessFormatter", "harmless", "span", "speak_on_stderr"]
 
 _AGAIN_S: Final = 3_600.0  # a cause is printed again after this time
 _MOST_CAUSES: Final = 1_024
@@ -26,6 +27,8 @@ _OVER_S: Final = 30.0  # a condition that returns sooner is not logged again
 _STEERING: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 
 _log = logging.getLogger("crdtcache")
+
+_NO_SPAN: Final = nullcontext()
 
 
 def harmless(text: str) -> str:
@@ -100,3 +103,20 @@ class ConditionLog:
             if now - seen_s > _OVER_S:
                 _log.info("no longer so: %s", line)
                 del self._seen[cause]
+
+
+def span(what: str, function: str = "") -> AbstractContextManager[object]:
+    """The span around a `with` block, such as "crdtcache load shop.prices". An exception is recorded in it.
+
+    A hit has none, so it costs nothing. A span has the name of the function and no key, because keys may be secrets,
+    such as the token of a session.
+
+    Decision: nothing is imported. A program that collects spans has loaded OpenTelemetry itself.
+    """
+    trace: Any = sys.modules.get("opentelemetry.trace")
+    if trace is None or getattr(trace.__spec__, "_initializing", False):  # another thread is just importing it
+        return _NO_SPAN
+    found: AbstractContextManager[object] = trace.get_tracer("crdtcache").start_as_current_span(
+        f"crdtcache {what} {function}".rstrip(), attributes={"crdtcache.function": function} if function else None
+    )
+    return found

@@ -27,17 +27,17 @@ from crdtcache.process.system import RESET_ON_CLOSE
 
 __all__ = ["Relay", "named_in", "reset"]
 
-_GREETING_SECONDS = 3.0
+_HANDSHAKE_SECONDS = 3.0
 _QUEUE = 1_024  # chunks in flight per direction; a full queue stops the reading, and TCP tells the sender
 _Queue: TypeAlias = "trio.MemorySendChannel[tuple[float, bytes]]"
 _Arrival: TypeAlias = "Callable[[int], float]"  # when a chunk of so many bytes falls due, if it comes in now
 _GONE = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
-def named_in(greeting: bytes, field: str) -> str | None:
-    """The value of `field` in the HELLO at the beginning of a connection; None if `greeting` is no greeting."""
+def named_in(handshake: bytes, field: str) -> str | None:
+    """The value of `field` in the HELLO at the beginning of a connection; None if `handshake` is no greeting."""
     try:
-        name = getattr(unpack(greeting[OPENING_BYTES + HEADER :]), field)
+        name = getattr(unpack(handshake[OPENING_BYTES + HEADER :]), field)
     except NotAPeer:
         return None
     return name if isinstance(name, str) else None
@@ -119,8 +119,8 @@ class Relay:
     async def _serve(self, name: str, near: trio.SocketStream) -> None:
         """One connection that was dialled to the service `name`."""
         try:
-            greeting = await _read_greeting(near)
-            source, target = named_in(greeting, self._field), self._places[name]
+            handshake = await _read_handshake(near)
+            source, target = named_in(handshake, self._field), self._places[name]
             if source is None or source not in self._known:
                 return  # not one of ours
             if not self._cut(source, target):
@@ -139,7 +139,7 @@ class Relay:
             self._connections.append(connection)
             self.counts["opened"] += 1
             try:
-                await connection.run(greeting, self._arrival)
+                await connection.run(handshake, self._arrival)
             finally:
                 self._connections.remove(connection)
                 self.counts["relayed_bytes"] += connection.relayed
@@ -171,11 +171,11 @@ class _Connection:
         self._near = near
         self._far = far
 
-    async def run(self, greeting: bytes, arrival: Callable[[str, str, int], float]) -> None:
+    async def run(self, handshake: bytes, arrival: Callable[[str, str, int], float]) -> None:
         """Carry bytes both ways until both ends are done, one fails, or `scope` is cancelled."""
         try:
             with self.scope:
-                await self._far.send_all(greeting)
+                await self._far.send_all(handshake)
                 async with trio.open_nursery() as nursery:
                     there, back = partial(arrival, self.source, self.target), partial(arrival, self.target, self.source)
                     nursery.start_soon(self._carry, self._near, self._far, there)
@@ -205,11 +205,11 @@ class _Connection:
                 await send.send((arrival(len(chunk)), chunk))
 
 
-async def _read_greeting(stream: trio.SocketStream) -> bytes:
+async def _read_handshake(stream: trio.SocketStream) -> bytes:
     """The opening and the first frame; empty if it is none, is encrypted, or does not come in time."""
     taken = bytearray()
     head = size = OPENING_BYTES + HEADER
-    with trio.move_on_after(_GREETING_SECONDS):
+    with trio.move_on_after(_HANDSHAKE_SECONDS):
         while len(taken) < size:
             chunk = await stream.receive_some(size - len(taken))
             taken += chunk

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.cluster.pressure import pressure_of
+from crdtcache.cluster.conditions import pressure_of
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STATE
 from crdtcache.core.map.shedding import forget_unnamed
 from crdtcache.core.replica import Replica

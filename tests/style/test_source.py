@@ -114,11 +114,11 @@ def test_importing_the_package_loads_nothing_else():
 class TestPublicNames:
     def test_each_resolves_in_a_fresh_process(self):
         run_python("import crdtcache\nfor name in crdtcache.__all__: getattr(crdtcache, name)")
-        assert {*crdtcache._ROOMS, "__version__"} == {*crdtcache.__all__} <= {*dir(crdtcache)}
+        assert {*crdtcache._MODULES, "__version__"} == {*crdtcache.__all__} <= {*dir(crdtcache)}
 
     def test_type_checkers_see_the_same_names(self):
         source = (TOP / "crdtcache/__init__.py").read_text()
-        assert checks.lazy_names(source, crdtcache._ROOMS) == []
+        assert checks.lazy_names(source, crdtcache._MODULES) == []
 
     def test_an_unknown_name(self):
         with pytest.raises(AttributeError, match="has no attribute 'nothing'"):

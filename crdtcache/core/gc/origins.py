@@ -70,9 +70,9 @@ def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
     A peer without a row agrees too if the own mark covers the row. Otherwise the row would stay for as long as a peer
     lives that joined after the others had pruned it.
     """
-    told = link.rows.get(origin, 0)
+    reported = link.rows.get(origin, 0)
     # A peer that has sent no rows yet agrees with nothing: on a new link, it may still lack these writes.
-    return bool(link.rows) and (told == now or (pruned and not told))
+    return bool(link.rows) and (reported == now or (pruned and not reported))
 
 
 def prune(lwwmap: LWWMap, origins: list[int], mark: int, links: Collection[Link]) -> None:

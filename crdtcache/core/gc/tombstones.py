@@ -28,13 +28,13 @@ def collect(state: ReplicaState, reading: Reading) -> int:
     """
     lwwmap, count = state.map, state.tuning.step_entries
     mark, least = watermark(state, reading.mono_ns), watermark(state, 0)
-    entries, dead, held_ns = lwwmap.table.entries, lwwmap.tombstones, lwwmap.tuning.min_dead_age_ms * MS
+    entries, dead, min_age_ns = lwwmap.table.entries, lwwmap.tombstones, lwwmap.tuning.min_dead_age_ms * MS
     collected = 0
     for queue in dead.queues:
         budget = len(dead.aged) + len(dead.deleted) - lwwmap.tuning.dead_share * max(len(entries), 1_000)
         for key, since in list(islice(queue.items(), max(count - collected, 0))):
             entry = entries[key]
-            young = reading.mono_ns - since < held_ns
+            young = reading.mono_ns - since < min_age_ns
             above = entry[STAMP] > mark and not entry[EXPIRES]
             waits = above or (entry[STAMP] > _heard_out(state, entry[ORIGIN], least) and not entry[EXPIRES])
             waits = waits or (entry[TOUCH] > mark and lwwmap.counters.ends_others(key, entry))

@@ -247,7 +247,7 @@ class Counters:
             table.hide(key)
             self._lapses.overdue[key] = table.entries[key][TOUCH]  # reported here, and not again by `expiry.expire`
         before = was or before
-        if self._journal.listening and (_told(after) != _told(before) or hidden is not None):
+        if self._journal.listening and (_event_fields(after) != _event_fields(before) or hidden is not None):
             if after is not None:
                 self._journal.tell("set", key, after, before, remote=remote)
             elif before is not None:
@@ -287,6 +287,6 @@ class Counters:
             assert whole in map(tally.value, times), f"the counter {key!r} is not the sum of its parts"
 
 
-def _told(entry: Entry | None) -> tuple[object, ...]:
+def _event_fields(entry: Entry | None) -> tuple[object, ...]:
     """The fields whose change is an event: a counter's version and number, but not its expiry."""
     return () if entry is None else (*entry[:TOUCH], entry[VALUE])

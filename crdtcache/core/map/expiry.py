@@ -41,7 +41,7 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
     hidden: list[Key] = []
     due = table.due(reading.wall_ms, count)
     for key in due:
-        told, overdue[key] = overdue.get(key), entries[key][TOUCH]
+        reported, overdue[key] = overdue.get(key), entries[key][TOUCH]
         lapses.recent[key] = None
         lapses.recent.move_to_end(key)
         whole = named(key)
@@ -51,7 +51,7 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
                 lwwmap.journal.expired += 1
             continue
         # A clear may have hidden the key a moment ago, and has emitted no event yet.
-        if table.hide(key) or (entries[key][STATE] == LIVE and entries[key][TOUCH] != told):
+        if table.hide(key) or (entries[key][STATE] == LIVE and entries[key][TOUCH] != reported):
             hidden.append(key)
             lwwmap.journal.expired += 1
             lwwmap.journal.tell("expired", key, entries[key])
@@ -122,13 +122,13 @@ def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     for _ in range(min(count, len(lwwmap.lapses.overdue))):
         if not lwwmap.table.budget.crowded() or not reading.wall_ms or waiting == _MOST_WAITING:
             return
-        key, told = lwwmap.lapses.overdue.popitem(last=False)
+        key, reported = lwwmap.lapses.overdue.popitem(last=False)
         if _settles(lwwmap, key, reading, None):
             continue  # written anew or touched meanwhile: the new value must not be dropped
         entry = lwwmap.table.entries[key]
         nowhere_else = eviction.only_here(lwwmap, entry)
         if not nowhere_else and entry[ORIGIN] == lwwmap.origin:
-            lwwmap.lapses.overdue[key] = told
+            lwwmap.lapses.overdue[key] = reported
             waiting += 1
             continue
         eviction.drop(lwwmap, key, entry, reading)

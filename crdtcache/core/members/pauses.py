@@ -27,21 +27,21 @@ _LOOK_NS = 20 * MS  # while it is behind
 class Pauses:
     """Detects pauses of one replica, and tracks whether it is still behind after one.
 
-    The callback `tell` sends the replica's rows on a link, and then a message. The callback `missing` notes the writes
-    that are missing now, and returns a function that says whether they have come.
+    `send_after_rows` sends the replica's rows on a link, and then a message. `missing` notes the writes that
+    are missing now, and returns a function that says whether they have come.
     """
 
     def __init__(
         self,
         directory: Directory,
         links: Mapping[int, ControlLink],
-        tell: Callable[[int, bytes, Reading], None],
+        send_after_rows: Callable[[int, bytes, Reading], None],
         missing: Callable[[], Callable[[Reading], bool]],
     ) -> None:
         self.due_ns = NEVER  # when `look` must be called again
         self._members, self._book = directory.members, directory.book
         self._links = links
-        self._tell = tell
+        self._send_after_rows = send_after_rows
         self._missing = missing
         self._ran_ns = NEVER  # the time of the last `look`; NEVER: there is no peer to fall behind
         self._behind = False
@@ -77,7 +77,7 @@ class Pauses:
             if link.number not in self._asked and self._has_come is None:
                 self._asked[link.number] = None
                 link.probes += 1
-                self._tell(link.number, encode(Probe(link.hello.origin)), reading)
+                self._send_after_rows(link.number, encode(Probe(link.hello.origin)), reading)
         if self._has_come is None and self._is_answered(reading.mono_ns):
             self._has_come = self._missing()
         in_vain = reading.mono_ns - self._resumed_ns >= IN_VAIN_MS * MS

@@ -27,8 +27,8 @@ class Joining:
     """The readiness of one replica. It is ready until its driver calls `begin`.
 
     `has_all` returns whether the replica has every write that its peers have named; its second argument says that it
-    has waited long. `tell` sends the replica's rows on a link, and then a message. `missing` notes the writes that are
-    missing now, and returns a function that says whether they have come.
+    has waited long. `send_after_rows` sends the replica's rows on a link, and then a message. `missing` notes the
+    writes that are missing now, and returns a function that says whether they have come.
     """
 
     def __init__(
@@ -36,17 +36,17 @@ class Joining:
         directory: Directory,
         links: Mapping[int, ControlLink],
         has_all: Callable[[Reading, bool], bool],
-        tell: Callable[[int, bytes, Reading], None],
+        send_after_rows: Callable[[int, bytes, Reading], None],
         missing: Callable[[], Callable[[Reading], bool]],
     ) -> None:
-        self.pauses = Pauses(directory, links, tell, missing)
+        self.pauses = Pauses(directory, links, send_after_rows, missing)
         self.stage = JoinStage.READY
         self.due_ns = NEVER  # when `look` has something to do
         self.only_doubts = False  # the seeds lead to no further member, so the driver's reasons against R2 matter
         self._members, self._book = directory.members, directory.book
         self._links = links
         self._has_all = has_all
-        self._tell = tell
+        self._send_after_rows = send_after_rows
         self._missing = missing
         # By the link of each ready member: whether the writes have come that were missing when it had sent its rows.
         self._filled: dict[int, Callable[[Reading], bool]] = {}
@@ -91,7 +91,7 @@ class Joining:
     def met(self, link: ControlLink, reading: Reading) -> None:
         """A link is up. The stage may have changed since the handshake."""
         if self._begun and (self.ready or (link.hello.joining and self.stage is not JoinStage.SEARCHING)):
-            self._tell(link.number, encode(Progress(self.stage)), reading)
+            self._send_after_rows(link.number, encode(Progress(self.stage)), reading)
 
     def has_source(self) -> bool:
         """Whether a ready member that stores all keys is linked."""
@@ -118,7 +118,7 @@ class Joining:
         if self.stage is not before:
             for link in self._links.values():
                 if self.stage is JoinStage.READY or not link.is_ready:
-                    self._tell(link.number, encode(Progress(self.stage)), reading)
+                    self._send_after_rows(link.number, encode(Progress(self.stage)), reading)
 
     def _judge(self, reading: Reading) -> JoinStage:
         now = reading.mono_ns

@@ -26,13 +26,13 @@ class Comparison:
         self.limited = False  # the session does not settle all: more differs than fits, or something came beside it
         self._below: deque[int] = deque()  # nodes of which the peer is to see the children
         self._leaves: deque[int] = deque()  # nodes to be listed
-        self._told: dict[int, None] = {ROOT: None} if opener else {}  # nodes that the peer has sums of, and may answer
+        self._sent: dict[int, None] = {ROOT: None} if opener else {}  # nodes that the peer has sums of, and may answer
         self._their_lists = 0  # nodes listed by the peer
         self._listing = 0  # nodes listed or streamed, by both
         self._charged = 0  # leaves that the nodes of this turn are expected to differ in
         self._wanted: deque[Key] = deque()
         self.streams: dict[int, None] = {}
-        self._untold: list[int] = []  # the streams that are not yet announced to the peer
+        self._unannounced: list[int] = []  # the streams that are not yet announced to the peer
         self._spoke = False  # NODES or LIST was sent in this turn
         self.found: dict[Key, tuple[int, int] | None] = {}  # to be offered; the version that the peer stores, if known
 
@@ -60,7 +60,7 @@ class Comparison:
             self._listing += 1
             if streamed or many > 16 * self._tuning.list_entries:
                 self.streams[node] = None
-                self._untold.append(node)
+                self._unannounced.append(node)
             else:
                 self._leaves.append(node)
 
@@ -75,15 +75,15 @@ class Comparison:
         Without this check, a message of one kilobyte that repeats the root kept a replica busy for a minute.
         """
         for node in nodes:
-            if node not in self._told:
+            if node not in self._sent:
                 raise PeerFault(f"node {node} of the digest where it was not asked for")
         for node in nodes:
-            del self._told[node]
+            del self._sent[node]
 
     def stream_all(self) -> None:
         """Let both sides offer all their entries, because their sums cannot be compared."""
         self.streams[ROOT] = None
-        self._untold.append(ROOT)
+        self._unannounced.append(ROOT)
 
     def listed(self, nodes: tuple[int, ...], keys: dict[Key, Entry]) -> None:
         """The peer has listed its entries below `nodes`: offer what is not in it."""
@@ -118,7 +118,7 @@ class Comparison:
         """The turn of the peer has ended."""
         self._answering(message.streams)
         self.streams |= dict.fromkeys(message.streams)
-        self._told = {}
+        self._sent = {}
         self.our_turn = True
 
     def say(self, budget: int) -> Message:
@@ -130,7 +130,7 @@ class Comparison:
             nodes = [self._below.popleft() for _ in range(min(len(self._below), max(1, budget // (12 * fan))))]
             sums = [digest.node(node * fan + i) for node in nodes for i in range(fan)]
             self._spoke = True
-            self._told |= dict.fromkeys(node * fan + i for node in nodes for i in range(fan))
+            self._sent |= dict.fromkeys(node * fan + i for node in nodes for i in range(fan))
             return Nodes(self._number, tuple(nodes), tuple(s for s, _ in sums), tuple(count for _, count in sums))
         if self._leaves:
             nodes, entries, size = [], [], 0
@@ -148,6 +148,6 @@ class Comparison:
                 keys.append(self._wanted.popleft())
                 size += 3 + wire_size(keys[-1])
             return Want(self._number, keys)
-        turn = Turn(self._number, tuple(self._untold), not self._spoke)
-        self.our_turn, self._untold, self._charged, self._spoke = False, [], 0, False
+        turn = Turn(self._number, tuple(self._unannounced), not self._spoke)
+        self.our_turn, self._unannounced, self._charged, self._spoke = False, [], 0, False
         return turn

@@ -52,7 +52,7 @@ class Handover:
     def reset(self) -> None:
         """Forget the progress of a handover: the driver has stopped, and may start again."""
         # Link -> when its peer was notified, and how many sessions had compared the maps on it by then.
-        self._told: dict[int, tuple[int, int]] = {}
+        self._notified: dict[int, tuple[int, int]] = {}
         self._equal_ns: dict[int, int] = {}  # link -> when a later session had left no difference
         self._unaccounted: bool | None = None  # whether some entries here are beyond all that this replica accounts for
         self._answers = -1  # the last seen count of answered requests for chunks
@@ -110,7 +110,7 @@ class Handover:
                 lwwmap.context.covers(*entry[:2]) for entry in lwwmap.table.entries.values()
             )
         links = full_links(self._links.values())
-        self._tell(links, now)
+        self._notify(links, now)
         staying = [link for link in links if not link.peer.leaves]
         if not staying and self._may_come(now):
             return False
@@ -136,16 +136,16 @@ class Handover:
         keys = self._map.table.recent(_MOST_NAMED)
         return keys[: bisect_right(list(accumulate(len(key_bytes(key)) for key in keys)), self._map.tuning.frame_bytes)]
 
-    def _tell(self, links: list[Link], now_ns: int) -> None:
+    def _notify(self, links: list[Link], now_ns: int) -> None:
         """Notify the peers on new links that this replica leaves."""
         for link in links:
-            if link.number not in self._told:
-                self._told[link.number] = now_ns, link.repairs.compared
+            if link.number not in self._notified:
+                self._notified[link.number] = now_ns, link.repairs.compared
                 self._state.say(link, Leaving())
 
     def _has_all(self, link: Link, last: dict[int, int], now_ns: int) -> bool:
         """Whether the peer has everything, and has had the time to say that it leaves, too."""
-        since_ns, compared = self._told[link.number]
+        since_ns, compared = self._notified[link.number]
         patience_ns = self._state.members.patience_ns(link.hello.origin, last=False)
         if now_ns - since_ns < patience_ns:
             return False  # it may have begun to leave before it heard that this replica does

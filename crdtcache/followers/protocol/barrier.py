@@ -36,10 +36,10 @@ class Barriers:
     """The barriers of one upstream. `make_due` schedules a report for a follower."""
 
     def __init__(
-        self, replica: Replica, served: Mapping[int, FollowerState], make_due: Callable[[FollowerState], None]
+        self, replica: Replica, followers: Mapping[int, FollowerState], make_due: Callable[[FollowerState], None]
     ) -> None:
         self._replica = replica
-        self._served = served
+        self._followers = followers
         self._make_due = make_due
         self._expected: dict[int, Identity] = {}  # the followers of the former replica of this host
         self._expected_ns = 0
@@ -57,12 +57,12 @@ class Barriers:
 
     def awaits_writes(self, reading: Reading) -> bool:
         """N4: whether a follower of the former replica may still send writes that only that replica had."""
-        behind = any(each.applied < each.backlog for each in self._served.values())
+        behind = any(each.applied < each.backlog for each in self._followers.values())
         return reading.mono_ns < self._expected_ns and (behind or bool(self._expected))
 
     def changed(self) -> None:
         """Call it when followers come or go. Members wait for this replica's confirmations only while it has any."""
-        self._replica.receipts.set_followed(followed=bool(self._served or self._expected))
+        self._replica.receipts.set_followed(followed=bool(self._followers or self._expected))
 
     def is_ahead(self, reading: Reading) -> bool:
         """Whether the replica has accepted a stamp that a follower's wall clock does not reach within a millisecond."""
@@ -71,13 +71,15 @@ class Barriers:
     def begin(self, reading: Reading, but: FollowerState | None = None) -> Barrier:
         """A barrier for the entries as they are now. `but` is exempt: its changes precede the reply."""
         clock, ahead = self._replica.map.clock.last, self.is_ahead(reading)
-        others = [served for served in self._served.values() if served is not but and served.identity is not None]
+        others = [
+            follower for follower in self._followers.values() if follower is not but and follower.identity is not None
+        ]
         reports = {}
-        for served in others:
-            report = served.number + 1 if ahead and served.reported[0] < clock else served.owes()
+        for follower in others:
+            report = follower.number + 1 if ahead and follower.reported[0] < clock else follower.owes()
             if report:
-                reports[served], served.syncs = report, True
-                self._make_due(served)
+                reports[follower], follower.syncs = report, True
+                self._make_due(follower)
         return Barrier(reports, stamp_ms(clock) if others and not ahead else 0, reading.mono_ns + _MS)
 
     def has_aged(self, barrier: Barrier, reading: Reading) -> bool:
@@ -86,16 +88,18 @@ class Barriers:
 
     def lagging(self, barrier: Barrier, reading: Reading) -> list[Identity]:
         """The followers that may still show something older than `barrier`."""
-        behind = [served for served, report in barrier.reports.items() if served.acknowledged < report]
-        return self._with_expected([served for served in behind if served.link in self._served], reading)
+        behind = [follower for follower, report in barrier.reports.items() if follower.acknowledged < report]
+        return self._with_expected([follower for follower in behind if follower.link in self._followers], reading)
 
     def silent(self, reading: Reading) -> list[Identity]:
         """The followers that have not acknowledged the last report that asked for it."""
-        return self._with_expected([each for each in self._served.values() if each.acknowledged < each.asked], reading)
+        return self._with_expected(
+            [each for each in self._followers.values() if each.acknowledged < each.asked], reading
+        )
 
-    def _with_expected(self, served: list[FollowerState], reading: Reading) -> list[Identity]:
+    def _with_expected(self, followers: list[FollowerState], reading: Reading) -> list[Identity]:
         expected = self._expected.values() if reading.mono_ns < self._expected_ns else ()
-        return [*expected, *(each.identity for each in served if each.identity is not None)]
+        return [*expected, *(each.identity for each in followers if each.identity is not None)]
 
     def is_busy(self) -> bool:
         """Whether a member waits for a confirmation."""

@@ -26,36 +26,36 @@ class Holders:
     def add(self, link: int, now_ns: int, *, beside: bool) -> FollowerState:
         """A new follower, with the lowest bit that is free."""
         bit = next(1 << index for index in range(len(self._by_bit) + 1) if 1 << index not in self._by_bit)
-        served = self._by_bit[bit] = FollowerState(link, bit, beside, now_ns)
-        return served
+        follower = self._by_bit[bit] = FollowerState(link, bit, beside, now_ns)
+        return follower
 
-    def remove(self, served: FollowerState) -> None:
+    def remove(self, follower: FollowerState) -> None:
         """Stop tracking a follower that has gone."""
-        self.drop(served, list(served.cached))
-        del self._by_bit[served.bit]
+        self.drop(follower, list(follower.cached))
+        del self._by_bit[follower.bit]
 
-    def hold(self, served: FollowerState, key: Key) -> None:
+    def hold(self, follower: FollowerState, key: Key) -> None:
         """Send a follower the changes of `key` from now on."""
-        if key not in served.cached:
-            served.cached[key] = None
-            self.by_key[key] = self.by_key.get(key, 0) | served.bit
+        if key not in follower.cached:
+            follower.cached[key] = None
+            self.by_key[key] = self.by_key.get(key, 0) | follower.bit
 
-    def drop(self, served: FollowerState, keys: Iterable[Key]) -> None:
+    def drop(self, follower: FollowerState, keys: Iterable[Key]) -> None:
         """Stop sending a follower the changes of `keys`."""
         for key in keys:
-            if key in served.cached:
-                del served.cached[key]
-                served.stale.pop(key, None)
-                if others := self.by_key.pop(key) ^ served.bit:
+            if key in follower.cached:
+                del follower.cached[key]
+                follower.stale.pop(key, None)
+                if others := self.by_key.pop(key) ^ follower.bit:
                     self.by_key[key] = others
 
     def changed(self, key: Key | None) -> None:
         """Mark `key` as stale for the followers that cache it. None: all keys were cleared."""
         if key is None or (key.__class__ is tuple and space_of(key) is not None):
-            for served in self._by_bit.values():
-                if served.cached:
-                    served.flushes[space_of(key) if key is not None else None] = None
-                    self._make_due(served)
+            for follower in self._by_bit.values():
+                if follower.cached:
+                    follower.flushes[space_of(key) if key is not None else None] = None
+                    self._make_due(follower)
             return
         if key.__class__ is tuple:
             key = named(key)
@@ -64,7 +64,7 @@ class Holders:
         if bits and self.writing is not None and {self.writing[1]} == {key}:
             bits &= ~self.writing[0].bit  # `Intake.write` checks whether the writer knows the result
         while bits:
-            served = self._by_bit[bits & -bits]
-            served.stale[key] = None
-            self._make_due(served)
+            follower = self._by_bit[bits & -bits]
+            follower.stale[key] = None
+            self._make_due(follower)
             bits &= bits - 1

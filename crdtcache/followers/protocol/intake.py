@@ -33,23 +33,23 @@ class Intake:
         self.withdrawn: list[tuple[Key, Version, int]] = []  # the adds to revert, each with its time of arrival
         self._replica, self._relay, self._holders = replica, replica.relay, holders
 
-    def view(self, served: FollowerState, reading: Reading, key: Key) -> Entry:
+    def view(self, follower: FollowerState, reading: Reading, key: Key) -> Entry:
         """The entry of `key` as it is sent to this follower."""
         return self._relay.view(
-            key, reading, loading=self._replica.operations.loads_elsewhere(key, reading, by=served.bit)
+            key, reading, loading=self._replica.operations.loads_elsewhere(key, reading, by=follower.bit)
         )
 
-    def write(self, served: FollowerState, request: Any, reading: Reading) -> None:
+    def write(self, follower: FollowerState, request: Any, reading: Reading) -> None:
         """Apply a WRITE, an ADD or a TOUCH. The key is stale unless the follower knows the result. Raises `Broken`."""
         replica, code = self._replica, request[0]
         key = request[4] if code == messages.WRITE else request[2 if code == messages.ADD else 1]
         if key is not None or code != messages.WRITE:
-            self._holders.hold(served, checked_key(key))
+            self._holders.hold(follower, checked_key(key))
         replica.take_events()  # those so far are not this follower's own
-        self._holders.writing, written, known = (served, key), replica.operations.written, None
+        self._holders.writing, written, known = (follower, key), replica.operations.written, None
         if code == messages.WRITE:
             known = checked_entry(request[5]) if key is not None else None
-            self._relay_write(served, Record(request[1], request[2], request[3], key, known), reading)
+            self._relay_write(follower, Record(request[1], request[2], request[3], key, known), reading)
         elif code == messages.ADD:
             self._add(key, request[1], request[3], request[4], reading)
         else:
@@ -57,21 +57,21 @@ class Intake:
             self._relay.touch(key, request[2:4], request[4], reading)
         replica.take_events()
         self._holders.writing = None  # a call in the same frame may change this key, as a confirmed add does
-        served.applied += 1
+        follower.applied += 1
         if replica.operations.written != written:
-            served.versions[replica.origin] = replica.operations.written.stamp
-        if key is not None and (known is None or self.view(served, reading, key) != known):
-            served.stale[key] = None
+            follower.versions[replica.origin] = replica.operations.written.stamp
+        if key is not None and (known is None or self.view(follower, reading, key) != known):
+            follower.stale[key] = None
 
-    def _relay_write(self, served: FollowerState, record: Record, reading: Reading) -> None:
+    def _relay_write(self, follower: FollowerState, record: Record, reading: Reading) -> None:
         check_numbers(record.lo, record.stamp)
         check_numbers(record.origin, bits=64)
         if not self._relay.accepts(record, reading):
             raise Broken("its clock is ahead, or its write is malformed")
         if self._relay.write(record, reading):
-            served.versions[record.origin] = max(record.stamp, served.versions.get(record.origin, 0))
+            follower.versions[record.origin] = max(record.stamp, follower.versions.get(record.origin, 0))
         else:
-            self.stranded.append((record, served, reading.mono_ns))
+            self.stranded.append((record, follower, reading.mono_ns))
 
     def _add(self, key: Key, stamp: int, delta: int, expires_at: int, reading: Reading) -> None:
         check_numbers(stamp)
@@ -83,20 +83,20 @@ class Intake:
         except CounterError:
             return  # the key was set to something else meanwhile, and the follower is sent that entry
 
-    def is_stranded(self, served: FollowerState) -> bool:
+    def is_stranded(self, follower: FollowerState) -> bool:
         """N4: whether writes of this follower are applied, and wait for earlier ones before they are spread."""
-        return any(writer is served for _, writer, _ in self.stranded)
+        return any(writer is follower for _, writer, _ in self.stranded)
 
     def rescue(self, reading: Reading, *, ready: bool) -> None:
         """N4: spread stranded writes once the writes before them are here, or will not come any more."""
         for _ in range(len(self.stranded)):
-            record, served, since_ns = self.stranded[0]
+            record, follower, since_ns = self.stranded[0]
             if self._relay.follows(record):
                 self._relay.write(record, reading)
-                served.versions[record.origin] = max(record.stamp, served.versions.get(record.origin, 0))
+                follower.versions[record.origin] = max(record.stamp, follower.versions.get(record.origin, 0))
             elif (ready and self._replica.report.caught_up()) or reading.mono_ns - since_ns > _SAFE_NS:
                 self._relay.adopt(record, reading)
-                served.versions[self._replica.origin] = self._replica.operations.written.stamp
+                follower.versions[self._replica.origin] = self._replica.operations.written.stamp
             else:
                 break
             self.stranded.popleft()
@@ -116,12 +116,12 @@ class Intake:
             elif not self._replica.report.has_seen(version) and reading.mono_ns - since_ns < _SAFE_NS:
                 self.withdrawn.append((key, version, since_ns))
 
-    def note_safe(self, served: FollowerState, now_ns: int) -> None:
+    def note_safe(self, follower: FollowerState, now_ns: int) -> None:
         """N4: count the writes of a follower that it need not send again."""
-        while served.unsafe and not (self.stranded and self.is_stranded(served)):
-            applied, versions, at_ns = served.unsafe[0]
+        while follower.unsafe and not (self.stranded and self.is_stranded(follower)):
+            applied, versions, at_ns = follower.unsafe[0]
             shared = all(self._replica.receipts.acknowledged((stamp, origin)) for origin, stamp in versions)
             if not (shared or now_ns - at_ns > _SAFE_NS):
                 return
-            served.unsafe.popleft()
-            served.safe = applied
+            follower.unsafe.popleft()
+            follower.safe = applied

@@ -91,16 +91,16 @@ class Upstream:
 
     def lost(self, number: int, reading: Reading) -> None:
         """Forget a connection that has ended. Its follower drops its cache, and may reconnect."""
-        served = self.served.pop(number, None)
-        if served is None:
+        follower = self.served.pop(number, None)
+        if follower is None:
             return
-        self._holders.remove(served)
-        self.due.pop(served, None)
-        for key in [key for key, bit in self._relay.loaders.items() if bit == served.bit]:
-            self._replica.operations.announce(key, 0, reading, by=served.bit)
+        self._holders.remove(follower)
+        self.due.pop(follower, None)
+        for key in [key for key, bit in self._relay.loaders.items() if bit == follower.bit]:
+            self._replica.operations.announce(key, 0, reading, by=follower.bit)
         if not self.served:
             self._stop_watching()
-        if served.beside:
+        if follower.beside:
             self._look_ns = 0
         self.barriers.changed()
 
@@ -114,9 +114,9 @@ class Upstream:
         `dismiss`: they must hang up now.
         """
         self._retiring = True
-        for served in self.served.values():
-            if served.identity is not None:
-                self.notify(served, (messages.DISMISS if dismiss else messages.RETIRE,))
+        for follower in self.served.values():
+            if follower.identity is not None:
+                self.notify(follower, (messages.DISMISS if dismiss else messages.RETIRE,))
 
     def succession(self, successor: str) -> str:
         """After `retire`: the state of the successor, "awaited", "filling" (it bootstraps) or "ready"; else "none".
@@ -135,13 +135,13 @@ class Upstream:
         attachment.follower.listening = False
         attachment.connected(reading)
         self.connected(0, reading, beside=False)
-        served = self.served[0]
+        follower = self.served[0]
         while (frame := attachment.poll(reading)) is not None:
             self.receive(0, frame, reading)
             for answer in self.poll(0, reading):
                 attachment.receive(answer, reading)
         self.lost(0, reading)
-        return served
+        return follower
 
     def end(self) -> None:
         """Serve no more. In a forked child, the followers go on with the parent."""
@@ -154,11 +154,13 @@ class Upstream:
     @property
     def listening(self) -> bool:
         """Whether a follower wants all changes as events."""
-        return any(served.listens for served in self.served.values())
+        return any(follower.listens for follower in self.served.values())
 
     def siblings(self) -> list[Peer]:
         """The followers of this host, as peers."""
-        found = [served.identity for served in self.served.values() if served.beside and served.identity is not None]
+        found = [
+            follower.identity for follower in self.served.values() if follower.beside and follower.identity is not None
+        ]
         return [Peer(*who[1:4], who.number, who.generation, "", True, 0, "alive", True) for who in found]
 
     def writer_of(self, stamp: int, origin: int) -> Peer | None:
@@ -182,8 +184,8 @@ class Upstream:
 
     def answer(self, number: int, frame: bytes, reading: Reading) -> bytes | None:
         """`receive` and `poll` in one short step, for a lone GET of a plain value. None: call `receive`."""
-        served, table = self.served[number], self._replica.table
-        if len(frame) > _SHORT or served in self.due or served.identity is None or served.dismissed:
+        follower, table = self.served[number], self._replica.table
+        if len(frame) > _SHORT or follower in self.due or follower.identity is None or follower.dismissed:
             return None
         try:
             echo_ms, acknowledged, ping, ((code, call, key),) = messages.unpack(frame)
@@ -194,131 +196,131 @@ class Upstream:
             return None
         entry = table.promote(key)
         if entry is None or key in table.sums or key in table.former or 0 < entry[EXPIRES] <= reading.wall_ms:
-            entry = self.intake.view(served, reading, key)
-        self._holders.hold(served, key)
-        if served.beside:
+            entry = self.intake.view(follower, reading, key)
+        self._holders.hold(follower, key)
+        if follower.beside:
             table.share(key)
-        served.echo_ms, served.acknowledged, served.heard_ns = echo_ms, acknowledged, reading.mono_ns
-        served.number += 1
+        follower.echo_ms, follower.acknowledged, follower.heard_ns = echo_ms, acknowledged, reading.mono_ns
+        follower.number += 1
         clock = self._replica.map.clock.last
-        served.reported = (clock, served.applied, self.ready, self.authoritative)
-        state = (served.number, echo_ms, reading.wall_ms, clock, served.applied, served.safe, self.ready, False)
-        return pack((*state, ((messages.FOUND, call, portable(entry, key, served.home)),), self.authoritative))
+        follower.reported = (clock, follower.applied, self.ready, self.authoritative)
+        state = (follower.number, echo_ms, reading.wall_ms, clock, follower.applied, follower.safe, self.ready, False)
+        return pack((*state, ((messages.FOUND, call, portable(entry, key, follower.home)),), self.authoritative))
 
     def receive(self, number: int, frame: bytes, reading: Reading) -> None:
         """Process one frame. Raises `Broken`."""
-        served, self._now = self.served[number], reading
-        applied = served.applied
-        if served.identity is not None and served.upstream != self._replica.origin:
+        follower, self._now = self.served[number], reading
+        applied = follower.applied
+        if follower.identity is not None and follower.upstream != self._replica.origin:
             raise Broken("the clock of this replica was set back, so it does not account for the origin any more")
         try:
             echo_ms, acknowledged, ping, requests = messages.unpack(frame)[:4]
             check_numbers(echo_ms, acknowledged)
-            served.echo_ms, served.acknowledged, served.heard_ns = echo_ms, acknowledged, reading.mono_ns
+            follower.echo_ms, follower.acknowledged, follower.heard_ns = echo_ms, acknowledged, reading.mono_ns
             for request in requests:
-                self._take(served, request, reading)
+                self._take(follower, request, reading)
         except (ValueError, TypeError, IndexError, KeyError, KeyTypeError) as error:
             raise Broken(f"a malformed frame: {error}") from None
         finally:
             self._holders.writing = None
-            if served.applied != applied:
-                served.unsafe.append(Batch(served.applied, tuple(served.versions.items()), reading.mono_ns))
+            if follower.applied != applied:
+                follower.unsafe.append(Batch(follower.applied, tuple(follower.versions.items()), reading.mono_ns))
                 self._replica.relay.finish(reading)
-        if ping or served.gets or served.stale or served.applied - served.reported[1] >= _UNREPORTED:
-            self.intake.note_safe(served, reading.mono_ns)
-            self.due[served] = None
+        if ping or follower.gets or follower.stale or follower.applied - follower.reported[1] >= _UNREPORTED:
+            self.intake.note_safe(follower, reading.mono_ns)
+            self.due[follower] = None
 
-    def _take(self, served: FollowerState, request: Any, reading: Reading) -> None:
-        if (served.identity is None) != (request[0] == messages.ATTACH):
+    def _take(self, follower: FollowerState, request: Any, reading: Reading) -> None:
+        if (follower.identity is None) != (request[0] == messages.ATTACH):
             raise Broken("a stream begins with one ATTACH")
         self.changes += request[0] not in (messages.GET, messages.DROP, messages.USED)
         match request[0]:
             case messages.GET:
-                self._holders.hold(served, checked_key(request[2]))
+                self._holders.hold(follower, checked_key(request[2]))
                 self._replica.table.promote(request[2])
-                if served.beside:
+                if follower.beside:
                     self._replica.table.share(request[2])
-                served.gets.append(request[1:3])
+                follower.gets.append(request[1:3])
             case messages.WRITE | messages.ADD | messages.TOUCH:
-                self.intake.write(served, request, reading)
+                self.intake.write(follower, request, reading)
             case messages.DROP:
-                self._holders.drop(served, request[1])
+                self._holders.drop(follower, request[1])
             case messages.USED:
                 for key in request[1]:
                     self._replica.table.promote(checked_key(key))
             case messages.CALL:
-                self._call(served, request, reading)
+                self._call(follower, request, reading)
             case messages.LISTEN:
-                served.listens = request[1] is True
+                follower.listens = request[1] is True
             case messages.ATTACH:
-                self._welcome(served, Identity(*request[1:6]), reading)
-                served.home = str(request[6]) if len(request) > 6 else ""
-                served.backlog = int(request[7]) if len(request) > 7 else 0
+                self._welcome(follower, Identity(*request[1:6]), reading)
+                follower.home = str(request[6]) if len(request) > 6 else ""
+                follower.backlog = int(request[7]) if len(request) > 7 else 0
             case messages.SUCCEED:
                 self._replica.handover.await_successor(reading)
-            case messages.LEAVE if served.origin:
-                self._lent.append((served.origin, served.upstream))
-                served.origin = 0
+            case messages.LEAVE if follower.origin:
+                self._lent.append((follower.origin, follower.upstream))
+                follower.origin = 0
 
-    def _welcome(self, served: FollowerState, identity: Identity, reading: Reading) -> None:
+    def _welcome(self, follower: FollowerState, identity: Identity, reading: Reading) -> None:
         check_numbers(identity.number, identity.generation, bits=64)
         if not all(text.__class__ is str and text.isprintable() for text in identity[1:4]):
             raise Broken("a name is malformed")
         # Writes of an origin in the replica's own group take the routes that the replica's links were chosen for.
         fresh = (self._rng.getrandbits(59) + 1) * GROUPS + self._replica.origin % GROUPS
         origin, lender = self._lent.pop() if self._lent else (0, 0)
-        served.identity, served.upstream = identity, self._replica.origin
-        served.origin = origin if lender == served.upstream else fresh
-        last = self._replica.map.context.frontier.get(served.origin, 0)
-        self._loans.append((served.origin, last, identity))
+        follower.identity, follower.upstream = identity, self._replica.origin
+        follower.origin = origin if lender == follower.upstream else fresh
+        last = self._replica.map.context.frontier.get(follower.origin, 0)
+        self._loans.append((follower.origin, last, identity))
         profile = self._replica.profile
-        self.notify(served, (messages.WELCOME, served.origin, last, profile.limits.value_bytes, profile.region))
+        self.notify(follower, (messages.WELCOME, follower.origin, last, profile.limits.value_bytes, profile.region))
         self.barriers.arrived(identity.number)
-        if not (served.beside and self._notify_peers(reading)):
-            self.notify(served, (messages.PEERS, [*map(row_of, self.peers(reading.mono_ns))]))
+        if not (follower.beside and self._notify_peers(reading)):
+            self.notify(follower, (messages.PEERS, [*map(row_of, self.peers(reading.mono_ns))]))
         if self._retiring:
-            self.notify(served, (messages.RETIRE,))
+            self.notify(follower, (messages.RETIRE,))
 
     # ---- calls ----------------------------------------------------------------------------------------------------
 
-    def _call(self, served: FollowerState, request: Any, reading: Reading) -> None:
+    def _call(self, follower: FollowerState, request: Any, reading: Reading) -> None:
         number, name, most_ms, arguments = request[1:5]
         check_numbers(number, most_ms)
         if name not in self._services:
-            self.notify(served, (messages.REPLY, number, None, f"its upstream does not know {name!r:.40}"))
-        elif len(served.calls) >= _MOST_CALLS:
-            self.notify(served, (messages.REPLY, number, None, ""))
+            self.notify(follower, (messages.REPLY, number, None, f"its upstream does not know {name!r:.40}"))
+        elif len(follower.calls) >= _MOST_CALLS:
+            self.notify(follower, (messages.REPLY, number, None, ""))
         else:
             try:
-                wait = self._services[name](served, *arguments)
+                wait = self._services[name](follower, *arguments)
             except ValueError as error:
-                self.notify(served, (messages.REPLY, number, None, str(error)))
+                self.notify(follower, (messages.REPLY, number, None, str(error)))
             else:
-                served.calls[number] = Pending(wait, reading.mono_ns + most_ms * _MS)
+                follower.calls[number] = Pending(wait, reading.mono_ns + most_ms * _MS)
                 if undo := getattr(wait, "undo", None):  # it leaves before the lock is released, so before the change
-                    self.notify(served, (messages.UNDO, number, *undo))
+                    self.notify(follower, (messages.UNDO, number, *undo))
 
-    def _announce(self, served: FollowerState, key: Key, expires_at: int) -> Wait[object]:
+    def _announce(self, follower: FollowerState, key: Key, expires_at: int) -> Wait[object]:
         check_numbers(expires_at, bits=54)
-        self._holders.hold(served, checked_key(key))
-        served.stale[key] = None
+        self._holders.hold(follower, checked_key(key))
+        follower.stale[key] = None
         self._replica.map.loads.watch(key)
         begins = (
-            self._replica.operations.announce(key, expires_at, self._now, by=served.bit)
+            self._replica.operations.announce(key, expires_at, self._now, by=follower.bit)
             and expires_at > self._now.wall_ms
         )
         return Until(lambda: not begins or self._replica.operations.is_announced(key))
 
-    def _fetch(self, _served: FollowerState, key: Key, within_ms: int = NEVER) -> Wait[object]:
+    def _fetch(self, _follower: FollowerState, key: Key, within_ms: int = NEVER) -> Wait[object]:
         check_numbers(within_ms, bits=64)
         comes = self._replica.operations.bring(checked_key(key), self._now, within_ms)
         return Until(lambda: not (comes and self._replica.operations.asks(key, self._now, within_ms)))
 
-    def _seen(self, _served: FollowerState, stamp: int, origin: int) -> Wait[object]:
+    def _seen(self, _follower: FollowerState, stamp: int, origin: int) -> Wait[object]:
         check_numbers(stamp, origin, bits=64)
         return Until(lambda: self._replica.report.has_seen((stamp, origin)))
 
-    def _withdraw(self, _served: FollowerState, key: Key, stamp: int, origin: int) -> Wait[object]:
+    def _withdraw(self, _follower: FollowerState, key: Key, stamp: int, origin: int) -> Wait[object]:
         check_numbers(stamp, origin, bits=64)
         self.intake.withdrawn.append((checked_key(key), Version(stamp, origin), self._now.mono_ns))
         return Done(True)
@@ -328,28 +330,30 @@ class Upstream:
     def tell(self, events: Sequence[Event]) -> None:
         """Forward the events of the replica. A follower generates the events of its own writes itself."""
         writer, written = self._holders.writing or (None, None)
-        listeners = [served for served in self.served.values() if served.listens]
+        listeners = [follower for follower in self.served.values() if follower.listens]
         for event in events:
             if isinstance(event, Change):
                 own = {event.key} == {written} and event.kind in ("set", "deleted")  # sets, for `python -bb`
-                for served in listeners:
-                    if not (own and served is writer):
-                        entries = [portable(each, event.key, served.home) for each in (event.entry, event.previous)]
-                        self.notify(served, (messages.CHANGE, event.kind, event.key, *entries, served is not writer))
+                for follower in listeners:
+                    if not (own and follower is writer):
+                        entries = [portable(each, event.key, follower.home) for each in (event.entry, event.previous)]
+                        self.notify(
+                            follower, (messages.CHANGE, event.kind, event.key, *entries, follower is not writer)
+                        )
             elif isinstance(event, PeerUp | PeerDown | PeerGone):
                 self._look_ns = 0
-                for served in self.served.values():
-                    if served.identity is not None:
-                        self.notify(served, (messages.MEMBER, *_member_notice(event)))
+                for follower in self.served.values():
+                    if follower.identity is not None:
+                        self.notify(follower, (messages.MEMBER, *_member_notice(event)))
 
-    def notify(self, served: FollowerState, notice: Sequence[Any]) -> None:
+    def notify(self, follower: FollowerState, notice: Sequence[Any]) -> None:
         """Send a notice with the next report."""
-        served.notices.append(notice)
-        self._make_due(served)
+        follower.notices.append(notice)
+        self._make_due(follower)
 
-    def _make_due(self, served: FollowerState) -> None:
-        if served not in self.due:
-            self.due[served] = None
+    def _make_due(self, follower: FollowerState) -> None:
+        if follower not in self.due:
+            self.due[follower] = None
             self._wake()
 
     # ---- time, and sending ----------------------------------------------------------------------------------------
@@ -359,7 +363,7 @@ class Upstream:
         return (
             bool(self.intake.stranded or self.intake.withdrawn)
             or self.barriers.is_busy()
-            or any(served.calls for served in self.served.values())
+            or any(follower.calls for follower in self.served.values())
         )
 
     def advance(self, reading: Reading) -> list[int]:
@@ -371,14 +375,14 @@ class Upstream:
             self.intake.revert(reading)
         self.barriers.advance(reading)
         clock, ahead = self._replica.map.clock.last, self.barriers.is_ahead(reading)
-        for served in self.served.values():
-            for number, (wait, until_ns) in list(served.calls.items()) if served.calls else ():
+        for follower in self.served.values():
+            for number, (wait, until_ns) in list(follower.calls.items()) if follower.calls else ():
                 if wait.step() or now >= until_ns:
-                    del served.calls[number]
-                    self.notify(served, (messages.REPLY, number, wait.result(), ""))
-            is_outdated = served.reported[2:] != (self.ready, self.authoritative)
-            if served.identity is not None and (is_outdated or (ahead and served.reported[0] < clock)):
-                self.due[served] = None
+                    del follower.calls[number]
+                    self.notify(follower, (messages.REPLY, number, wait.result(), ""))
+            is_outdated = follower.reported[2:] != (self.ready, self.authoritative)
+            if follower.identity is not None and (is_outdated or (ahead and follower.reported[0] < clock)):
+                self.due[follower] = None
         if now < self._look_ns:
             return []
         tuning = self._replica.tuning
@@ -387,7 +391,9 @@ class Upstream:
         self._replica.links.prune(reading)
         since_ns = now - (tuning.silent_ms + tuning.keepalive_ms // 10) * _MS  # the lease, and some drift of clocks
         return [
-            n for n, served in self.served.items() if served.heard_ns < since_ns or len(served.notices) > _MOST_NOTICES
+            n
+            for n, follower in self.served.items()
+            if follower.heard_ns < since_ns or len(follower.notices) > _MOST_NOTICES
         ]
 
     def _notify_peers(self, reading: Reading) -> bool:
@@ -397,25 +403,25 @@ class Upstream:
         if roster == self._roster:
             return False
         self._roster = roster
-        for served in self.served.values():
-            if served.identity is not None:
-                self.notify(served, (messages.PEERS, [*map(row_of, peers)]))
+        for follower in self.served.values():
+            if follower.identity is not None:
+                self.notify(follower, (messages.PEERS, [*map(row_of, peers)]))
         return True
 
     def poll(self, number: int, reading: Reading) -> list[bytes]:
         """The frames of the next report for a connection; none if there is nothing to send."""
-        served = self.served[number]
-        if self.due.pop(served, NEVER) is NEVER or served.identity is None or served.dismissed:
+        follower = self.served[number]
+        if self.due.pop(follower, NEVER) is NEVER or follower.identity is None or follower.dismissed:
             return []
-        served.dismissed = (messages.DISMISS,) in served.notices if self._retiring else False
-        parts, clock = served.take(partial(self.intake.view, served, reading)), self._replica.map.clock.last
-        state = (served.echo_ms, reading.wall_ms, clock, served.applied, served.safe, self.ready)
-        frames = [pack((served.number, *state, False, part, self.authoritative)) for part in parts[:-1]]
-        served.number += 1
-        frames.append(pack((served.number, *state, served.syncs, parts[-1], self.authoritative)))
-        if served.syncs and served.acknowledged >= served.asked:
-            served.asked = served.number
-        served.reported, served.syncs = (clock, served.applied, self.ready, self.authoritative), False
+        follower.dismissed = (messages.DISMISS,) in follower.notices if self._retiring else False
+        parts, clock = follower.take(partial(self.intake.view, follower, reading)), self._replica.map.clock.last
+        state = (follower.echo_ms, reading.wall_ms, clock, follower.applied, follower.safe, self.ready)
+        frames = [pack((follower.number, *state, False, part, self.authoritative)) for part in parts[:-1]]
+        follower.number += 1
+        frames.append(pack((follower.number, *state, follower.syncs, parts[-1], self.authoritative)))
+        if follower.syncs and follower.acknowledged >= follower.asked:
+            follower.asked = follower.number
+        follower.reported, follower.syncs = (clock, follower.applied, self.ready, self.authoritative), False
         return frames
 
 

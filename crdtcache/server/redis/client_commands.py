@@ -160,7 +160,7 @@ def _kill(client: Client, others: list[Client]) -> None:
         other.closing = True
         if other is not client:
             other.out.clear()
-            client.server.told[other] = None
+            client.server.notified[other] = None
 
 
 @command("client|reply", 3, since="3.2.0")

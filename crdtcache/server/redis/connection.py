@@ -14,21 +14,32 @@ __all__ = ["READ", "WRITE", "ClientSocket"]
 
 READ: Final = selectors.EVENT_READ
 WRITE: Final = selectors.EVENT_WRITE
-_MOST_HELD: Final = 1 << 26  # bytes of a client that does not read
+_MOST_UNPARSED: Final = 1 << 26  # bytes of a client that does not read
 _LATER: Final = (BlockingIOError, InterruptedError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class ClientSocket:
     """One socket that never blocks. It registers itself with `selector`."""
 
-    __slots__ = ("_selector", "_tls", "blocked", "client", "events", "held", "requests", "socket", "unsent", "waiting")
+    __slots__ = (
+        "_selector",
+        "_tls",
+        "blocked",
+        "client",
+        "events",
+        "requests",
+        "socket",
+        "unparsed",
+        "unsent",
+        "waiting",
+    )
 
     def __init__(self, sock: socket.socket, client: Client, selector: selectors.BaseSelector) -> None:
         self.socket = sock
         self.client = client
         self.requests = Requests(stranger=client.stranger)
         self.waiting: list[list[bytes]] = []  # commands that have not run yet
-        self.held = bytearray()  # later bytes, which arrived while the socket took no replies
+        self.unparsed = bytearray()  # later bytes, which arrived while the socket took no replies
         self.unsent = memoryview(b"")
         self.blocked = False  # the socket takes no more bytes for now
         self.events = 0  # that the selector reports
@@ -68,16 +79,16 @@ class ClientSocket:
             return
         except OSError:
             data = b""
-        self.held += data
-        if not data or self.client.stranger or len(self.held) > _MOST_HELD:
+        self.unparsed += data
+        if not data or self.client.stranger or len(self.unparsed) > _MOST_UNPARSED:
             self.watch(WRITE)
 
-    def parse_held(self) -> None:
+    def parse_rest(self) -> None:
         """Parse the bytes that `hold` took, until there are commands in `waiting`."""
-        held, requests = self.held, self.requests
-        while (held or requests.paused) and not self.waiting and not requests.fault:
-            self.waiting = requests.feed(bytes(held[:READ_BYTES]))
-            del held[:READ_BYTES]
+        unparsed, requests = self.unparsed, self.requests
+        while (unparsed or requests.paused) and not self.waiting and not requests.fault:
+            self.waiting = requests.feed(bytes(unparsed[:READ_BYTES]))
+            del unparsed[:READ_BYTES]
 
     def flush(self) -> bool:
         """Send what the socket takes now. Returns False if the connection is to be closed."""

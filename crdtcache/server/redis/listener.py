@@ -241,7 +241,7 @@ class RedisPort:
         """Let the commands run that wait, unless the client has to take its replies first."""
         if connection.blocked or connection.client.task is not None or connection.client not in self._connections:
             return
-        connection.parse_held()
+        connection.parse_rest()
         if connection.waiting or connection.requests.fault:
             self._busy[connection] = None
 
@@ -297,7 +297,7 @@ class RedisPort:
         requests.stranger = client.stranger
         if client.closing:
             connection.waiting = []
-            connection.held.clear()
+            connection.unparsed.clear()
         elif client.task is not None:
             assert self._nursery is not None, "commands run only while the port is served"
             self._nursery.start_soon(self._finish, connection)
@@ -307,7 +307,7 @@ class RedisPort:
         if not connection.blocked and (not connection.waiting or client.pauses or len(client.out) > _MOST_REPLIES):
             self._flush(connection)
         client.pauses = False
-        if connection.waiting or connection.held or requests.paused:
+        if connection.waiting or connection.unparsed or requests.paused:
             self._go_on(connection)
 
     def _flush(self, connection: ClientSocket) -> None:
@@ -338,9 +338,9 @@ class RedisPort:
         """Send the messages about changes. A client that is being answered gets them after its replies."""
         server = self._server
         server.deliver()
-        told = list(server.told)
-        server.told.clear()
-        for client in told:
+        notified = list(server.notified)
+        server.notified.clear()
+        for client in notified:
             connection = self._connections.get(client)
             if connection is None or connection in self._served:
                 continue

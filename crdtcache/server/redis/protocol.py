@@ -50,7 +50,18 @@ class Requests:
     [[b'GET', b'a'], [b'get', b'my key']]
     """
 
-    __slots__ = ("_command", "_held", "_least", "_missing", "_reader", "_rest", "_size", "fault", "paused", "stranger")
+    __slots__ = (
+        "_buffered",
+        "_command",
+        "_least",
+        "_missing",
+        "_reader",
+        "_rest",
+        "_size",
+        "fault",
+        "paused",
+        "stranger",
+    )
 
     def __init__(self, *, stranger: bool = False, exact: bool = False) -> None:
         self.fault = ""
@@ -58,7 +69,7 @@ class Requests:
         self.paused = False
         self._reader: Any = hiredis.Reader() if hiredis is not None and not exact else None
         self._rest: list[bytes] = []  # bytes that are not parsed yet
-        self._held = 0  # their number
+        self._buffered = 0  # their number
         self._least = 0  # so many are needed to go on
         self._command: list[bytes] = []  # the parts so far of an incomplete command
         self._missing = 0  # its other parts
@@ -66,10 +77,10 @@ class Requests:
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Take bytes from the socket, and return the commands that are complete now."""
-        if self._held:
+        if self._buffered:
             self._rest.append(data)
-            self._held += len(data)
-            if self._held < self._least:
+            self._buffered += len(data)
+            if self._buffered < self._least:
                 return []
             data = b"".join(self._rest)
         elif self._reader is not None and not self._missing and not self.stranger and len(data) < READ_BYTES:
@@ -84,7 +95,7 @@ class Requests:
             self.fault = str(fault)
             at = len(data)
         self._rest = [data[at:]] if at < len(data) else []
-        self._held = len(data) - at
+        self._buffered = len(data) - at
         return commands
 
     def _whole(self, data: bytes) -> list[list[bytes]] | None:

@@ -54,7 +54,7 @@ class RedisServer(Generic[_C]):
         self.port = 0
         self.most_clients = 0
         self.clients: dict[int, _C] = {}
-        self.told: dict[Recipient, None] = {}  # clients with messages that are not sent yet
+        self.notified: dict[Recipient, None] = {}  # clients with messages that are not sent yet
         self.readers = TrackedKeys()
         self.scripts = Scripts()
         self.lua = LuaRunner()
@@ -106,7 +106,7 @@ class RedisServer(Generic[_C]):
     def disconnect(self, client: Recipient) -> None:
         """Forget a client that has gone."""
         self.clients.pop(client.number, None)
-        self.told.pop(client, None)
+        self.notified.pop(client, None)
         self.forget(client)
 
     def forget(self, client: Recipient) -> None:
@@ -122,7 +122,7 @@ class RedisServer(Generic[_C]):
         """Send a message that no command asked for. A client that does not read for long is closed."""
         if not client.closing:
             client.out.append(message)
-            self.told[client] = None
+            self.notified[client] = None
 
     # ---- changes of keys ------------------------------------------------------------------------------------------
 

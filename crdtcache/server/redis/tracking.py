@@ -88,7 +88,7 @@ class Tracking:
         if self._client.queue is None and command.name != "client|caching":
             self.caching = None
 
-    def tell(self, names: list[bytes] | None) -> None:
+    def notify(self, names: list[bytes] | None) -> None:
         """Send one message about `names`; None: everything has changed."""
         client: Recipient | None = self._client
         if self.redirect:
@@ -140,14 +140,14 @@ class TrackedKeys:
         for client, used in self._of.pop(name, {}).items():
             tracking = client.tracking
             if tracking is not None and tracking.mode != "bcast" and not (client is writer and tracking.noloop):
-                tracking.tell([used])
+                tracking.notify([used])
         for client in self.everyone:
             tracking = client.tracking
             if tracking is None or tracking.mode != "bcast" or (client is writer and tracking.noloop):
                 continue
             prefix = next(filter(name.startswith, tracking.prefixes), None)
             if prefix is not None and shortened:
-                tracking.tell(None)
+                tracking.notify(None)
             elif prefix is not None:
                 self._batches.setdefault((client, prefix), {})[name] = None
 
@@ -155,7 +155,7 @@ class TrackedKeys:
         """Send the names that have changed since the last call to the clients with prefixes."""
         for (client, _), names in self._batches.items():
             if client.tracking is not None:
-                client.tracking.tell(list(names))
+                client.tracking.notify(list(names))
         self._batches.clear()
 
     def forget_keys(self) -> None:
@@ -168,4 +168,4 @@ class TrackedKeys:
         self._batches.clear()
         for client in self.everyone:
             if client.tracking is not None:
-                client.tracking.tell(None)
+                client.tracking.notify(None)

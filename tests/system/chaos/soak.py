@@ -100,9 +100,9 @@ class Soak:
         node = await self._workers.launch(name, **settings)
         await node.wait("ready", _PATIENCE_S, peers=1)
         self._lives[name] += 1
-        await node.child.tell("soak", seed=self._lifecycle(name), rate=_RATE, spread=_SPREAD)
-        await node.child.tell("clients", seed=self._lifecycle(name), rate=_CLIENTS_RATE, spread=_SPREAD)
-        await node.child.tell("witness", lifecycle=self._lifecycle(name), rate=_RATE, folder=str(self._folder))
+        await node.child.send("soak", seed=self._lifecycle(name), rate=_RATE, spread=_SPREAD)
+        await node.child.send("clients", seed=self._lifecycle(name), rate=_CLIENTS_RATE, spread=_SPREAD)
+        await node.child.send("witness", lifecycle=self._lifecycle(name), rate=_RATE, folder=str(self._folder))
         self._safe_until[self._lifecycle(name)] = inf
         self._nodes[name] = node
 

@@ -90,7 +90,7 @@ async def test_a_clock_ten_minutes_off_makes_no_storm_of_links(crew, ahead_ms, f
     a, _ = await crew.cluster("a", "b")
     off = await crew.launch("off", peers=[a.address], ahead_ms=ahead_ms)
     for node in (a, off):
-        await node.child.tell("pace", prefix=node.name, rate=50, spread=20)
+        await node.child.send("pace", prefix=node.name, rate=50, spread=20)
     await trio.sleep(seconds)
     closed = [(await node.ask("state"))["stats"]["links_broken"] for node in (a, off)]
     figure(f"{ahead_ms / 1000:+g} s off: {closed[0]} + {closed[1]} links closed in {seconds:g} s under writes")

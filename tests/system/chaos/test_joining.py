@@ -19,7 +19,7 @@ async def test_twenty_that_join_at_once_hold_up_nobody(crew, figure):
     a, b, c = await crew.cluster("a", "b", "c")
     await a.ask("fill", prefix="base", count=2_000)
     await c.ask("watch")
-    await a.child.tell("pace", prefix="k", rate=rate, spread=500)
+    await a.child.send("pace", prefix="k", rate=rate, spread=500)
     usual = await c.sees(rate)
     late = []
 

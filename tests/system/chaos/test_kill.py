@@ -22,7 +22,7 @@ async def test_one_of_three_is_killed_while_all_write_and_comes_back_empty(crew,
         await node.wait("until", 20, count=count)
     for node in nodes:
         await node.ask("watch")
-        await node.child.tell("pace", prefix=f"{node.name}:", rate=200)
+        await node.child.send("pace", prefix=f"{node.name}:", rate=200)
     await trio.sleep(1.0)
 
     async def c_was_heard():
@@ -52,7 +52,7 @@ async def test_what_had_left_a_killed_writer_is_on_all_others(crew, round_, figu
     a, b, c = await crew.cluster("a", "b", "c", tuning=NO_COMPARISONS)
     for node in (b, c):
         await node.ask("watch")
-    await a.child.tell("pace", prefix="a:", rate=2_000, size=200)
+    await a.child.send("pace", prefix="a:", rate=2_000, size=200)
     await b.wait("until", 5, count=300 + 37 * round_)
     await crew.kill(a)
     took = await agreed(b, c, within=5)
@@ -66,7 +66,7 @@ async def test_what_only_one_survivor_had_reaches_the_other(remote_crew, network
     for node in (b, c):
         await node.ask("watch")
     network.cut("c")
-    await a.child.tell("pace", prefix="a:", rate=1_000, size=200)
+    await a.child.send("pace", prefix="a:", rate=1_000, size=200)
     await b.wait("until", 5, count=sized(500, 1_000))
     await remote_crew.kill(a)
     only = (await b.ask("state"))["len"]

@@ -17,11 +17,11 @@ async def test_nodes_that_restart_all_the_time_settle(crew, figure):
     kills = sized(9, 30)
     stays, *storm = nodes = await crew.cluster("a", "b", "c", "d")
     await stays.ask("fill", prefix="base", count=2_000)
-    await stays.child.tell("pace", prefix="a:", rate=100)
+    await stays.child.send("pace", prefix="a:", rate=100)
     by_name = {node.name: node for node in nodes}
     for number in range(kills):
         name = storm[number % 3].name
-        await by_name[name].child.tell("pace", prefix=f"{name}{number}:", rate=100)
+        await by_name[name].child.send("pace", prefix=f"{name}{number}:", rate=100)
         await trio.sleep(0.15)
         await crew.kill(by_name[name])
         by_name[name] = await crew.again(by_name[name])

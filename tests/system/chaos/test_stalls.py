@@ -29,7 +29,7 @@ async def test_a_peer_that_stands_still_costs_a_cursor(crew, given_up, figure):
     tuning = {"log_records": 2_000} | ({} if given_up else {"silent_ms": 600_000})
     a, b, c = await crew.cluster("a", "b", "c", tuning=tuning)
     await c.ask("watch")
-    await a.child.tell("pace", prefix="k", rate=rate, spread=500, size=size)
+    await a.child.send("pace", prefix="k", rate=rate, spread=500, size=size)
     await c.sees(rate)
     usual = await c.sees(sized(1_500, 5_000))
     before = await a.ask("state")

@@ -21,7 +21,7 @@ def test_frames_come_out_as_they_went_in_wherever_the_bytes_are_cut(frames, step
         got += splitter.feed(wire[at : at + step])
         at, turn = at + step, turn + 1
     assert got == frames
-    assert splitter.held == 0
+    assert splitter.buffered == 0
 
 
 @given(st.lists(st.binary(max_size=200)))
@@ -32,7 +32,7 @@ def test_no_bytes_make_the_splitter_hold_more_than_a_frame_and_a_read(reads):
             splitter.feed(data)
         except FrameTooLong:
             break
-        assert splitter.held <= HEADER + 64 + len(data)
+        assert splitter.buffered <= HEADER + 64 + len(data)
 
 
 def test_an_empty_frame_is_a_frame():
