@@ -5,16 +5,20 @@ The core knows no file. `crdtcache.storage` takes checkpoints and evicted values
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.components import Exchange
 from crdtcache.core.entry import Entry, Key
+from crdtcache.core.gc.tombstones import watermark
 from crdtcache.core.map import checkpoint, eviction
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
+from crdtcache.core.map.horizon import Piece
 from crdtcache.core.replica_state import ReplicaState, recovering
 
 __all__ = ["Persistence"]
+
+_TIMES = 8_192  # of the horizon, in one piece
 
 
 class Persistence:
@@ -31,19 +35,28 @@ class Persistence:
     def track(self) -> None:
         """Note changes for `checkpoint` from now on. The first one has all entries that are stored now."""
         self._map.journal.unsaved = dict(self._map.table.entries)
+        self._map.horizon.unsaved = []
 
     def untrack(self) -> None:
         """Note no changes any more. There is no disk, or it must be written anew."""
-        self._map.journal.unsaved = None
+        self._map.journal.unsaved = self._map.horizon.unsaved = None
 
     def unsaved(self, clear_mark: tuple[int, int]) -> bool:
         """Whether anything has changed since the last checkpoint, which had this `clear_mark`."""
-        return bool(self._map.journal.unsaved) or self._map.context.clear_mark != clear_mark
+        return (
+            bool(self._map.journal.unsaved or self._map.horizon.unsaved) or self._map.context.clear_mark != clear_mark
+        )
 
     def checkpoint(self) -> Checkpoint:
         """The changes since the last checkpoint. A disk must store all of them in one transaction."""
         self._state.mend()
         return checkpoint.take(self._map)
+
+    def horizon(self, reading: Reading, *, whole: bool = False) -> Iterator[Piece]:
+        """The times of the horizon (F5) that belong into the transaction of this checkpoint: the new ones, or all."""
+        horizon, mark = self._map.horizon, watermark(self._state, reading.mono_ns)
+        risen = horizon.take_unsaved(mark, _TIMES)
+        return horizon.export(mark, _TIMES) if whole else risen
 
     @recovering
     def restore(
@@ -67,6 +80,14 @@ class Persistence:
         self._state.compat.not_logged([entry[:2] for _, entry in entries])
         self._sessions.brought(keys)
         self._memory.keep(reading)
+
+    @recovering
+    def restore_horizon(self, piece: Piece, stamp: int) -> None:
+        """Take times of the horizon from a disk, after all its entries. `stamp` is that of the checkpoint."""
+        horizon = self._map.horizon
+        unsaved, horizon.unsaved = horizon.unsaved, None
+        horizon.merge(piece, stamp)
+        horizon.unsaved = unsaved
 
     @recovering
     def account(self, saved: Accounted | None, *, whole: bool) -> bool:

@@ -16,12 +16,13 @@ leads      stamp minus `as_of`; may be left out if all are 0
 =========  ====================================================================================================
 
 The forgotten keys may be followed by a list of keys whose values were in use, the least recently used first. Later rows
-continue that order.
+continue that order. That list may be followed by a piece of the horizon: `[size, base, gaps, offsets]` (`Piece`).
 
 Regional values stand in the columns as ghosts without size and hash. Their whole entries follow the columns, as
 `[indexes, columns]`. Releases before 0.4.0 do not read that item: they would send such values to other regions.
 
-The context is `[stamp, clear mark, prune mark, [[origin, last, now], ...], dots, isolated]`.
+The context is `[stamp, clear mark, prune mark, [[origin, last, now], ...], dots, isolated, since]`. The last
+item is optional.
 
 A reader ignores extra items at the end of a row's two lists, of its columns and of the context, so adding one keeps the
 format. Any other change raises `FORMAT`, and keeps a reader for the earlier formats. `tests/compat` holds golden files.
@@ -33,6 +34,7 @@ understood by the neighbouring release, and a file by every later one.
 from __future__ import annotations
 
 import struct
+from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, TypeVar
 
@@ -41,6 +43,7 @@ import msgpack
 from crdtcache.core.content import announced, wire_size
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, Packed
 from crdtcache.core.map.checkpoint import Accounted
+from crdtcache.core.map.horizon import Piece
 from crdtcache.core.wire.messages import Row
 from crdtcache.core.wire.regional import exported, home_of
 
@@ -51,6 +54,7 @@ __all__ = [
     "decode_changes",
     "encode_accounted",
     "encode_changes",
+    "encode_horizon",
     "encode_used",
     "portions",
 ]
@@ -87,10 +91,19 @@ def encode_used(keys: Sequence[Key]) -> bytes:
     return row
 
 
-def decode_changes(row: bytes, max_value_bytes: int, used: list[Key] | None = None) -> list[Change]:
+def encode_horizon(piece: Piece) -> bytes:
+    """A row without changes, with times of entries that were forgotten early."""
+    row: bytes = msgpack.packb((0, (_HELD, 0, 0, (), _columns([])), (_FORGOTTEN, 0, (), (), tuple(piece))))
+    return row
+
+
+def decode_changes(
+    row: bytes, max_value_bytes: int, used: list[Key] | None = None, horizon: list[Piece] | None = None
+) -> list[Change]:
     """The changes in `row`. Larger values become ghosts. Raises ValueError if it is not a row of changes.
 
-    The keys in use are appended to `used`. Only the shape is checked: `Database` has verified the row's checksum.
+    The keys in use are appended to `used`, and a piece to `horizon`. Only the shape is checked: `Database` has verified
+    the row's checksum.
     """
     try:
         _, stored, (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)
@@ -103,6 +116,9 @@ def decode_changes(row: bytes, max_value_bytes: int, used: list[Key] | None = No
                     entries[index] = entry
             if more and used is not None:
                 used += more[0]
+            if len(more) > 1 and horizon is not None:
+                size, base, gaps, offsets, *_ = more[1]
+                horizon.append(Piece(size, base, array("Q", gaps), array("Q", offsets)))  # compact, until it is merged
             return [*zip(keys, entries, strict=True), *((key, None) for key in forgotten)]
     except (TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
         raise ValueError(f"not a row of changes: {error}") from None
@@ -169,9 +185,8 @@ def _within(entry: Any, max_value_bytes: int) -> Any:
 def encode_accounted(accounted: Accounted) -> bytes:
     """The bytes of the context."""
     rows = [(row.origin, row.last, row.now) for row in accounted.rows]
-    data: bytes = msgpack.packb(
-        (accounted.stamp, accounted.clear_mark, accounted.prune_mark, rows, accounted.dots, accounted.isolated)
-    )
+    items = accounted.stamp, accounted.clear_mark, accounted.prune_mark, rows, accounted.dots, accounted.isolated
+    data: bytes = msgpack.packb((*items, accounted.since) if accounted.since else items)
     return data
 
 
@@ -185,6 +200,7 @@ def decode_accounted(data: bytes) -> Accounted:
         rows=[Row(origin=origin, last=last, now=now) for origin, last, now in rows],
         dots=list(dots),
         isolated=more[:1] == [True],
+        since=more[1] if len(more) > 1 and more[1].__class__ is int else 0,
     )
 
 

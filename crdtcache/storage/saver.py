@@ -27,6 +27,7 @@ from crdtcache.core.content import wire_size
 from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.map.clearing import clear_step
+from crdtcache.core.map.horizon import Piece
 from crdtcache.core.replica import Replica
 from crdtcache.errors import NotSaved
 from crdtcache.network.conditions import Conditions
@@ -40,6 +41,7 @@ from crdtcache.storage.records import (
     decode_changes,
     encode_accounted,
     encode_changes,
+    encode_horizon,
     encode_used,
     portions,
 )
@@ -349,10 +351,11 @@ class Saver:
         """
         entries = staging_for(self._replica.table)
         used: list[Key] = []
+        horizon: list[Piece] = []
 
         def take(data: bytes) -> bool:
             try:
-                changes = decode_changes(data, self._max_value_bytes, used)
+                changes = decode_changes(data, self._max_value_bytes, used, horizon)
             except ValueError:
                 return False
             entries.update(changes)
@@ -371,6 +374,9 @@ class Saver:
             for some in _batches(held, self._replica.tuning.step_entries):
                 with self._lock:
                     self._replica.persistence.restore(some, self._clock.reading(), clear_mark, stamp, used=were_used)
+        for piece in horizon:
+            with self._lock:
+                self._replica.persistence.restore_horizon(piece, stamp)
         # A saved clear of a namespace has hidden the keys that were written after it.
         while self._replica.map.clears.pending:
             with self._lock:
@@ -396,12 +402,13 @@ class Saver:
                 recent = replica.table.recent() if anew or last else []
                 due = anew or recent or replica.persistence.unsaved(mark)
                 saved = replica.persistence.checkpoint() if due else None
+                horizon = replica.persistence.horizon(self._clock.reading(), whole=anew) if due else ()
                 evicted = self.overflow.waiting()
                 number = self._commits.take()
             if saved is not None:
                 if whole is not None:
                     whole.update(saved.entries.items())
-                self._write(database, whole or saved.entries, saved.accounted, evicted, recent, anew=anew)
+                self._write(database, whole or saved.entries, saved.accounted, evicted, recent, horizon, anew=anew)
                 mark = saved.accounted.clear_mark
             anew, whole = False, None
             database.check_place()
@@ -431,6 +438,7 @@ class Saver:
         accounted: Accounted,
         evicted: Iterable[Mapping[Key, Entry]],
         recent: list[Key],
+        horizon: Iterable[Piece],
         *,
         anew: bool,
     ) -> None:
@@ -440,15 +448,17 @@ class Saver:
         if not self.overflow.leave_room(size):
             evicted = ()  # the disk has no room for them beside the values in memory
         self.overflow.room.begin(database.size)
-        database.save(self._rows(saved, evicted, recent), encode_accounted(accounted), anew=anew)
+        database.save(self._rows(saved, evicted, recent, horizon), encode_accounted(accounted), anew=anew)
         self.overflow.room.begin(database.size)
 
-    def _rows(self, saved: Staged, evicted: Iterable[Mapping[Key, Entry]], recent: list[Key]) -> Iterator[bytes]:
-        """The rows of a checkpoint and of the order of use, each as soon as evicted values have made room for it."""
+    def _rows(
+        self, saved: Staged, evicted: Iterable[Mapping[Key, Entry]], recent: list[Key], horizon: Iterable[Piece]
+    ) -> Iterator[bytes]:
+        """The rows of a checkpoint, the order of use and the horizon, each once evicted values have made room."""
         step = self._replica.tuning.step_entries
         changes = map(encode_changes, portions(_with_values(saved, evicted), step))
         used = map(encode_used, _batches(filter(self._replica.table.is_used, reversed(recent)), step))
-        for row in chain(changes, used):
+        for row in chain(changes, used, map(encode_horizon, horizon)):
             self._stalled_s = 0.0
             self.overflow.leave_room(len(row))
             yield row

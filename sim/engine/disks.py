@@ -16,6 +16,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Entry, Key
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
 from crdtcache.core.map.eviction import Evicted
+from crdtcache.core.map.horizon import Piece
 from crdtcache.core.replica import Replica
 from sim.engine.rand import Luck
 from sim.engine.timeline import MS
@@ -37,22 +38,25 @@ class SimDisk:
         self._luck = luck
         self._entries: dict[Key, Entry] = {}
         self._accounted: Accounted | None = None
-        self._late: list[tuple[int, Checkpoint]] = []  # those that may still be lost
+        self._horizon: list[Piece] = []
+        self._late: list[tuple[int, Checkpoint, list[Piece]]] = []  # those that may still be lost
         self._evicted = Evicted(1_000_000)
         self._values: dict[Key, Entry] = {}  # the evicted ones, also of earlier versions
 
-    def save(self, replica: Replica, now: int) -> None:
+    def save(self, replica: Replica, reading: Reading, now: int) -> None:
         """Write what has changed."""
-        self._late.append((now, replica.persistence.checkpoint()))
+        pieces = list(replica.persistence.horizon(reading))
+        self._late.append((now, replica.persistence.checkpoint(), pieces))
         self._values.update(self._evicted.take())
         while self._late[0][0] < now - _LATE_MS * MS:
-            self._write(self._late.pop(0)[1])
+            self._write(*self._late.pop(0)[1:])
 
     def evicted(self, key: Key) -> Entry | None:
         """The last value of `key` that was evicted."""
         return self._evicted.get(key) or self._values.get(key)
 
-    def _write(self, saved: Checkpoint) -> None:
+    def _write(self, saved: Checkpoint, pieces: list[Piece]) -> None:
+        self._horizon += pieces
         for key, entry in saved.entries.items():
             if entry is None:
                 self._entries.pop(key, None)
@@ -69,6 +73,8 @@ class SimDisk:
         saved = self._accounted
         mark, stamp = (saved.clear_mark, saved.stamp) if saved is not None else ((0, 0), 0)
         replica.persistence.restore(self._entries.items(), reading, mark, stamp)
+        for piece in self._horizon:
+            replica.persistence.restore_horizon(piece, stamp)
         if not replica.persistence.account(saved, whole=whole):
             self._entries, self._accounted = {}, None  # a new file
             replica.persistence.track()
@@ -77,15 +83,15 @@ class SimDisk:
         """Lose what the machine had not yet written when it ended. Returns whether the rest belongs together."""
         late, self._late = self._late, []
         lost = self._luck.number(8, self._index, now) % (len(late) + 1) if self._kind != "good" else 0
-        for _, saved in late[: len(late) - lost]:
-            self._write(saved)
+        for _, saved, pieces in late[: len(late) - lost]:
+            self._write(saved, pieces)
         if self._kind != "torn" or not lost:
             return True
-        for number, (_, saved) in enumerate(late[len(late) - lost :]):
+        for number, (_, saved, _) in enumerate(late[len(late) - lost :]):
             kept = {
                 key: entry
                 for place, (key, entry) in enumerate(saved.entries.items())
                 if self._luck.number(9, self._index, now, number << 20 | place) % 2
             }
-            self._write(Checkpoint(kept, saved.accounted))
+            self._write(Checkpoint(kept, saved.accounted), [])
         return False

@@ -125,6 +125,12 @@ def _kind(*, stubborn: bool) -> Any:
         def take_events(self) -> list[outcome.Event]:
             return [getattr(outcome, type(event).__name__)(*event) for event in super().take_events()]
 
+        def horizon(self, _: Any) -> tuple[()]:
+            return ()
+
+        def restore_horizon(self, *_: Any) -> None:
+            pass
+
         def checkpoint(self) -> Checkpoint:
             entries, accounted = super().checkpoint()
             return Checkpoint(entries, Accounted(*accounted))

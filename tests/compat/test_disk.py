@@ -10,7 +10,9 @@ import pytest
 from crdtcache import Node
 from crdtcache.core.content import announced
 from crdtcache.core.entry import GHOST
-from crdtcache.storage.records import decode_accounted, decode_changes, encode_accounted, encode_changes
+from crdtcache.core.map.horizon import Piece
+from crdtcache.storage.records import decode_accounted, decode_changes, encode_accounted, encode_changes, encode_horizon
+from sim.engine import released
 from tests.compat import contents
 from tests.compat.golden import SETTINGS
 from tests.compat.release import DATA
@@ -47,6 +49,14 @@ def test_items_that_a_later_release_appends_are_ignored():
     for items in (row[1][4], row[1], row[2], row):
         items.append("later")
     assert decode_changes(msgpack.packb(row), 1_000) == CHANGES["mixed"]
+
+
+def test_an_earlier_release_reads_a_file_with_a_horizon():
+    piece, records, pieces = Piece(100, 26_562_500_000, [7, 9], [0, 16]), released.module("storage.records"), []
+    assert records.decode_changes(encode_horizon(piece), records.Limits(1_000, 1_000)) == []
+    assert records.decode_accounted(encode_accounted(CONTEXT._replace(since=5))) == CONTEXT[:-1]
+    assert decode_changes(encode_horizon(piece), 1_000, None, pieces) == []
+    assert [(*each[:2], *map(list, each[2:])) for each in pieces] == [piece]
 
 
 def test_a_value_above_a_lowered_limit_becomes_a_ghost():

@@ -9,7 +9,6 @@ import pytest
 
 from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import DEAD, STATE, dead_entry, live_entry
-from crdtcache.core.map.horizon import Inheritance
 from sim.engine.manual import FAST, World
 
 ROOMY = replace(FAST, step_entries=256, window_entries=64, dots_per_origin=4_096, session_leaves=512)
@@ -122,10 +121,9 @@ def test_horizons_of_any_two_sizes_merge(max_bytes):
     places = [theirs.table.digest.keyhash64(key) for key in KEYS[:20]]
     theirs.horizon.note(places, [dead_entry(now, 1)] * 20)
     theirs.horizon.note(places, [dead_entry(now - 2 * second, 1)] * 20)  # the greatest time stays, not the last
-    staged = Inheritance()
-    for part in [*theirs.horizon.export(0, 7)] * 2:
-        ours.horizon.stage(staged, *part)
-    ours.horizon.inherit(staged, now + second)
+    first = 0
+    for piece in [*theirs.horizon.export(0, 7)] * 2:
+        first = ours.horizon.merge(piece, now + second, first)
     older, newer = live_entry(now - second, 2, 0, "v"), live_entry(now + second, 2, 0, "v")
     assert all(ours.horizon.refuses(key, older) for key in KEYS[:20])
     assert not any(ours.horizon.refuses(key, newer) for key in KEYS)

@@ -30,6 +30,7 @@ class Accounted(NamedTuple):
     rows: list[Row]  # the frontier of each origin
     dots: list[tuple[int, int]]  # the covered versions beyond the frontiers
     isolated: bool = False  # no other node has ever heard of an entry of this replica
+    since: int = 0  # the horizon refuses no write up to this stamp (F5); 0 if it is not known
 
 
 class Checkpoint(NamedTuple):
@@ -44,7 +45,8 @@ def take(lwwmap: LWWMap) -> Checkpoint:
     changed, lwwmap.journal.unsaved = lwwmap.journal.unsaved or {}, {}
     context = lwwmap.context
     known = context.prune_mark, context.rows(), context.dots()
-    return Checkpoint(changed, Accounted(lwwmap.clock.last, context.clear_mark, *known, lwwmap.isolated))
+    accounted = Accounted(lwwmap.clock.last, context.clear_mark, *known, lwwmap.isolated, lwwmap.horizon.since)
+    return Checkpoint(changed, accounted)
 
 
 def restore(
@@ -98,4 +100,5 @@ def account(lwwmap: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:
     for version in saved.dots:
         context.leave_dot(*version)
     lwwmap.clock.accept(saved.stamp)
+    lwwmap.horizon.since = min(lwwmap.horizon.since, saved.since or lwwmap.horizon.since)
     return True

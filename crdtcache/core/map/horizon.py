@@ -9,29 +9,38 @@ written. Writes from before the start of this process are not refused: it may ha
 empty the cluster that it joins. Once it has all that its peers have, `since` moves back to the start of a running
 partition.
 
-A joiner inherits the times at the end of the session that bootstraps it. Before that, it would refuse entries of its
-peer.
+A joiner inherits the times after the last offer of the session that bootstraps it, and a restarted process after the
+entries of its disk. Before that, it would refuse some of these entries.
 """
 
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import repeat
-from operator import lt
-from typing import Final
+from collections.abc import Iterator, Sequence
+from itertools import accumulate, chain
+from operator import sub
+from typing import Final, NamedTuple
 
 from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import AS_OF, STAMP, Entry, Key, is_pinned
 from crdtcache.core.table.table import Table
 
-__all__ = ["Horizon", "Inheritance"]
+__all__ = ["Horizon", "Piece"]
 
 _TICK_BITS: Final = COUNTER_BITS + 6  # the array counts in steps of 64 ms, which last for eight years
 _LAST_TICK: Final = (1 << 32) - 1
 _EARLIER: Final = 1 << 28  # ticks before the start of the process, for inherited times: half a year
 _SHARE: Final = 16  # the array takes this part of `max_bytes`, from its first use on
 _SCANNED: Final = 16_384  # shares in one step of `export`
+
+
+class Piece(NamedTuple):
+    """Some times of a horizon, as a peer or a disk gets them. Differences are small, so a time takes about 4 bytes."""
+
+    size: int  # the key hashes are divided into so many equal shares
+    base: int  # the least of the times, as Unix time in units of 64 ms
+    gaps: Sequence[int]  # the first share, and then the distance from each share to the next
+    offsets: Sequence[int]  # the time of each share, minus `base`
 
 
 class Horizon:
@@ -44,6 +53,7 @@ class Horizon:
         self.since = 0  # writes up to this stamp are never refused
         self.latest = 0  # the greatest `as_of` that was noted
         self.refused = 0  # the number of refused writes
+        self.unsaved: list[int] | None = None  # the shares noted since the last checkpoint; None without a disk
         self._ticks = array("I")  # by share; a share is a range of key hashes, so arrays of any two sizes can be merged
         self._zero = 0  # the time of tick 0
 
@@ -55,7 +65,7 @@ class Horizon:
     def restart(self, wall_ms: int) -> None:
         """The process has started at `wall_ms`, or its clock was set back to that. Earlier times mean nothing."""
         self._table.budget.reserve(-self.bytes)
-        self._ticks = array("I")
+        self._ticks, self.unsaved = array("I"), None if self.unsaved is None else []
         self.born = self.since = wall_ms << COUNTER_BITS
         self._zero, self.latest = (self.born >> _TICK_BITS) - _EARLIER, 0
 
@@ -73,7 +83,9 @@ class Horizon:
         self.latest = max(self.latest, *times, 0)
         self._raise([place * shares >> 64 for place in places], [as_of >> _TICK_BITS for as_of in times])
 
-    def _raise(self, shares: Iterable[int], times: Iterable[int]) -> None:
+    def _raise(self, shares: list[int], times: list[int]) -> None:
+        if self.unsaved is not None:
+            self.unsaved += shares
         ticks, zero = self._ticks, self._zero
         for share, time in zip(shares, times, strict=True):
             tick = time - zero
@@ -87,50 +99,45 @@ class Horizon:
         noted = self._ticks[self._table.digest.keyhash64(key) * len(self._ticks) >> 64]
         return noted > 0 and min((entry[AS_OF] >> _TICK_BITS) - self._zero, _LAST_TICK) <= noted
 
-    def export(self, watermark: int, most: int) -> Iterator[tuple[int, tuple[int, ...], tuple[int, ...]]]:
-        """The times above `watermark`, `most` at a time: (size of the array, rising shares, their times).
+    def export(self, watermark: int, most: int) -> Iterator[Piece]:
+        """The times above `watermark`, `most` at a time.
 
         Below the watermark no unknown write can arrive. So a cluster without absent members has little to hand on.
+        Times only rise, so the iterator may be used later, and without the lock.
         """
-        ticks, zero = self._ticks, self._zero
-        least = max(1, (watermark >> _TICK_BITS) - zero)
-        for start in range(0, len(ticks) if self.latest > watermark else 0, _SCANNED):
-            shares = [share for share, tick in enumerate(ticks[start : start + _SCANNED], start) if tick >= least]
-            for first in range(0, len(shares), most):
-                some = tuple(shares[first : first + most])
-                yield len(ticks), some, tuple([ticks[share] + zero for share in some])
+        return _pieces(self._ticks, self._zero, range(len(self._ticks) * (self.latest > watermark)), watermark, most)
 
-    def stage(self, staged: Inheritance, size: int, shares: Sequence[int], times: Sequence[int]) -> None:
-        """Add a batch of a peer's `export` to `staged`. Shares that do not rise are ignored, which bounds the work."""
+    def take_unsaved(self, watermark: int, most: int) -> Iterator[Piece]:
+        """As `export`, for the shares whose times have risen since the last call."""
+        shares, self.unsaved = self.unsaved or [], []
+        return _pieces(self._ticks, self._zero, shares if self.latest > watermark else [], watermark, most)
+
+    def merge(self, piece: Piece, limit: int, first: int = 0) -> int:
+        """Take over the times of a peer or a disk, after all its entries. None may pass the stamp `limit`.
+
+        Shares below `first` are ignored, which bounds the work that a peer can cause. Returns the next `first`.
+        """
+        size, base, gaps, offsets = piece
+        theirs = list(accumulate(gaps))
+        if not theirs or len(theirs) != len(offsets) or theirs[0] < first or theirs[-1] >= size or 0 in gaps[1:]:
+            return first
         self.allocate()
-        own = staged.size = len(self._ticks)
-        if size == own and 0 < len(shares) == len(times) and all(map(lt, (staged.next - 1, *shares), (*shares, size))):
-            staged.next = shares[-1] + 1  # as below, ten times as fast
-            staged.shares.extend(shares)
-            staged.times.extend(times)
-            return
-        for theirs, time in zip(shares, times, strict=False):
-            if not staged.next <= theirs < size:
-                continue
-            staged.next, first = theirs + 1, theirs * own // size
-            if staged.shares and staged.shares[-1] >= first:
-                staged.times[-1], first = max(staged.times[-1], time), staged.shares[-1] + 1
-            covered = range(first, ((theirs + 1) * own - 1) // size + 1)
-            staged.shares.extend(covered)
-            staged.times.extend([time] * len(covered))
-
-    def inherit(self, staged: Inheritance, limit: int) -> None:
-        """Take over the times of a peer, now that all its entries are here. None may pass the stamp `limit`."""
-        if staged.times and staged.size == len(self._ticks):
-            most = limit >> _TICK_BITS
-            self._raise(staged.shares, map(min, staged.times, repeat(most)))
-            self.latest = max(self.latest, min((max(staged.times) + 1 << _TICK_BITS) - 1, limit))
+        shares, own, most = theirs, len(self._ticks), limit >> _TICK_BITS
+        times = [time if (time := base + offset) < most else most for offset in offsets]
+        self.latest = max(self.latest, min((max(times) + 1 << _TICK_BITS) - 1, limit))
+        if size != own:
+            spans = [range(share * own // size, ((share + 1) * own - 1) // size + 1) for share in theirs]
+            shares = list(chain.from_iterable(spans))
+            times = [time for time, span in zip(times, spans, strict=True) for _ in span]
+        self._raise(shares, times)
+        return theirs[-1] + 1
 
 
-class Inheritance:
-    """The times that a peer has sent in a running session, by the shares of this replica."""
-
-    def __init__(self) -> None:
-        self.shares, self.times = array("Q"), array("Q")
-        self.size = 0  # of the own array
-        self.next = 0  # the least share of the peer that may still come
+def _pieces(ticks: array[int], zero: int, among: Sequence[int], watermark: int, most: int) -> Iterator[Piece]:
+    least = max(1, (watermark >> _TICK_BITS) - zero)
+    for start in range(0, len(among), _SCANNED):
+        shares = sorted({share for share in among[start : start + _SCANNED] if ticks[share] >= least})
+        for first in range(0, len(shares), most):
+            some = shares[first : first + most]
+            base = min(times := [ticks[share] for share in some])
+            yield Piece(len(ticks), base + zero, list(map(sub, some, [0, *some])), [time - base for time in times])

@@ -22,6 +22,7 @@ from crdtcache.core.link_state import Link
 from crdtcache.core.map import expiry
 from crdtcache.core.map.bulk import take_new
 from crdtcache.core.map.expired import Cutoff
+from crdtcache.core.map.horizon import Piece
 from crdtcache.core.map.lwwmap import UNSETTLED, Verdict
 from crdtcache.core.outbox import Outbox
 from crdtcache.core.repair.session import EXPECTED, Phase, Session
@@ -247,8 +248,9 @@ class Sessions:
                 session.turn(message)
             case wire.Offer():
                 self._on_window(session, message, reading)
-            case wire.Forgotten():
-                lwwmap.horizon.stage(session.inheritance, *message[1:])
+            case wire.Forgotten() if session.complete and session.own.adopts:
+                limit = lwwmap.clock.limit(reading.wall_ms)
+                session.inherited = lwwmap.horizon.merge(Piece(*message[1:]), limit, session.inherited)
             case wire.Answered():
                 session.answered(message.window, message.complete)
             case wire.End():
@@ -300,12 +302,12 @@ class Sessions:
             if row.origin != self._map.origin and reach(row.origin) < row.last <= limit:
                 self._gaps.want(row.origin, row.last, reading.mono_ns)
 
-    def _horizon(self, reading: Reading) -> Iterator[tuple[int, tuple[int, ...], tuple[int, ...]]]:
+    def _horizon(self, reading: Reading) -> Iterator[Piece]:
         """F5: the times for a peer that adopts the rows; none unless a write that is older may still be on its way."""
         horizon, tuning = self._map.horizon, self._map.tuning
         mark = tombstones.watermark(self._state, reading.mono_ns)
         if horizon.latest > mark + (tuning.load_ms() << COUNTER_BITS):
-            yield from horizon.export(mark, tuning.frame_bytes // 32)
+            yield from horizon.export(mark, tuning.frame_bytes // 16)
 
     def _on_list(self, session: Session, message: wire.List, reading: Reading) -> None:
         """Treat listed entries as offers without values. An entry that would be taken is asked for instead."""
@@ -411,8 +413,6 @@ class Sessions:
                 self._map.log.cut(row.origin, own.frontier[row.origin])
             self._map.clock.accept(own.reach(row.origin))
             self._gaps.reached(row.origin, own.reach(row.origin))
-        if adopts:
-            self._map.horizon.inherit(session.inheritance, limit)
         origins.adopt(self._map, session.prune_mark, reading)
         told = {row.origin: None for row in rows}
         for origin in adopts:

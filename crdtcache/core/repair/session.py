@@ -30,7 +30,7 @@ from enum import IntEnum
 from itertools import filterfalse, islice
 
 from crdtcache.core.entry import DEAD, ORIGIN, STAMP, STATE, Entry, Key
-from crdtcache.core.map.horizon import Inheritance
+from crdtcache.core.map.horizon import Piece
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.repair.answers import Answers, offer_of
 from crdtcache.core.repair.comparison import Comparison
@@ -104,8 +104,8 @@ class Session:
         self.comparison = Comparison(number, lwwmap, opener=opener)
         self.windows = Windows()
         self.answers = Answers()
-        self.horizon: Iterator[tuple[int, tuple[int, ...], tuple[int, ...]]] = iter(())  # to be sent after the offers
-        self.inheritance = Inheritance()  # the peer's horizon, as far as it has come
+        self.horizon: Iterator[Piece] = iter(())  # to be sent after the offers
+        self.inherited = 0  # the shares of the peer's horizon below this one have come
 
     # ---- comparing ------------------------------------------------------------------------------------------------
 
@@ -189,8 +189,8 @@ class Session:
         if windows.source is None:
             windows.source = self._to_offer()
         keys: list[Key] | None = windows.rest or next(windows.source, None)
-        if keys is None and not self.comparison.limited and (times := next(self.horizon, None)):
-            return wire.Forgotten(self.number, *times)
+        if keys is None and not self.comparison.limited and (piece := next(self.horizon, None)):
+            return wire.Forgotten(self.number, piece.size, piece.base, tuple(piece.gaps), tuple(piece.offsets))
         windows.last += 1
         windows.unanswered[windows.last] = None
         if keys is None:

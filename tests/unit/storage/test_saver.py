@@ -11,7 +11,8 @@ import threading
 
 import pytest
 
-from crdtcache.core.entry import VALUE
+from crdtcache.core.entry import VALUE, live_entry
+from crdtcache.core.map.shedding import forget_early
 from crdtcache.errors import NotSaved
 from crdtcache.storage import database, saver
 from tests.unit.storage.support import Process
@@ -31,6 +32,26 @@ def test_the_next_process_goes_on_from_the_file(tmp_path):
         assert second.values() == {"x": 3, "y": 2}
         assert second.continues
         assert second.conditions == []
+
+
+@pytest.mark.parametrize("anew", [False, True])
+def test_a_tombstone_that_made_room_beats_an_older_write_after_restarts(tmp_path, monkeypatch, anew):
+    monkeypatch.setattr("crdtcache.core.persistence.watermark", lambda *_: 0)  # a member is cut off
+    monkeypatch.setattr(database.Database, "outdated", anew)
+    with Process(tmp_path) as first, first.lock:
+        lwwmap, reading = first.replica.map, first.clock.reading()
+        lwwmap.table.budget.max_bytes = 1_000_000
+        first.put(other=1)
+        older = lwwmap.clock.last + 64
+        first.put(other=2)
+        first.replica.operations.delete("k", reading)
+        assert forget_early(lwwmap, "k", lwwmap.table.entries["k"], reading)
+    for origin in (7, 8):
+        with Process(tmp_path) as later, later.lock:
+            later.put(other=3)
+            later.replica.map.offer("k", live_entry(older, origin, 0, "stale"), later.clock.reading(), None)
+            assert later.values() == {"other": 3}
+            assert later.replica.report.stats()["refused_late"] == 1
 
 
 def test_large_values_are_saved_whole(tmp_path):
