@@ -110,6 +110,7 @@ def parser() -> argparse.ArgumentParser:  # noqa: PLR0915 one for each thing tha
     sub.add_argument("--ranges", type=int, default=5, help="of seeds, each beginning 10,000 after the one before")
     sub.add_argument("--first", type=int, default=0)
     sub.add_argument("--no-shrink", action="store_true", help="leave what was found as it is")
+    sub.add_argument("--judge", action="store_true", help="with no other check than the judge")
     sub.add_argument("--list", action="store_true")
     sub = command("doctor", "whether the same seed gives the same run in another process", _doctor)
     sub.add_argument("name", nargs="?", default="kitchen-sink")
@@ -336,7 +337,8 @@ def _canaries(options: argparse.Namespace) -> int:
     _say(f"{'bug':34} {'seeds until found':24} {'by':10} {'items':20} in")
     missed = 0
     for name in options.names or bugs.BUGS:
-        hunts = [bugs.hunt(name, first=at, seeds=options.seeds, small=not options.no_shrink) for at in firsts]
+        how = {"seeds": options.seeds, "small": not options.no_shrink, "judge": options.judge}
+        hunts = [bugs.hunt(name, first=at, **how) for at in firsts]
         found = [hunt for hunt in hunts if hunt is not None]
         missed += len(hunts) - len(found)
         seeds = " ".join(f"{hunt.runs:3}" if hunt is not None else "  -" for hunt in hunts)

@@ -15,6 +15,9 @@ from importlib import import_module
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from sim.checks.clients import Clients
+from sim.checks.ending import ENDING
+from sim.checks.safety import SAFETY
 from sim.engine.runs import run
 from sim.scenarios import find
 from sim.search.shrink import shrink
@@ -90,15 +93,15 @@ class Detection(NamedTuple):
         return f"{self.invariant:4} in run {self.runs:3} ({self.scenario}, seed {self.seed}{small})"
 
 
-def hunt(name: str, *, first: int = 0, seeds: int = 300, small: bool = False) -> Detection | None:
-    """Run seeds with the bug planted, in all its scenarios in turn, until a check finds it."""
+def hunt(name: str, *, first: int = 0, seeds: int = 300, small: bool = False, judge: bool = False) -> Detection | None:
+    """Run seeds with the bug planted, in all its scenarios in turn, until a check finds it, or the `judge` alone."""
     scenarios = BUGS[name].scenarios
     with planted(name):
         for runs in range(1, seeds + 1):
-            scenario, seed = scenarios[runs % len(scenarios)], first + runs // len(scenarios)
-            result = run(find(scenario).draw(seed, None))
+            scenario, seed = scenarios[(runs - 1) % len(scenarios)], first + (runs - 1) // len(scenarios)
+            result = run(find(scenario).draw(seed, None), (Clients,) if judge else (*SAFETY, *ENDING))
             if result.violation is not None:
-                items = shrink(result, runs=400, seconds=90).plan.size() if small else 0
+                items = shrink(result, runs=400, seconds=90).plan.size() if small and not judge else 0
                 return Detection(scenario, seed, runs, result.violation.invariant, items)
     return None
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core import timers
+from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.gc import tombstones
 from crdtcache.core.gc.absences import Absences
 from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.horizon import Horizon
+from crdtcache.core.persistence import Persistence
 from crdtcache.core.replica_state import ReplicaState
 from sim.bugs import Patch, bug
 
@@ -42,10 +44,37 @@ def g1_tombstones_forced_out() -> list[Patch]:
 @bug("deploy-in-a-cut")
 def f5_horizon_not_inherited() -> list[Patch]:
     """F5: a joiner adopts the rows without the horizon."""
-    return [Patch(Horizon, "inherit", _nothing)]
+
+    def broken(*_: Any) -> int:
+        return 0
+
+    return [Patch(Horizon, "merge", broken)]
+
+
+@bug("deploy-in-a-cut")
+def f5_horizon_not_saved() -> list[Patch]:
+    """F5: a process that restarts from its disk has the context without the horizon."""
+    return [Patch(Persistence, "restore_horizon", _nothing)]
 
 
 @bug("deploy-in-a-cut")
 def f5_horizon_only_since_the_start() -> list[Patch]:
     """F5: a process that starts during a partition refuses no write from before its start."""
     return [Patch(Absences, "widen_horizon", _nothing)]
+
+
+@bug("waits")
+def every_timer_is_late() -> list[Patch]:
+    """The stall rule: a timer that is on time counts as a stall, so no silent member is declared down."""
+    return [Patch(timers, "_LATE_NS", -MS)]
+
+
+@bug("waits")
+def g3_lost_member_awaited_for_ever() -> list[Patch]:
+    """G3: tombstones wait for a member that was lost, also beyond `gc_hold`."""
+    watermark = tombstones.watermark
+
+    def broken(state: ReplicaState, now_ns: int) -> int:
+        return min(watermark(state, now_ns), watermark(state, 0))
+
+    return [Patch(tombstones, "watermark", broken)]

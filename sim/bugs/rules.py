@@ -296,7 +296,7 @@ def relayed_behind_a_gap() -> list[Patch]:
     return [Patch(outbox, "make_slice", broken)]
 
 
-@bug()
+@bug("waits")
 def receipt_when_sent() -> list[Patch]:
     """Receipts: a member counts as having a slice as soon as it was sent."""
     poll = Outbox.poll

@@ -22,7 +22,18 @@ if TYPE_CHECKING:
     from sim.engine.network import Network
     from sim.engine.plan import Plan
 
-__all__ = ["Check", "Violation", "Watched", "latest_ms", "misdated", "outlives", "text_of"]
+__all__ = [
+    "Check",
+    "Violation",
+    "Watched",
+    "expiry_ms",
+    "is_misdated",
+    "latest_ms",
+    "misdated",
+    "misdated_share",
+    "outlives",
+    "text_of",
+]
 
 
 class Violation(Exception):
@@ -100,9 +111,9 @@ class Check:
         """The violation to raise."""
         return Violation(self.name, text, now=self.world.now, node=node, key=key)
 
-    def is_off(self) -> bool:
-        """Whether an exception holds for all keys at this moment. A sweep prints the share of such moments."""
-        return False
+    def off_share(self, at_ms: float) -> float:  # noqa: ARG002
+        """After the run: the share of the nodes that were exempt at `at_ms`, for all keys. A sweep prints the mean."""
+        return 0
 
     def wrote(self, node: SimNode, write: Write) -> None:
         """A put or delete."""
@@ -157,6 +168,24 @@ def misdated(world: Watched, begin: int, end: int = 0) -> bool:
     return overlaps(spans, begin / MS, end / MS) or (
         max(begin, end) >= min(spans, default=(0,))[0] * MS and misled(world)
     )
+
+
+def is_misdated(world: Watched, write: Write) -> bool:
+    """Whether the clock of its writer was wrong. A follower may have the time of any replica."""
+    if write.applied_at:
+        return misdated(world, write.began, write.applied_at)
+    return overlaps(world.nodes[write.node].clock_errors.spans, write.began / MS, write.at / MS)
+
+
+def misdated_share(world: Watched, at_ms: float) -> float:
+    """The share of the nodes whose clock was wrong at `at_ms`."""
+    return sum(overlaps(node.clock_errors.spans, at_ms) for node in world.nodes) / len(world.nodes)
+
+
+def expiry_ms(world: Watched) -> int:
+    """The latest time by which an entry may have died: true time, or one that two wrong clocks have reached."""
+    reached = sorted(node.most_ms for node in world.nodes) if world.wrong_clocks else []
+    return max([world.unix_ms + world.skew_ms, *reached[-2:-1]])
 
 
 def outlives(world: Watched, version: tuple[int, int], delete: Write) -> bool:

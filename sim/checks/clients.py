@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
+from dataclasses import replace
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import EXPIRES
 from crdtcache.core.members.correction import line_of
-from sim.checks.base import Check, Violation, Watched
+from sim.checks.base import Check, Violation, Watched, misdated_share
 from sim.checks.excuses import circumstances_of
-from sim.checks.history import Span, overlaps
+from sim.checks.history import Span
 from sim.checks.judge import Judge
+from sim.engine.adapter import SimNode
 from sim.engine.timeline import MS
 
 __all__ = ["Clients"]
@@ -19,19 +21,20 @@ _POLLED = 16  # keys that each client reads at each sample
 
 
 class Clients(Check):
-    """J1 to J7: the guarantees as clients see them (`judge`)."""
+    """J1 to J9: the guarantees as clients see them (`judge`)."""
 
     name = "J"
 
     def __init__(self, world: Watched) -> None:
         super().__init__(world)
-        self._keys = sorted({op.key for op in world.plan.ops if op.kind in ("put", "load", "incr")})
+        self._keys = sorted({op.key for op in world.plan.ops if op.kind in ("put", "load", "incr", "wait")})
         self._turn = 0
+        self._started_ms: dict[Hashable, float] = {}
         self._last: dict[tuple[int, str], object] = {}
 
-    def is_off(self) -> bool:
-        """While a clock is wrong or a member is away for too long, the order of new writes is not judged."""
-        return overlaps([*self.world.wrong_clocks, *self.world.long_absences], self.world.now / MS)
+    def off_share(self, at_ms: float) -> float:
+        """The share of the nodes with a wrong clock. The order of their writes is not judged."""
+        return misdated_share(self.world, at_ms)
 
     def sample(self) -> None:
         """Read the next keys on each replica. A result is recorded if it differs from the one before."""
@@ -48,19 +51,30 @@ class Clients(Check):
                     self._last[node.index, key] = seen
                     node.record(node.process, "get", key, "", 0, entry)
 
+    def became_ready(self, node: SimNode) -> None:
+        """Read every key on a process that has just become ready."""
+        self._started_ms[node.index, node.process] = node.started_at / MS
+        self._read_all(node, "ready")
+
+    def _read_all(self, node: SimNode, kind: str) -> None:
+        for key in self._keys if node.full is not None and not node.left else ():
+            assert node.full is not None
+            node.record(node.process, kind, key, "", 0, node.full.operations.entry(key, node.reading()))
+
     def final(self) -> None:
         """Read every key on every replica, and judge the whole history."""
         world = self.world
-        for node in (world.nodes[index] for index in world.core):
-            for key in self._keys if node.full is not None else ():
-                assert node.full is not None
-                node.record(node.process, "final", key, "", 0, node.full.operations.entry(key, node.reading()))
+        for index in world.core:
+            self._read_all(world.nodes[index], "final")
         calls = [call for node in world.nodes for call in node.calls]
         lifetimes: dict[Hashable, Span] = {}
         for call in calls:
             first, last = lifetimes.get(call.process, (call.end_ms, call.end_ms))
             lifetimes[call.process] = min(first, call.end_ms), max(last, call.end_ms)
-        judge = Judge(calls, circumstances_of(world.plan, lifetimes))
+        replicas = [(n.index, process) for n in world.nodes for process in range(1, n.processes + 1)]
+        misled: dict[Hashable, Sequence[Span]] = {each: world.nodes[each[0]].clock_errors.spans for each in replicas}
+        given = replace(circumstances_of(world.plan, lifetimes), misled=misled, started_ms=self._started_ms)
+        judge = Judge(calls, given)
         findings = judge.findings()
         for guarantee, reason in judge.excused:
             world.count(f"excused {guarantee}: {reason}")

@@ -7,7 +7,7 @@ from ast import literal_eval
 from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import AS_OF, COUNT, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
 from crdtcache.core.replica import Replica
-from sim.checks.base import Check, Watched, latest_ms, outlives
+from sim.checks.base import Check, Watched, is_misdated, latest_ms, misdated_share, outlives
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.timeline import MS
@@ -22,7 +22,7 @@ class Counted(Check):
     seen, under the conditions of I4. It returns as a whole: it holds the sum of all increments of its process.
     Other nodes reject a delete by a clock that is far ahead. They may forget increments that it had seen, all the same.
     Increments that may have expired may be missing or not. One without an expiry ends with the others of its counter.
-    Nothing is checked after a clock was set back.
+    After a clock was set back, a counter is not checked if a wrong clock has changed it.
     """
 
     name = "I18"
@@ -38,21 +38,19 @@ class Counted(Check):
             if register:  # 0 is the register for those that were folded
                 self._increments.setdefault(counter, []).append(write)
 
-    def is_off(self) -> bool:
-        """Whether a clock was set back."""
-        return self.world.oracle.set_back
+    def off_share(self, at_ms: float) -> float:
+        """The share of the nodes with a wrong clock, if one was set back."""
+        return self.world.oracle.set_back and misdated_share(self.world, at_ms)
 
     def final(self) -> None:
         """Compare the sums on all nodes with the list."""
         world = self.world
-        if self.is_off():
-            return
         running = [node for node in world.nodes if node.replica is not None and node.index in world.core]
         replicas = [node.full for node in running if node.full is not None]
         waived = world.oracle.waived
         now_ms = latest_ms(world)
         for key, increments in self._increments.items():
-            if not world.is_intact(key):
+            if not world.is_intact(key) or (world.oracle.set_back and self._was_misdated(key)):
                 continue
             # A delete may be held beyond a gap in the writes of its process.
             held = [replica.table.entries.get(key, ())[:2] for replica in replicas]
@@ -82,6 +80,12 @@ class Counted(Check):
                 shown = 0 if entry is None else entry[VALUE]
                 if not isinstance(shown, int) or not least <= shown <= most:
                     raise self.fail(f"shows {shown!r} of {expected} increments", node=node.index, key=key)
+
+    def _was_misdated(self, key: str) -> bool:
+        """Whether a wrong clock has dated a change of this counter. The oracle does not know when clears were made."""
+        oracle = self.world.oracle
+        changes = [*self._increments[key], *oracle.removals.get(key, ()), *oracle.former(key)]
+        return bool(oracle.clears) or any(is_misdated(self.world, change) for change in changes)
 
     def _ahead(self, delete: Write) -> tuple[int, int]:
         """The version of a delete that other nodes reject, because its stamp is too far ahead; else the least one."""

@@ -11,8 +11,10 @@ from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text_of
 from sim.checks.clients import Clients
 from sim.checks.counters import Counted, KeptLease
+from sim.checks.excuses import ENDS
 from sim.checks.followers import FOLLOWERS
 from sim.checks.forgotten import NoOlderWrite
+from sim.checks.history import overlaps
 from sim.checks.oracle import Write
 from sim.checks.refilled import Refilled
 from sim.checks.safety import shown
@@ -290,10 +292,15 @@ class Bounded(Check):
             (self._late.add if late else self._late.discard)(who)
 
     def _may_wait(self) -> bool:
-        """Whether the plan had a fault within `gc_hold`, and the time to notice it and its end."""
+        """Whether the plan had a fault within `gc_hold`, and the time to notice it and its end.
+
+        The time between the end of a process and the start of the next one is no fault.
+        """
         tuning, now_ms = self._tuning, self.world.now // MS
         longest_ms = tuning.gc_hold_ms + tuning.min_dead_age_ms + 2 * tuning.session_idle_ms
-        return any(fault.start_ms <= now_ms <= fault.end_ms + longest_ms for fault in self.world.plan.faults)
+        spans = [(f.start_ms, f.start_ms if f.kind in ENDS else f.end_ms) for f in self.world.plan.faults]
+        spans += [(fault.end_ms, fault.end_ms) for fault in self.world.plan.faults]
+        return overlaps(spans, now_ms - longest_ms, now_ms)
 
     def _has_room(self, replica: Replica, key: Key) -> bool:
         entry, context = replica.table.entries[key], replica.map.context

@@ -13,10 +13,10 @@ from typing import NamedTuple
 from sim.checks.history import Circumstances, Span, merged, overlaps
 from sim.engine.plan import Plan, skew_ms
 
-__all__ = ["circumstances_of", "long_absences", "wrong_clocks"]
+__all__ = ["ENDS", "circumstances_of", "correct_skew_ms", "long_absences", "wrong_clocks"]
 
 _CLOCKS = ("step", "jump", "drift", "rogue", "wrong")
-_ENDS = ("crash", "power", "leave")
+ENDS = ("crash", "power", "leave")
 _MISHAPS = ("freeze", "kill", "quit", "hang up", "swallow", "retire")
 _ENTRY_BYTES = 450  # of the index for one key, as a tombstone
 
@@ -48,17 +48,23 @@ def circumstances_of(plan: Plan, lifetimes: dict[Hashable, Span]) -> Circumstanc
             life for life in lives if life.node == process[0] and life.begin_ms <= first_ms <= last_ms <= life.end_ms
         ]
         safe_until[process] = min((until[life] for life in own), default=-inf)
-    honest = plan.but(faults=tuple(fault for fault in plan.faults if fault.kind not in _CLOCKS))
     return Circumstances(
         tuning=tuning,
-        skew_ms=skew_ms(honest) + 1,
+        skew_ms=correct_skew_ms(plan),
         safe_until=safe_until,
         wrong_clocks=wrong_clocks(plan),
         long_absences=long_absences(plan),
         faults=faults,
         full_ms=_full_ms(plan),
+        outages=_outages(plan, mishaps),
+        in_memory=_in_memory(plan),
         followers=followers,
     )
+
+
+def correct_skew_ms(plan: Plan) -> int:
+    """No clock without a fault is further from true time."""
+    return skew_ms(plan.but(faults=())) + 1
 
 
 def wrong_clocks(plan: Plan) -> list[Span]:
@@ -95,6 +101,25 @@ def long_absences(plan: Plan) -> list[Span]:
     ]
 
 
+def _outages(plan: Plan, mishaps: list[Span]) -> list[Span]:
+    """A process that has ended counts until it must be down, and again when its successor starts."""
+    tuning, spans = plan.tuned(), [*mishaps, *((machine.start_ms, machine.start_ms) for machine in plan.machines)]
+    down_ms = 2 * tuning.probe_remote_ms + 3 * tuning.suspect_ms
+    for fault in plan.faults:
+        ends = [(fault.start_ms, fault.start_ms + down_ms), (fault.end_ms, fault.end_ms)]
+        spans += ends if fault.kind in ENDS else [(fault.start_ms, fault.end_ms)]
+    return _widened(plan, spans)
+
+
+def _in_memory(plan: Plan) -> frozenset[str]:
+    keys, inline_bytes = {op.key for op in plan.ops}, plan.tuned().inline_bytes
+    small = any(m.max_bytes or (m.maxsize or inf) < len(keys) or m.partial for m in plan.machines)
+    if small or any(f.kind == "memory" for f in plan.faults) or any(op.kind == "clear_local" for op in plan.ops):
+        return frozenset()
+    largest = min(inline_bytes, *(machine.max_value_bytes for machine in plan.machines)) // 2
+    return frozenset(keys - {op.key for op in plan.ops if op.kind == "evict" or len(op.value) > largest})
+
+
 def _settle_ms(plan: Plan) -> float:
     """The time to notice a dead link, to dial again, and to exchange what is missing."""
     tuning = plan.tuned()
@@ -110,7 +135,7 @@ def _lives(plan: Plan) -> list[_Life]:
     lives = []
     for machine in plan.machines:
         own = [fault for fault in plan.faults if machine.index in fault.nodes]
-        ends = [(f.start_ms, inf if f.kind == "leave" else f.end_ms) for f in own if f.kind in _ENDS]
+        ends = [(f.start_ms, inf if f.kind == "leave" else f.end_ms) for f in own if f.kind in ENDS]
         ends += [(fault.end_ms, fault.end_ms) for fault in own if fault.kind == "rogue"]
         begin_ms = 0.0 if any(down < machine.start_ms for down, _ in ends) else machine.start_ms
         for down_ms, up_ms in merged(ends):
@@ -124,7 +149,7 @@ def _lives(plan: Plan) -> list[_Life]:
 def _together(plan: Plan, one: _Life, other: _Life) -> Iterator[Span]:
     """The spans in which both run, and no fault is on them or between them."""
     pair = min(one.node, other.node), max(one.node, other.node)
-    between = [f for f in plan.faults if f.kind not in _ENDS and (pair in f.pairs or {*pair} & {*f.nodes})]
+    between = [f for f in plan.faults if f.kind not in ENDS and (pair in f.pairs or {*pair} & {*f.nodes})]
     begin_ms, end_ms = max(one.begin_ms, other.begin_ms), min(one.end_ms, other.end_ms)
     for first, last in [*merged([(fault.start_ms, fault.end_ms) for fault in between]), (inf, inf)]:
         if one.node != other.node and begin_ms < min(first, end_ms):

@@ -12,12 +12,15 @@ from typing import Final, NamedTuple
 
 from crdtcache.tuning import Tuning
 
-__all__ = ["EVICTED", "Call", "Circumstances", "Span", "merged", "overlaps"]
+__all__ = ["EVICTED", "WAIT_MS", "Call", "Circumstances", "Span", "merged", "overlaps"]
 
 Span = tuple[float, float]
 
 EVICTED: Final = "<evicted>"
 """The result of a read that finds the key, and would have to fetch its value."""
+
+WAIT_MS: Final = 5_000
+"""The timeout of a wait for all members."""
 
 
 class Call(NamedTuple):
@@ -26,13 +29,14 @@ class Call(NamedTuple):
     #: The process that made it.
     process: Hashable
     #: put, load, delete, touch, incr, clear, clear_space, begin (of a load), get, use (a get by an application that
-    #: keeps the value in memory), or final (a get after all has settled).
+    #: keeps the value in memory), ready (a get when the process becomes ready), final (a get after all has settled),
+    #: wait (for all members to have a write), or ack (a wait has named this process as having that write).
     kind: str
     key: str
-    #: When it began; for a load, when its function did.
+    #: When it began; for a load, when its function did; for wait and ack, when the write did.
     begin_ms: float
     end_ms: float
-    #: The value that was written or read; None for a miss. For a touch, whether it found the key.
+    #: The value that was written or read; None for a miss. For a touch, whether it found the key; for a wait, `ok`.
     value: object = None
     #: 0 for none.
     ttl_ms: float = 0
@@ -51,14 +55,26 @@ class Circumstances:
     safe_until: Mapping[Hashable, float] = field(default_factory=dict)
     #: When some clock was wrong.
     wrong_clocks: Sequence[Span] = ()
+    #: For some processes, the parts of `wrong_clocks` and their aftermath in which that one had a wrong time.
+    misled: Mapping[Hashable, Sequence[Span]] = field(default_factory=dict)
     #: When a member may have been away for longer than `gc_hold`, or was unknown to another one.
     long_absences: Sequence[Span] = ()
     #: When a connection or a process had any fault.
     faults: Sequence[Span] = ()
     #: From this time on, more keys were written than the smallest index holds.
     full_ms: float = inf
+    #: When a wait may fail: a fault lasts, or a process has ended and may not be known as down yet.
+    outages: Sequence[Span] = ((0, inf),)
+    #: The keys whose values fit into every memory, and are never evicted on purpose.
+    in_memory: frozenset[str] = frozenset()
+    #: When each process has started.
+    started_ms: Mapping[Hashable, float] = field(default_factory=dict)
     #: The processes that are followers.
     followers: frozenset[Hashable] = frozenset()
+
+    def is_misdated(self, call: Call) -> bool:
+        """Whether `call` was made by a wrong clock."""
+        return overlaps(self.misled.get(call.process, self.wrong_clocks), call.begin_ms, call.end_ms)
 
     def is_safe(self, call: Call) -> bool:
         """Whether the effect of `call` has outlived all killed processes."""

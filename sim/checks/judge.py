@@ -2,11 +2,13 @@
 
 J1  A read gives only what was written.
 J2  In the end all replicas give the same.
-J3  A process never goes back: it reads nothing older than what it has read, written or deleted.
+J3  A process never goes back: it reads nothing older than what it has read, written, deleted or acknowledged.
 J4  In the end nothing is older than a write or delete that has outlived its process.
 J5  Nothing is read after its expiry.
-J6  An entry is there until it is removed or expires, however long touches extend it.
+J6  An entry is there until it is removed or expires, however long touches extend it. A ready process has it.
 J7  A counter is at least the increments that have outlived their processes, and at most all.
+J8  A wait for all members succeeds, also soon after one of them has crashed.
+J9  A value is in memory if all values fit, or if the process keeps using it.
 
 Decision: only `Circumstances` excuse a result, and only for the calls that they touch. Refused: to ask the core whether
 it had to give something up. A fault of the core would then excuse itself.
@@ -25,7 +27,8 @@ __all__ = ["Finding", "Judge"]
 
 _VALUES = ("put", "load")
 _REMOVALS = ("delete", "clear", "clear_space")
-_READS = ("get", "use", "final")
+_READS = ("get", "use", "ready", "final")
+_ON_ITS_WAY_MS = 1_000  # a write that is so young at the start of a process may reach it after it is ready
 
 
 class Finding(NamedTuple):
@@ -69,8 +72,11 @@ class Judge:
         return write.begin_ms - self._skew_ms - margin_ms
 
     def _latest(self, write: Call) -> float:
-        loads = write.kind == "load"
-        return (max(write.begin_ms, write.end_ms - self._tuning.load_ms()) if loads else write.end_ms) + self._skew_ms
+        """No clock can date `write` later. A wrong clock drags the stamps of correct ones by up to `max_drift`."""
+        tuning, loads = self._tuning, write.kind == "load"
+        drag_ms = tuning.max_drift_ms * overlaps(self._given.wrong_clocks, write.begin_ms, write.end_ms)
+        at_ms = max(write.begin_ms, write.end_ms - tuning.load_ms()) if loads else write.end_ms
+        return at_ms + self._skew_ms + drag_ms
 
     def _is_before(self, first: Call, second: Call) -> bool:
         """Whether `second` must win over `first`, whatever correct clocks say."""
@@ -88,31 +94,38 @@ class Judge:
         """The reason why `read` may give the value of `old` after a later write; "" if there is none."""
         given = self._given
         writes = [c for c in calls if c.kind in _VALUES + _REMOVALS and c.begin_ms <= read.end_ms]
-        if any(overlaps(given.wrong_clocks, c.begin_ms, c.end_ms) for c in writes if not self._is_before(c, old)):
+        later = [c for c in writes if c is not old and not self._is_before(c, old)]
+        if any(map(given.is_misdated, [old, *later])):
             return "wrong clock"
-        later = [c for c in writes if c is not old and c.kind in _VALUES and not self._is_before(c, old)]
-        ends = [min(self._expiries(c, calls, read.end_ms)) for c in later]
+        ends = [min(self._expiries(c, calls, read.end_ms)) for c in later if c.kind in _VALUES]
         wrong = overlaps(given.wrong_clocks, old.begin_ms, read.end_ms)
         if any(end < inf if wrong else end <= read.end_ms + 2 * self._skew_ms for end in ends):
             return "the later write has expired"
-        if overlaps(given.long_absences, old.begin_ms, read.end_ms):
-            return "long absence"
         if read.process in given.followers and overlaps(given.faults, old.begin_ms, read.end_ms):
             return "a follower has lost its upstream"
+        if overlaps(given.long_absences, old.begin_ms, read.end_ms) and any(map(self._may_be_forgotten, later)):
+            return "long absence"
         return ""
+
+    def _may_be_forgotten(self, write: Call) -> bool:
+        """Whether all traces of `write` may be gone after a long absence. A set that all could store leaves one."""
+        given = self._given
+        is_plain = write.kind in _VALUES and write.process not in given.followers and given.full_ms == inf
+        return not (is_plain and given.safe_until.get(write.process) == inf)
 
     def _may_miss(self, write: Call, read: Call, calls: list[Call]) -> str:
         """The reason why `read` may miss `write`, which has not expired; "" if there is none."""
-        given = self._given
+        given, expires = self._given, any(c.ttl_ms for c in calls)
         uses = any(c.kind == "use" and c.process == read.process and c.value not in (None, EVICTED) for c in calls)
         in_use = uses and not overlaps(given.faults, 0, write.end_ms)
         if given.full_ms <= read.end_ms and not in_use:
             return "full index"
-        if overlaps(given.wrong_clocks, 0, read.end_ms) and (len(calls) > 1 and any(c.ttl_ms for c in calls)):
+        if expires and any(overlaps(spans, 0, read.end_ms) for spans in given.misled.values() or [given.wrong_clocks]):
             return "wrong clock"
-        if any(overlaps(given.wrong_clocks, c.begin_ms, c.end_ms) for c in calls if c.kind not in _READS):
+        if any(given.is_misdated(c) for c in calls if c.kind not in _READS):
             return "wrong clock"
-        if overlaps(given.long_absences, write.begin_ms, read.end_ms):
+        at_stake = expires or write.kind == "incr" or self._may_be_forgotten(write)
+        if at_stake and overlaps(given.long_absences, write.begin_ms, read.end_ms):
             return "long absence"
         if write.process in given.followers and overlaps(given.faults, write.begin_ms, write.end_ms):
             return "a follower has lost its upstream"
@@ -128,6 +141,11 @@ class Judge:
             sources = [call] if call.kind in _VALUES + _REMOVALS else []
             if call.kind in _VALUES:
                 written[call.value].append(call)
+            elif call.kind == "ack":
+                sources = [c for c in calls if c.kind in _VALUES + _REMOVALS and c.begin_ms == call.begin_ms]
+            elif call.kind == "wait" and not call.value:
+                outage = overlaps(self._given.outages, call.end_ms)
+                yield "J8", call, f"waits in vain for the write of {_when(call)}", "outage" * outage
             elif call.kind in _READS and call.value not in (None, EVICTED):
                 sources = written[call.value]
                 if not sources:
@@ -145,6 +163,7 @@ class Judge:
             if final.value not in (None, EVICTED) and written[final.value]:
                 yield from self._is_fresh(final, written[final.value], lasting, calls, "J4")
         yield from self._is_kept(calls, lasting)
+        yield from self._hits(calls)
 
     def _is_fresh(
         self, read: Call, sources: list[Call], later: list[Call], calls: list[Call], guarantee: str = "J3"
@@ -159,7 +178,7 @@ class Judge:
             return
         late_ms = read.begin_ms - max(max(self._expiries(source, calls, read.end_ms)) for source in sources)
         if late_ms > 2 * self._skew_ms:
-            wrong = overlaps(self._given.wrong_clocks, sources[0].begin_ms, read.end_ms)
+            wrong = any(map(self._given.is_misdated, [read, *sources, *(c for c in calls if c.kind == "touch")]))
             yield "J5", read, f"reads {read.value!r:.40} {late_ms:.0f} ms after its expiry", "wrong clock" * wrong
 
     def _are_equal(self, finals: list[Call], calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
@@ -185,7 +204,8 @@ class Judge:
                 if call.process not in given.followers and (len(writes) == 1 or call.process in own):
                     own |= {call.process: call} | ({None: call} if given.is_safe(call) else {})
                 continue
-            sure = own.get(None if call.kind == "final" else call.process)
+            is_old = call.kind == "ready" and last.end_ms + _ON_ITS_WAY_MS <= given.started_ms[call.process]
+            sure = own.get(None if call.kind == "final" or is_old else call.process)
             if sure is None or call.value or call.kind not in (*_READS, "touch") or call.process in given.followers:
                 continue
             rivals = [each for each in leases if each is sure or not self._is_before(each, sure)]
@@ -193,6 +213,18 @@ class Judge:
             if call.end_ms + 2 * self._skew_ms < expiry_ms:
                 text = f"misses the put of {_when(last)}, although the {sure.kind} of {_when(sure)} lets it live"
                 yield "J6", call, text, self._may_miss(last, call, calls)
+
+    def _hits(self, calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
+        writes = [call for call in calls if call.kind in (*_VALUES, *_REMOVALS, "begin")]
+        given, users = self._given, set()
+        all_fit = bool(writes) and writes[0].key in given.in_memory and all(map(given.is_safe, writes))
+        for call in calls:
+            if call.value == EVICTED and (
+                call.process in users if call.kind == "use" else call.kind == "final" and all_fit
+            ):
+                yield "J9", call, "has evicted a value that it keeps using, or has room for", ""
+            elif call.kind == "use" and call.value and len(writes) == 1 and call.process not in given.followers:
+                users.add(call.process)
 
     def _counter(self, calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
         added = [call for call in calls if call.kind == "incr"]

@@ -5,7 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crdtcache.core.entry import DEAD, STATE, cleared
-from sim.checks.base import Check, Watched, misdated, misled, text_of
+from sim.checks.base import Check, Watched, is_misdated, misdated_share, text_of
+from sim.checks.excuses import correct_skew_ms
+from sim.checks.history import overlaps
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.released import hidden
@@ -18,9 +20,9 @@ class FreshLoads(Check):
     """I17: a loaded value never outlives or replaces a change that was made after its load began.
 
     A replica that covers the change does not show the value. Exceptions: the change had already lost to a write that
-    was there when the load began (its clock was behind), it has expired, or clocks are wrong. A load longer than
-    `load_ms` counts as begun that long ago. If its node was away for longer than members are
-    waited for, a delete may be forgotten before the node hears of it.
+    was there when the load began (its clock was behind), it has expired, or one of the two writers had a wrong clock.
+    A load longer than `load_ms` counts as begun that long ago. If its node was away for longer than members are waited
+    for, a delete may be forgotten before the node hears of it.
     """
 
     name = "I17"
@@ -31,8 +33,8 @@ class FreshLoads(Check):
         plan, tuning = world.plan, world.tuning
         waited = tuning.gc_hold_ms >= plan.calm_ms
         self._kept = (plan.calm_ms if waited else tuning.min_dead_age_ms) * MS
-        # Two clocks may differ by twice the greatest error; the rule holds up to `max_drift`.
-        self._too_far_apart = 2 * world.skew_ms > world.tuning.max_drift_ms
+        # The rule holds for clocks up to `max_drift` apart. A wrong clock drags the stamps of others by that much.
+        self._margin = (2 * correct_skew_ms(plan) + tuning.max_drift_ms) * MS
 
     def wrote(self, node: SimNode, write: Write) -> None:  # noqa: ARG002
         """Remember the loads."""
@@ -41,19 +43,17 @@ class FreshLoads(Check):
             load = replace(write, began=max(write.began, write.at - longest))
             self._loads.setdefault(write.key, []).append(load)
 
-    def is_off(self) -> bool:
-        """Whether a load that ends now is not judged, because of a wrong clock."""
-        world = self.world
-        return bool(self._too_far_apart or world.rogues or misled(world)) and misdated(world, world.now)
+    def off_share(self, at_ms: float) -> float:
+        """The share of the nodes with a wrong clock."""
+        return misdated_share(self.world, at_ms)
 
     def sample(self) -> None:
         """Compare each load that any replica shows with all changes of its key."""
         world = self.world
-        doubtful = self._too_far_apart or world.rogues or misled(world)
         now_ms = world.unix_ms + world.skew_ms
         for key, loads in self._loads.items():
             writes = world.oracle.writes[key]
-            if not world.is_intact(key) or (doubtful and any(misdated(world, w.began, w.at) for w in writes)):
+            if not world.is_intact(key):
                 continue
             by_version = {load.version: load for load in loads}
             for node in world.nodes:
@@ -71,12 +71,18 @@ class FreshLoads(Check):
                         continue
                     if write.may_lapse_by(now_ms) or write.version in world.oracle.waived or self._beaten(write, load):
                         continue
+                    if self._is_misdated(write, load):
+                        continue
                     raise self.fail(
                         f"shows {load.value!r}, whose load began {(write.at - load.began) // MS} ms before "
                         f"the {write.kind} {text_of(write.version)}, which it covers",
                         node=node.index,
                         key=key,
                     )
+
+    def _is_misdated(self, write: Write, load: Write) -> bool:
+        close = write.at - load.began <= self._margin and overlaps(self.world.wrong_clocks, write.at / MS)
+        return close or is_misdated(self.world, write) or is_misdated(self.world, load)
 
     def _beaten(self, write: Write, load: Write) -> bool:
         former = [w for w in self.world.oracle.writes[load.key] if w.at <= load.began and w.kind != "claim"]

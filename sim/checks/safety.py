@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import (
     DEAD,
@@ -21,7 +23,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.keys import named
 from crdtcache.core.outcome import Change
 from crdtcache.core.replica import Replica
-from sim.checks.base import Check, Watched, is_awaited, misdated, misled, text_of
+from sim.checks.base import Check, Watched, expiry_ms, is_awaited, misled, text_of
 from sim.checks.loads import FreshLoads
 from sim.checks.losses import is_unrecorded
 from sim.checks.oracle import Write
@@ -183,7 +185,7 @@ class Stamps(Check):
     """I7: stamps increase per origin, above all that was announced. No wrong clock moves an honest replica too far.
 
     The clock and frontiers of an honest replica are never beyond its wall time (the greatest that it read) +
-    `max_drift`. Nothing is promised if three clocks were wrong: others had followed one of them, and entries expired by
+    `max_drift`. Nothing is promised if three clocks were ahead: others had followed one of them, and entries expired by
     that time. A later increment of such a counter must be newer.
     """
 
@@ -193,6 +195,7 @@ class Stamps(Check):
         super().__init__(world)
         self._last: dict[int, int] = {}
         self._drift_ms = world.tuning.max_drift_ms
+        self._off_ms = inf
 
     def wrote(self, node: SimNode, write: Write) -> None:
         """Check that a new stamp is above the last one, and above every frontier of its origin on any replica."""
@@ -212,14 +215,16 @@ class Stamps(Check):
                     key=write.key,
                 )
 
-    def is_off(self) -> bool:
-        """Whether three clocks have been wrong."""
-        return sum(n.index in self.world.rogues or n.wrong_ms > self._drift_ms for n in self.world.nodes) > 2
+    def off_share(self, at_ms: float) -> float:
+        """1 from the moment at which three clocks have been ahead."""
+        return at_ms >= self._off_ms
 
     def sample(self) -> None:
         """Check that no clock or frontier of an honest replica is too far ahead."""
-        drift = self._drift_ms
-        if self.is_off():
+        drift, world = self._drift_ms, self.world
+        if world.wrong_clocks and sum(node.most() > world.unix_ms + drift for node in world.nodes) > 2:
+            self._off_ms = min(self._off_ms, world.now / MS)
+        if self._off_ms < inf:
             return
         for node in self.world.nodes:
             replica = node.replica
@@ -242,8 +247,8 @@ class Expiry(Check):
     other node.
 
     A touch may come too late: the old lease can still end an entry while a replica, or a frame in flight, does not know
-    the touch. If two clocks are wrong, a node may have heard only the other wrong one. Then nothing is promised. The
-    same holds if a wrong clock has misled an honest one, as the older of two replicas can mislead the younger.
+    the touch. If two clocks are ahead, a node may have heard only the other one, so entries may die by the time that
+    both have reached. One wrong clock can be enough for that, as the older of two replicas can mislead the younger.
     """
 
     name = "I10"
@@ -253,12 +258,13 @@ class Expiry(Check):
         tuning = world.tuning
         self._travel = (tuning.max_frame_age_ms + tuning.silent_ms + 1_000) * MS
         self._turn = 0
+        self._ahead_ms: set[float] = set()  # the samples at which entries may have died early
         # For entries that all hold: the least lease that any replica has, since when, and the lease before it.
         self._known: dict[Version, tuple[Lease, int, Lease]] = {}
 
-    def is_off(self) -> bool:
-        """Whether two clocks may be wrong now."""
-        return (len(self.world.rogues) > 1 or misled(self.world)) and misdated(self.world, self.world.now)
+    def off_share(self, at_ms: float) -> float:
+        """1 while two clocks have been ahead."""
+        return at_ms in self._ahead_ms
 
     def read(self, node: SimNode, key: Key, entry: Entry | None, reading: Reading) -> None:
         """Check that the result of a get has not expired."""
@@ -270,10 +276,9 @@ class Expiry(Check):
     def sample(self) -> None:
         """Check that each dead entry has expired or was removed."""
         world = self.world
-        if self.is_off():
-            return
-        doubtful = len(world.rogues) > 1 or misled(world)
-        now_ms = world.unix_ms + world.skew_ms
+        now_ms = expiry_ms(world)
+        if now_ms > world.unix_ms + world.skew_ms:
+            self._ahead_ms.add(world.now / MS)
         self._turn += 1
         if self._turn % 5 == 0:
             self._learn()
@@ -287,7 +292,7 @@ class Expiry(Check):
                 write = world.oracle.by_version.get(entry[:2])
                 if write is None or write.removal or write.kind == "incr":
                     continue
-                if write.version in world.oracle.waived or (doubtful and misdated(world, write.at, world.now)):
+                if write.version in world.oracle.waived:
                     continue
                 known = self._known.get(write.version, ((0, 0), 0, (0, 0)))[2]
                 if any(0 < lease[2] <= now_ms and lease[:2] >= known for lease in write.leases):

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from itertools import pairwise
+from math import inf
 
 from crdtcache.core.clock import stamp_ms
-from sim.checks.base import Check, latest_ms, misdated
+from sim.checks.base import Check, expiry_ms, latest_ms, misdated_share
 from sim.checks.history import overlaps
 from sim.checks.oracle import Write
+from sim.engine.clocks import EPOCH_MS
 from sim.engine.timeline import MS
 
 __all__ = ["Touched"]
@@ -18,32 +20,50 @@ _IN_TIME_MS = 1_000  # a touch that is made so long before the expiry reaches al
 class Touched(Check):
     """D3: in the end, an entry is there if a process that still runs has touched it in time.
 
-    Exceptions: a clock was wrong, or a member was away for too long in its life. Crashes alone excuse nothing.
+    Exceptions: its toucher had a wrong clock. Or an expiry that was replaced has passed on two fast clocks, or while a
+    member was away for too long. Crashes alone excuse nothing.
     """
 
     name = "D3"
 
-    def is_off(self) -> bool:
-        """Whether an entry that is touched now is not judged."""
-        return misdated(self.world, 0, self.world.now) or overlaps(self.world.long_absences, self.world.now / MS)
+    def off_share(self, at_ms: float) -> float:
+        """The share of the nodes with a wrong clock."""
+        return misdated_share(self.world, at_ms)
 
     def final(self) -> None:
         """Check the last write of each key on the full nodes."""
         world = self.world
         if any(machine.upgrade_ms or machine.rollback_ms for machine in world.plan.machines):
             return  # release 0.2.0 lets entries die behind a cut
-        absences = world.long_absences if any(fault.kind != "crash" for fault in world.plan.faults) else ()
         full = [(node, node.full) for node in world.nodes if node.full is not None]
         origins = [replica.origin for _, replica in full]
         for key, writes in world.oracle.writes.items():
             write = writes[-1]
             if not self._lives(write, origins) or write.version in world.oracle.waived or world.cleared(write.version):
                 continue
-            if misdated(world, 0, world.now) or overlaps(absences, write.at / MS, world.now / MS):
-                continue
             for node, replica in full:
                 if replica.operations.entry(key, node.reading()) is None:
-                    raise self.fail("lacks an entry that was touched in time", node=node.index, key=key)
+                    if not (excuse := self._excuse(write, origins)):
+                        raise self.fail("lacks an entry that was touched in time", node=node.index, key=key)
+                    world.count(f"excused D3: {excuse}")
+
+    def _excuse(self, write: Write, origins: list[int]) -> str:
+        """The reason why a replica may have let `write` die at an expiry that a touch has replaced; "" if none."""
+        world = self.world
+        first_ms = min((expires for _, _, expires in write.leases if expires), default=inf)
+        touchers = {toucher for _, toucher, _ in write.leases}
+        nodes = [node for node in world.nodes if node.full is not None]
+        clocks = [node.clock_errors for node, origin in zip(nodes, origins, strict=True) if origin in touchers]
+        if any(overlaps(clock.spans, write.at / MS, world.now / MS) for clock in clocks):
+            return "wrong clock"
+        if first_ms <= expiry_ms(world) > world.unix_ms + world.skew_ms:
+            return "wrong clock"
+        is_cut = any(fault.kind != "crash" for fault in world.plan.faults)
+        since_ms = max(write.at / MS, first_ms - EPOCH_MS - world.skew_ms - _IN_TIME_MS)
+        is_over = first_ms <= latest_ms(world)
+        if is_over and is_cut and overlaps(world.long_absences, min(since_ms, world.now / MS), world.now / MS):
+            return "long absence"
+        return ""
 
     def _lives(self, write: Write, origins: list[int]) -> bool:
         """Whether these processes have touched `write`, each in time, and its last expiry is still to come."""

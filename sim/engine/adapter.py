@@ -30,9 +30,9 @@ from crdtcache.core.wire.messages import Hello
 from crdtcache.core.wire.regional import regional_key
 from crdtcache.tuning import Tuning
 from sim.checks import losses
-from sim.checks.history import EVICTED, Call
+from sim.checks.history import EVICTED, WAIT_MS, Call
 from sim.engine import released
-from sim.engine.clocks import EPOCH_MS, MachineClock
+from sim.engine.clocks import EPOCH_MS, ClockErrors, MachineClock
 from sim.engine.disks import READ_NS, SAVE_NS, SimDisk
 from sim.engine.machines import Machine, address_of, of_next_version, origin_of
 from sim.engine.network import Network, TcpConnection
@@ -72,6 +72,9 @@ class Observer(Protocol):
 
     def used(self, node: SimNode, key: Key, *, found: bool) -> None:
         """A read that counts as a use, and whether the value was in memory."""
+
+    def acknowledged(self, origins: list[int], key: Key, at: int) -> None:
+        """A wait has returned these members as having the write of `key` that was made at `at` ns."""
 
     def gave_away(self, versions: list[tuple[int, int]]) -> None:
         """A full replica has forgotten or refused these versions."""
@@ -159,6 +162,7 @@ class SimNode:
         # For the checks: the greatest corrected wall time that was read, and its greatest distance from true time.
         self.most_ms = 0
         self.wrong_ms = 0
+        self.clock_errors = ClockErrors()
         self._dropped: list[tuple[Key, Version, Entry | None]] = []  # counters; told after the write that caused it
         self._luck = luck
         self._observer = observer
@@ -238,6 +242,7 @@ class SimNode:
             for connection in list(self._links.values()):
                 self._write(replica, connection)
         self._observer.ended(self)
+        self.clock_errors.note(self.engine.now / MS, 0)
         self.engine.note(Code.STOPPED, self.index)
         self.replica, self.process = None, 0
         self.powered = not power
@@ -283,7 +288,7 @@ class SimNode:
         if self._disk is None or self.replica is None or process != self.process:
             return
         if not self.paused:
-            self._disk.save(self.replica, self.engine.now)
+            self._disk.save(self.replica, self.clock.reading(self.engine.now), self.engine.now)
         self.engine.at(self.engine.now + SAVE_NS, Rank.TIMER, self._save, process)
 
     def limit(self, maxsize: int | None) -> None:
@@ -301,6 +306,8 @@ class SimNode:
             wrong_ms = abs(reading.wall_ms - EPOCH_MS - now // MS)
             if wrong_ms > self.wrong_ms:
                 self.wrong_ms = wrong_ms
+            if wrong_ms > self.clock_errors.tolerated_ms or self.clock_errors.is_wrong:
+                self.clock_errors.note(now / MS, wrong_ms)
             if reading.wall_ms > self.most_ms:
                 self.most_ms = reading.wall_ms
         return reading
@@ -547,6 +554,10 @@ class SimNode:
         replica = self.replica
         if replica is None:
             return
+        if kind == "wait":
+            self.operate("put" if value else "delete", key, value, ttl_ms)
+            self._wait(Version(replica.map.context.last[replica.origin], replica.origin), key, self.engine.now)
+            return
         self._key(_LOCAL)
         self.engine.events += 1
         reading = self.reading()
@@ -583,6 +594,23 @@ class SimNode:
             self._observer.read(self, key, replica.operations.entry(key, reading), reading)
         self._after(replica)
 
+    def _wait(self, version: Version, key: Key, began: int) -> None:
+        """One step of `wait_replicated(to="all")` for the write of `key` at `began`."""
+        replica, now = self.replica, self.engine.now
+        if replica is None or replica.origin != version.origin:
+            return
+        acked = replica.receipts.acknowledged(version)
+        peers = [peer for peer in replica.report.peers() if peer.connected or peer.standing in ("alive", "suspect")]
+        is_ok = all(peer.origin in acked for peer in peers)
+        if is_ok or now - began >= WAIT_MS * MS:
+            self.calls.append(Call((self.index, self.process), "wait", str(key), began / MS, now / MS, is_ok))
+            self._observer.acknowledged(acked, key, began)
+            return
+        self._key(_LOCAL)
+        replica.receipts.ask(self.reading(), version.origin)
+        self._after(replica)
+        self.engine.at(now + max(MS, (now - began) // 2), Rank.TIMER, self.post, self._wait, version, key, began)
+
     def record(self, process: int, kind: str, key: Key, value: str, ttl_ms: int, found: Entry | None) -> None:
         """Note a call that begins now. `process`: negative for a follower. `found`: what a lookup of `key` gives.
 
@@ -591,7 +619,7 @@ class SimNode:
         result: object = value
         if kind == "touch":
             result = found is not None
-        elif kind in ("get", "use", "final"):
+        elif kind in ("get", "use", "final", "ready"):
             result = None if found is None else EVICTED if found[STATE] == GHOST else found[VALUE]
         elif kind in ("load", "lagged", "regional", "evict", "clear_local", "fetch"):
             return

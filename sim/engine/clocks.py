@@ -8,10 +8,12 @@ Decision: exact integers, so that a clock is the same function on every platform
 
 from __future__ import annotations
 
+from math import inf
+
 from crdtcache.core.clock import Reading
 from sim.engine.timeline import MS
 
-__all__ = ["EPOCH_MS", "MachineClock"]
+__all__ = ["EPOCH_MS", "ClockErrors", "MachineClock"]
 
 EPOCH_MS = 1_700_000_000_000
 """The Unix time, in ms, at which every simulated world begins."""
@@ -66,3 +68,28 @@ class MachineClock:
         self._base += (now - self._since) * self._rate // _MILLION
         self._since = now
         self._read = (-1, self._read[1])
+
+
+class ClockErrors:
+    """When the processes of one machine have used a time that was further than `tolerated_ms` from true time.
+
+    A wrong clock of the plan may mislead any node, or none. These spans narrow what it excuses to the nodes that it
+    has misled. `tolerated_ms` is finite only if the plan has a wrong clock, so they excuse nothing by themselves.
+    """
+
+    def __init__(self) -> None:
+        self.tolerated_ms = inf
+        self.is_wrong = False
+        self.spans: list[tuple[float, float]] = []  # in ms of true time; the last one is open while `is_wrong`
+
+    def note(self, now_ms: float, error_ms: int) -> None:
+        """A process has read its corrected clock."""
+        was_wrong, self.is_wrong = self.is_wrong, error_ms > self.tolerated_ms
+        if self.is_wrong and not was_wrong:
+            self.spans.append((now_ms, inf))
+        elif was_wrong and not self.is_wrong:
+            self.spans[-1] = self.spans[-1][0], now_ms
+
+    def add(self, begin_ms: float, end_ms: float) -> None:
+        """The writes of this span were given other times."""
+        self.spans.insert(0, (begin_ms, end_ms))

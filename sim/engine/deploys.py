@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from sim.checks.base import Check
+from sim.checks.clients import Clients
 from sim.checks.ending import ENDING
 from sim.checks.readiness import ReadyMeansFilled
 from sim.checks.safety import SAFETY
@@ -26,14 +27,23 @@ _SERVES = 1_500 * MS  # the first wave takes writes for so long before the deplo
 
 
 class Deployment(PlannedWorld):
-    """A world of workers. Of `checks`, those for fixed sets of nodes are replaced by `ReadyMeansFilled`."""
+    """A world of workers. Of `checks`, those that look into fixed sets of nodes give way to `ReadyMeansFilled`."""
 
     def __init__(self, plan: Plan, checks: Sequence[type[Check]] = ()) -> None:
-        super().__init__(plan, [check for check in checks if check not in (*SAFETY, *ENDING)], node=Worker)
+        kept = [check for check in checks if check is Clients or check not in (*SAFETY, *ENDING)]
+        super().__init__(plan, kept, node=Worker)
+        self._judges = [check for check in self.checks if isinstance(check, Clients)]
+        self._is_judge_alone = list(checks) == [Clients]
         self.workers = [node for node in self.nodes if isinstance(node, Worker)]
         self._check = ReadyMeansFilled(self)
         for worker in self.workers:
-            worker.on_ready = self._check.became_ready
+            worker.on_ready = self._became_ready
+
+    def _became_ready(self, worker: Worker) -> None:
+        for judge in self._judges:
+            judge.became_ready(worker)
+        if not self._is_judge_alone:
+            self._check.became_ready(worker)
 
     def phases(self) -> Iterator[int]:
         """Yields the instants up to which the engine is to be run. Raises the `Violation`, if there is one."""
@@ -65,6 +75,8 @@ class Deployment(PlannedWorld):
         while self._check.lost_keys():
             yield engine.now + _PROBE
             self.converged_ms += _PROBE // MS
+        for judge in self._judges:
+            judge.final()
 
     def _balance(self, op: Op) -> None:
         serving = [worker for worker in self.workers if worker.ready and not worker.left]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
+from math import ceil
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, Entry, Key, Version
@@ -11,8 +12,8 @@ from crdtcache.core.outcome import Anew, Change
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Violation
 from sim.checks.ending import ENDING, Converges, latest_round
-from sim.checks.excuses import long_absences, wrong_clocks
-from sim.checks.history import Span, merged, overlaps
+from sim.checks.excuses import correct_skew_ms, long_absences, wrong_clocks
+from sim.checks.history import Call, Span, merged, overlaps
 from sim.checks.losses import dropped_early, is_unrecorded
 from sim.checks.oracle import Oracle, Write
 from sim.checks.safety import SAFETY
@@ -58,6 +59,9 @@ class PlannedWorld:
         self.skew_ms = skew_ms(plan)
         self.wrong_clocks: Sequence[Span] = wrong_clocks(plan)
         self.long_absences: Sequence[Span] = long_absences(plan)
+        for each in self.nodes if self.wrong_clocks else ():
+            each.clock_errors.tolerated_ms = correct_skew_ms(plan)
+        self._samples_ms: list[float] = []  # those during a fault
         self._faults = merged([(fault.start_ms, fault.end_ms) for fault in plan.faults])
         self.calm_at = 0
         self.converged_ms: int | None = None
@@ -178,6 +182,13 @@ class PlannedWorld:
         for check in self._on_use:
             check.used(node, key, found=found)
 
+    def acknowledged(self, origins: list[int], key: Key, at: int) -> None:
+        """The result of a wait. A client of each of these members reads the key at once."""
+        for node in self.nodes:
+            if node.replica is not None and node.replica.origin in origins:
+                node.calls.append(Call((node.index, node.process), "ack", str(key), at / MS, self.now / MS))
+                node.record(node.process, "get", key, "", 0, node.replica.operations.entry(key, node.reading()))
+
     def gave_away(self, versions: list[tuple[int, int]]) -> None:
         """These writes may be lost from now on."""
         written = [version for version in versions if version in self.oracle.by_version]
@@ -197,6 +208,9 @@ class PlannedWorld:
         replica = node.replica
         assert replica is not None
         self.count("began anew")
+        ahead_ms = min(0, node.reading().wall_ms - self.unix_ms) - self.tuning.max_drift_ms
+        for each in self.nodes if self.wrong_clocks else ():  # it moves the entries of all origins
+            each.clock_errors.add(self.now / MS + ahead_ms, self.now / MS)
         replicas = [n.replica for n in self.nodes if n.replica is not None]
         held = {entry[:2] for each in replicas for entry in each.table.entries.values()}
 
@@ -372,9 +386,7 @@ class PlannedWorld:
         for check in self._on_sample:
             check.sample()
         if overlaps(self._faults, self.now / MS):
-            self.count("samples with a fault")
-            for name in dict.fromkeys(check.name for check in self.checks if check.is_off()):
-                self.count(f"off {name}")
+            self._samples_ms.append(self.now / MS)
         self.engine.at(self.now + self.plan.sample_ms * MS, Rank.SAMPLE, self._sample)
 
     def _mark(self) -> None:
@@ -397,6 +409,12 @@ class PlannedWorld:
                 self._sum(node)
         self.coverage["conflicts"] = self.oracle.conflicts
         self.coverage["keys"] = len(self.oracle.writes)
+        if samples := self._samples_ms:
+            self.coverage["samples with a fault"] = len(samples)
+            self.coverage["samples in a long absence"] = sum(overlaps(self.long_absences, ms) for ms in samples)
+        for check in self.checks:
+            if off := ceil(sum(map(check.off_share, samples))):
+                self.coverage[f"off {check.name}"] = max(off, self.coverage.get(f"off {check.name}", 0))
 
 
 def _overriding(checks: Sequence[Check], hook: Callable[..., None]) -> list[Check]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crdtcache.tuning import Tuning
 from sim.engine import faults, workload
-from sim.engine.plan import Op, Plan
+from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of
 
@@ -25,14 +25,18 @@ def deploy_in_a_cut(seed: int, nodes: int | None) -> Plan:
     for number, side in enumerate((near, far) * 2):
         ops += workload.sliding(rng, f"session{number}", side, 1_200, calm_ms, 3_000)
     small = {"maxsize": 60, "max_bytes": 64_000} if seed % 2 else {}
+    disk = {"disk": "good"} if seed % 8 == 3 else {}
     if small:
         ops += workload.filling(rng, nodes=range(count), start_ms=1_500, end_ms=calm_ms, count=300)
         # The far side keeps using a price. The near side forgets the next one, before or after its deploy (F5).
-        for key, burst_ms in (("price0", 4_200), ("price1", 16_000)):
+        # There are several, because any other forgotten key of the same share may refuse one of them by chance.
+        for number, burst_ms in enumerate((4_200, 4_200, 4_200, 4_200, 4_200, 16_000)):
+            key = f"price{number}"
             ops += [Op(3_500_000, far[0], "put", key, "old"), Op(4_000_000, near[0], "put", key, "new")]
             ops += workload.in_use(key, far, 3_600, cut.end_ms, 150)
             ops += workload.in_use(key, near, 4_050, burst_ms - 200, 150)
-            ops += [Op((burst_ms + 8 * n) * 1_000, near[0], "fill", f"page:{key}:{n}", "x") for n in range(200)]
+        for burst_ms in (4_200, 16_000):
+            ops += [Op((burst_ms + 8 * n) * 1_000, near[0], "fill", f"page:{burst_ms}:{n}", "x") for n in range(200)]
     return make(
         "deploy-in-a-cut",
         seed,
@@ -43,7 +47,7 @@ def deploy_in_a_cut(seed: int, nodes: int | None) -> Plan:
         count=200,
         regions=2,
         wan_ms=40.0,
-        machines=dict.fromkeys(range(count), small),
+        machines=dict.fromkeys(range(count), small | disk),
         tuning={"gc_hold_ms": 60_000, "log_records": 2_000 if seed % 4 > 1 else 24},
     )
 
@@ -55,6 +59,22 @@ def expiring_in_a_cut(seed: int, nodes: int | None) -> Plan:
     cut = faults.cut(faults.halves(count, rng), 2_000, 16_000)
     ops = [Op(ms * 1_000, rng.randrange(count), "put", f"once{ms}", "v", 300) for ms in range(6_000, 15_000, 250)]
     return make("expiring-in-a-cut", seed, nodes=count, calm_ms=17_000, faults=[cut], ops=ops, count=0)
+
+
+@scenario
+def waits(seed: int, nodes: int | None) -> Plan:
+    """Writers wait for all members, through cuts and a crash for good. Keys with a short TTL come now and then."""
+    rng, count = rng_of("waits", seed), nodes or 4
+    lost, calm_ms = count - 1, 24_000
+    broken = faults.flapping(faults.halves(count, rng), 2_000, 7_000, rng.randrange(400, 2_000))
+    broken.append(Fault("leave" if seed % 4 == 3 else "power", 8_000, 10**6, nodes=(lost,)))
+    ops = [Op(ms * 1_000, i, "put", "lock", f"{ms}", 100) for ms in range(8_000, calm_ms, 700) for i in range(lost)]
+    ops += [Op(ms * 1_000, 0, "delete", f"gone{ms}") for ms in range(9_000, 10_000, 30)]  # these wait for `gc_hold`
+    for ms in range(1_500, calm_ms, 200):
+        node, key = rng.randrange(count if ms < 8_000 else lost), f"k{rng.randrange(8)}"
+        ops.append(Op(ms * 1_000, node, "wait", key, rng.choice((f"v{ms}", f"v{ms}", ""))))
+    plan = make("waits", seed, nodes=count, calm_ms=calm_ms, faults=broken, ops=ops, count=0, core=tuple(range(lost)))
+    return plan.but(tuning={**plan.tuning, "gc_hold_ms": 7_000, "dead_share": 0.01})
 
 
 @scenario

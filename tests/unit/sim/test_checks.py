@@ -153,11 +153,18 @@ def test_only_frames_count_as_unread(world):
     assert node._unread() == node._unread(connection) == 200 * MS
 
 
-def test_the_dead_that_come_back(world):
-    dead = world.nodes[0].replica.table.entries["gone"]
+@pytest.mark.parametrize("twin_ns", [None, -1, 0])
+def test_the_dead_that_come_back(world, twin_ns):
+    """Only the same delete under a lower stamp (T5) may call for it: one that was made at the same instant."""
+    dead, delete = world.nodes[0].replica.table.entries["gone"], world.oracle.winner("gone")
     world.engine.run(9_000 * MS)
+    if twin_ns is not None:
+        world.oracle.wrote(replace(delete, version=(dead[0] - 1, dead[1]), at=delete.at + twin_ns))
     forge(world, 0, "gone", dead)
-    expect("I14", check(world, StaysForgotten).sample)
+    if twin_ns == 0:
+        check(world, StaysForgotten).sample()
+    else:
+        expect("I14", check(world, StaysForgotten).sample)
 
 
 def test_resurrection(world):
@@ -201,6 +208,18 @@ def test_an_old_write_that_was_told_to_be_dead_is_not_kept(world):
     forge(world, 1, "k", held)
     world.engine.run(world.now + world.tuning.min_dead_age_ms * MS)
     forge(world, 1, "k", None)
+    check(world, Covered).sample()
+
+
+def test_an_uncovered_origin_excuses_only_what_its_own_delete_has_removed(world):
+    put, context = world.oracle.winner("k"), world.nodes[1].replica.map.context
+    world.oracle.wrote(replace(put, version=(put.version[0] + 1, 77), kind="delete"))
+    forge(world, 1, "k", None)
+    context.know(77), context.know(78)
+    context.advance(77, 1), context.uncover(78)
+    world.nodes[1].replica._state.counts.update(gone=0, sessions=0)
+    expect("I6", check(world, Covered).sample)
+    context.uncover(77)
     check(world, Covered).sample()
 
 
@@ -334,6 +353,19 @@ def test_a_row_of_somebody_connected_that_is_pruned(world):
     assert world.oracle.waived == {unheard}, "also what was pruned since the last sample"
     prune(here.map, [there.origin], 1, [])
     expect("I8", prunes.sample)
+
+
+@pytest.mark.parametrize(("above", "is_waived"), [(0, True), (1, False)])
+def test_a_row_that_is_pruned_and_given_back_between_two_samples_begins_at_the_mark(world, above, is_waived):
+    prunes, lwwmap = check(world, Prunes), world.nodes[0].replica.map
+    prunes._never, mark = False, lwwmap.clock.last
+    lwwmap.context.frontier[77] = 1
+    prunes.sample()
+    world.oracle.wrote(replace(world.oracle.winner("k"), version=(mark, 77)))
+    prune(lwwmap, [], mark, [])
+    lwwmap.context.frontier[77] = mark + above
+    prunes.sample()
+    assert bool(world.oracle.waived) == is_waived
 
 
 def test_a_write_below_the_mark_of_another_node_may_be_lost(world):

@@ -47,12 +47,18 @@ LOAD = Call("a", "load", "k", 10_000, 30_000, "stale")
         (["J6"], [*SESSION, call(40, "b", "final")]),
         (["J7"], [call(1, "a", "incr"), call(1, "b", "incr"), call(9, "a", "final", 1)]),
         (["J7"], [call(1, "a", "incr"), call(9, "a", "final", 2)]),
+        (["J3"], [*UNDONE[:2], Call("a", "ack", "k", 20_000, 21_000), call(22, "a", "get", "stale")]),
+        (["J6"], [call(1, "a", "put", 1), call(9, "b", "ready")]),
+        ([], [call(4.5, "a", "put", 1), call(9, "b", "ready")]),
+        (["J8"], [call(1, "a", "put", 1), Call("a", "wait", "k", 1_000, 6_000, value=False)]),
+        (["J9"], [call(1, "a", "put", 1), call(2, "b", "use", 1), call(3, "b", "use", EVICTED)]),
+        (["J9"], [call(1, "a", "put", 1, key="fits"), call(9, "b", "final", EVICTED, key="fits")]),
         ([], [call(1, "a", "put", 1), call(2, "a", "put", 2), call(3, "b", "get", 1), call(9, "b", "final", EVICTED)]),
         ([], [*SESSION, call(40, "b", "get"), call(49, "b", "get", "in"), call(51, "a", "get")]),
     ],
 )
 def test_each_guarantee(guarantees, calls):
-    assert broken(calls) == guarantees
+    assert broken(calls, outages=[], in_memory={"fits"}, started_ms={"b": 5_000}) == guarantees
 
 
 @pytest.mark.parametrize(
@@ -60,6 +66,7 @@ def test_each_guarantee(guarantees, calls):
     [
         ({"safe_until": {"a": inf, "b": 15_000}}, {"safe_until": {"b": 25_000}}),
         ({"wrong_clocks": [(19_000, 21_000)]}, {"wrong_clocks": [(12_000, 18_000), (22_000, 99_000)]}),
+        ({"misled": {"b": [(19_000, 21_000)]}}, {"wrong_clocks": [(0, inf)], "misled": {"a": [], "b": []}}),
         ({"long_absences": [(5_000, 80_000)]}, {"long_absences": [(1_000, 9_000)]}),
         ({"skew_ms": 5_000}, {"skew_ms": 4_000, "full_ms": 0, "faults": [(0, inf)]}),
     ],
@@ -73,6 +80,19 @@ def test_an_exception_holds_for_its_key_only():
     expired = call(30, "b", "put", "new", 5)
     assert broken([*UNDONE, expired]) == []
     assert broken([*UNDONE, expired._replace(key="other")]) == ["J4"]
+
+
+def test_a_long_absence_excuses_no_lost_set_unless_the_index_is_full():
+    lost = [UNDONE[0], call(20, "b", "put", "new"), UNDONE[2]]
+    assert broken(lost, long_absences=[(0, inf)]) == ["J4"]
+    assert broken(lost, long_absences=[(0, inf)], full_ms=0) == []
+
+
+def test_a_full_index_excuses_a_miss_from_then_on_and_only_of_a_key_that_is_not_in_use():
+    put, miss = call(1, "a", "put", 1), call(9, "a", "get")
+    assert broken([put, miss], full_ms=8_000) == []
+    assert broken([put, miss], full_ms=10_000) == ["J6"]
+    assert broken([put, call(2, "a", "use", 1), miss], full_ms=0) == ["J6"]
 
 
 def test_a_write_is_safe_as_long_as_each_process_had_time_to_hand_it_on():
