@@ -10,7 +10,7 @@ The lock is held for one call of the replica, and never across an await. A write
 So a later write finds `asleep` set, and no wake-up is lost.
 
 Decision: an exception of a link ends only that link. The next link compares both maps, and so repairs them. Any other
-exception ends the run, and `Supervisor` begins the next one.
+exception ends the run, and `Lifecycle` begins the next one.
 """
 
 from __future__ import annotations
@@ -86,10 +86,9 @@ class Driver:
         self._listener = Listener(replica, lock, clock, tuning=self._tuning, **listener)
         self._control, self._tick, self._take_follower = control, tick, take_follower
         self.clients = clients if clients is not None else ClientPorts()
-        self.conditions = self._listener.conditions  # of this node, also those of the supervisor
+        self.conditions = self._listener.conditions  # of this node, also those of its lifecycle
         self._has_disk = has_disk
         self._numbers = itertools.count(1)
-        self.stopping = False  # `stop` was called
         self.traffic: dict[str, Traffic] = {}  # by region of the peers
         self._rest()
 
@@ -166,7 +165,7 @@ class Driver:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Listen, dial and serve until `stop`. Calls `task_status.started()` once the port is open.
 
-        Raises `ConfigError` if it cannot listen. After any other exception it can run again (`Supervisor`).
+        Raises `ConfigError` if it cannot listen. After any other exception it can run again (`Lifecycle`).
         """
         self._rest()  # the last run may have failed before it could do this
         await self._listener.open()
@@ -209,7 +208,6 @@ class Driver:
 
     async def stop(self, seconds: float = STOP_S) -> None:
         """End `run` after at most `seconds`. First make sure that a peer has everything that is here."""
-        self.stopping = True
         nursery = self._nursery
         if nursery is None or self._leaving:  # everything is handed over already
             return

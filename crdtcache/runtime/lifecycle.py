@@ -1,4 +1,6 @@
-"""The lifecycle of a node: start, changes of role, close, and forks. `network.state` has its states.
+"""The lifecycle of a node: start, changes of role, restarts after a failure, close, and forks.
+
+`network.state` has its phases. Where its drivers run:
 
     trio      async with node      the driver runs in a nursery around the block
     asyncio   async with node      a private daemon thread runs trio; the caller's loop only waits for it
@@ -11,7 +13,12 @@ Starting waits for a port to open and closing for a thread to end, both for a bo
 
 Decision: the context in which the block is entered chooses the mode, not an argument. So there is one class, and the
 quick start has the same three lines everywhere. `thread=True` asks for the thread inside trio as well, for an
-application that keeps its loop busy.
+application that keeps its loop busy. Refused: trio's guest mode inside asyncio. If the host loop ends first, its thread
+can never run trio again.
+
+Decision: after a failure, such as a bug or a lack of memory, the driver is started again as a whole. The replica and
+its entries stay, and local calls go on. Refused: to catch errors inside each of the driver's tasks. A task that ended
+half way may have left the others in any state.
 """
 
 from __future__ import annotations
@@ -19,12 +26,11 @@ from __future__ import annotations
 import atexit
 import contextlib
 import logging
-import os
 import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from math import inf
@@ -35,12 +41,12 @@ from crdtcache.cache.state import State
 from crdtcache.errors import ConfigError, WouldBlock
 from crdtcache.followers.driver import FollowerDriver
 from crdtcache.loading.single_flight import Flights
-from crdtcache.network.conditions import Conditions
+from crdtcache.network.conditions import PASSING_S, leaves
 from crdtcache.network.control import is_answering
 from crdtcache.network.state import Phase, Run, Running
 from crdtcache.process.app_servers import check_host, is_green
 from crdtcache.process.exits import needed_at_exit
-from crdtcache.process.forks import free, notice, watch_forks
+from crdtcache.process.forks import free, notice, rng, watch_forks
 from crdtcache.process.loops import aside, event_loop
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.process.wake import Waiter
@@ -51,28 +57,26 @@ if TYPE_CHECKING:  # these import trio
     import trio
 
     from crdtcache.network.driver import Driver
-    from crdtcache.network.thread import NetworkThread
+    from crdtcache.runtime.trio_loop import TrioLoop
     from crdtcache.storage.saver import Saver
 
 __all__ = ["Lifecycle"]
 
 _RESUME_S: Final = 1.0  # the longest wait of the first call in a forked child for its port; it usually takes a few ms
-_STEP_S: Final = 0.005
+_STEP_S: Final = 0.005  # between two steps of a `Retirement`
+_FIRST_PAUSE_S = 0.05  # after a first failure; each further one doubles it
+_LONGEST_PAUSE_S: Final = 30.0
+_STEADY_S: Final = 60.0  # after so long without a failure, the next pause is the first one again
 
 _log = logging.getLogger("crdtcache")
 
 
 class Lifecycle:
-    """Starts and ends the drivers of one node. It alone writes `run`, and calls the steps of `roles`.
-
-    To trio it is one driver (`network.thread.Runner`), which runs the driver of each role in turn.
-    """
+    """Starts and ends the drivers of one node. It alone writes `run`. `roles` builds the backends that it asks for."""
 
     def __init__(self, roles: Roles, state: State, run: Run, flights: Flights) -> None:
         #: Whether the node ever ran.
         self.began = False
-        #: Whether `stop` was called. A stop may have to wait for a change of role, so this is no phase.
-        self.stopping = False
         #: Why the node could not go on after a fork.
         self.refusal = ""
         self._roles, self._state, self._run, self._flights = roles, state, run, flights
@@ -81,12 +85,11 @@ class Lifecycle:
         self._switched_s = 0.0  # the switch interval before the start
         self._turn = threading.RLock()  # one start or close at a time
         self._blocks: list[object] = []  # the trio task of each open `with` block; None for those outside trio
-        self._thread: NetworkThread | FollowerDriver | None = None
-        self._again_s = 0.0  # no thread could be started: when to try again, in monotonic seconds
-        self._nursery: trio.Nursery | None = None  # of the current driver
-        self._stop_by_s = inf  # on trio's clock
+        self._in_thread = False  # the driver runs in a thread of its own
+        self._loop: TrioLoop | None = None  # None for a follower that needs no trio
+        self._failed_s, self._pause_s = -inf, 0.0  # the last failure in monotonic seconds, and the pause after it
+        self._again_s = 0.0  # no thread could be started: when to try again
         self._block: AbstractAsyncContextManager[None] | None = None
-        self._token: trio.lowlevel.TrioToken | None = None  # of the trio run that the block is in
         self._host: object = None  # the trio task that the block is in
         self._moves = False  # that task is entering or leaving the block, and other tasks wait
         if roles.settings.durability == "safe":
@@ -122,13 +125,14 @@ class Lifecycle:
         """Where the driver runs: "trio" (a nursery of the caller), "thread" (its own), or None if it does not run."""
         if self.driver is None:
             return None
-        return "thread" if self._thread is not None else "trio"
+        return "thread" if self._in_thread else "trio"
 
     @property
     def inside(self) -> bool:
         """Whether the caller runs in a thread of the network."""
-        thread, driver = self._thread, self.driver
-        return (thread is not None and thread.inside) or (isinstance(driver, FollowerDriver) and driver.inside)
+        loop, driver = self._loop, self.driver
+        in_loop = loop is not None and loop.thread is not None and loop.ident == threading.get_ident()
+        return in_loop or (isinstance(driver, FollowerDriver) and driver.inside)
 
     def is_blocked_by_caller(self) -> bool:
         """Whether the driver cannot run while the calling thread sleeps. A follower's always has a thread."""
@@ -165,7 +169,8 @@ class Lifecycle:
         finally:  # a signal handler may raise meanwhile
             self._state.attach(None)
             self._run.phase = Phase.CLOSED if self.began else Phase.NEW
-            self._run.driver = self._thread = self._token = self._host = None
+            self._run.driver = self._loop = self._host = None
+            self._in_thread = False
             if self._switched_s:
                 sys.setswitchinterval(self._switched_s)
                 self._switched_s = 0.0
@@ -178,7 +183,7 @@ class Lifecycle:
         # Under gevent, `subprocess` forks in Python, and the import of trio itself runs a subprocess.
         if roles.sharing != "process" and not is_green() and (roles.settings.secret or roles.may_follow):
             import crdtcache.network.driver  # once here, instead of in each worker
-            import crdtcache.network.thread  # noqa: F401
+            import crdtcache.runtime.trio_loop  # noqa: F401
 
             if roles.settings.secret and (credentials := credentials_of(roles.settings)) is not None:
                 credentials()
@@ -192,14 +197,15 @@ class Lifecycle:
 
     def after_fork(self) -> None:
         """In a forked child: release what belongs to the parent, and become another member."""
-        state, driver, ran = self._state, self.driver, self._thread is not None
+        state, driver, ran = self._state, self.driver, self._in_thread
         if self.disk is not None:
             self.disk.after_fork()
         free(Flights.still)
         half_changed = free(state.lock)
         self._turn = threading.RLock()
-        self._block = self._token = self._host = self._thread = self._nursery = self._run.driver = None
-        self._run.phase, self._moves = Phase.CLOSED if self.began else Phase.NEW, False
+        self._block = self._host = self._loop = self._run.driver = None
+        self._run.phase = Phase.CLOSED if self.began else Phase.NEW
+        self._moves = self._in_thread = False
         self._blocks.clear()  # they end in the parent; the last `with` of the child hands over its writes
         if driver is not None:
             driver.abandon()
@@ -222,10 +228,10 @@ class Lifecycle:
             _log.warning("%s", self.refusal)
 
     def _has_tried(self) -> bool:
-        thread = self._thread
         if isinstance(self._state.driver, Waiter):  # the system refused a new thread
             return True
-        return thread.has_started if isinstance(thread, FollowerDriver) else self.running
+        driver = self._driver
+        return driver.has_started if isinstance(driver, FollowerDriver) and self._loop is None else self.running
 
     def start_later(self, begin: Callable[[], object]) -> None:
         """Call `begin` at the first lookup or write, also in a forked child, unless the node is started before."""
@@ -260,29 +266,28 @@ class Lifecycle:
             check_host(needs_trio=roles.needs_trio)
             roles.choose()
             self._begin()
-            if isinstance(self._driver, FollowerDriver) and not roles.needs_trio:
-                self._thread = self._driver
-            else:
-                from crdtcache.network.thread import NetworkThread
+            self._in_thread = True
+            self._start(timeout)
 
-                self._thread = NetworkThread(self, f"crdtcache {roles.settings.name}")
-            self._start(self._thread, timeout)
-
-    def _start(self, thread: NetworkThread | FollowerDriver, timeout: float | None) -> None:
+    def _start(self, timeout: float | None) -> None:
         try:
-            thread.start(timeout)
+            if isinstance(self._driver, FollowerDriver) and not self._roles.needs_trio:
+                self._driver.start(timeout)
+                self._run.phase = Phase.RUNNING
+            else:
+                from crdtcache.runtime.trio_loop import TrioLoop
+
+                self._loop = loop = TrioLoop()
+                loop.start_thread(partial(self._main, loop), f"crdtcache {self._roles.settings.name}", timeout)
         except (RuntimeError, MemoryError) as error:
             # The system refused a new thread, so no task can retry. The next write or miss does.
-            self._run.phase = Phase.RESTARTING
-            pause_s = thread.failed(error) if isinstance(thread, FollowerDriver) else thread.supervisor.failed(error)
-            self._again_s = time.monotonic() + pause_s
+            self._run.phase, self._loop = Phase.RESTARTING, None
+            self._again_s = time.monotonic() + self._failed(error)
             self._state.attach(Waiter(self._start_again))
             return
         except BaseException:
             self._forget()
             raise
-        if isinstance(thread, FollowerDriver):
-            self._run.phase = Phase.RUNNING
         if isinstance(self._state.driver, Waiter):
             self._state.attach(self.driver)
         if switch_s := self._roles.settings.switch_interval:
@@ -292,28 +297,64 @@ class Lifecycle:
     def _start_again(self) -> None:
         if time.monotonic() >= self._again_s and self._turn.acquire(blocking=False):
             try:
-                if self._thread is not None and not self._thread.running:
-                    self._start(self._thread, None)
+                if self._in_thread and self._loop is None and not self._driver.running:
+                    self._start(None)
             finally:
                 self._turn.release()
+
+    def _main(self, loop: TrioLoop) -> None:
+        """Run trio until the node stops."""
+        import trio
+
+        while not loop.closing.is_set():
+            try:
+                trio.run(trio.lowlevel.enable_ki_protection(self._supervise), loop)
+                return
+            except BaseException as error:  # noqa: BLE001 - trio itself failed: no memory, or no file descriptor for it
+                loop.token = None
+                if isinstance(error, ConfigError) and not loop.started.is_set():
+                    loop.error = error
+                    return
+                try:
+                    self._enter(loop, Phase.RESTARTING)
+                    self._driver.abandon()  # no task has come to its `finally`
+                    pause_s = self._failed(error)
+                    loop.started.set()
+                    loop.closing.wait(pause_s)
+                except BaseException:  # noqa: BLE001 - no memory for a lock either
+                    time.sleep(0.1)
+
+    def _failed(self, error: BaseException) -> float:
+        """Log `error`, show a condition, and return how many seconds to wait before the next start."""
+        at_s = time.monotonic()
+        is_first, self._failed_s = at_s - self._failed_s > _STEADY_S, at_s
+        self._pause_s = _FIRST_PAUSE_S if is_first else min(2 * self._pause_s, _LONGEST_PAUSE_S)
+        with contextlib.suppress(Exception):  # there may be no memory left to log it
+            text = "the network of this node failed and is started again"
+            self._driver.conditions.begin("network", text, lasts_s=PASSING_S, error=error)
+        return self._pause_s * rng.uniform(0.8, 1.2)
 
     def close(self, timeout: float) -> None:
         """End the driver in at most `timeout` seconds. Does nothing if none runs."""
         with self._turn:
-            if self._thread is not None:
+            loop = self._loop
+            if self._in_thread:
                 try:
-                    self._thread.close(timeout)
+                    if loop is not None:
+                        loop.end_thread(timeout)
+                    elif isinstance(self._driver, FollowerDriver):
+                        self._driver.close(timeout)
                 finally:
                     self._forget()
                 return
-        token = self._token
-        if token is not None:  # without the lock, because a task of that trio run may just want it
+        # Without the lock, because a task of that trio run may just want it.
+        if loop is not None and (token := loop.token) is not None:
             if event_loop() == "trio":
                 raise WouldBlock("this node runs in a nursery of this trio run; use `await node.aclose()`")
             import trio
 
             with contextlib.suppress(trio.RunFinishedError):
-                trio.from_thread.run(self._stop, timeout, trio_token=token)
+                trio.from_thread.run(self.aclose, timeout, trio_token=token)
 
     def begin_block(self) -> None:
         """Register a `with` block.
@@ -338,7 +379,7 @@ class Lifecycle:
         """Guard the closing of the node, and yield whether to close it. A block that begins meanwhile restarts it."""
         with self._turn:
             # The task of its nursery is ending it. Do not wait for trio here: another task may wait for this lock.
-            ending = self._moves and self._token is not None
+            ending = self._moves and self._host is not None
             yield self.driver is None or not (self._blocks or ending)
 
     # ---- in an event loop -----------------------------------------------------------------------------------------
@@ -353,14 +394,14 @@ class Lifecycle:
             return
         import trio
 
-        from crdtcache.network.thread import running
+        from crdtcache.runtime.trio_loop import TrioLoop
 
         self._moves = True
         try:
             await aside(self._roles.choose)
-            self._token, self._host = trio.lowlevel.current_trio_token(), trio.lowlevel.current_task()
+            self._loop, self._host = TrioLoop(), trio.lowlevel.current_task()
             self._begin()
-            self._block = running(self)
+            self._block = self._in_nursery(self._loop)
             await self._block.__aenter__()
         except BaseException:
             self._block = None
@@ -368,6 +409,27 @@ class Lifecycle:
             raise
         finally:
             self._moves = False
+
+    @contextlib.asynccontextmanager
+    async def _in_nursery(self, loop: TrioLoop) -> AsyncIterator[None]:
+        """Run the drivers around the body of an `async with`. No failure of theirs cancels the body."""
+        import trio
+
+        failure: BaseException | None = None
+        async with trio.open_nursery() as nursery:
+            try:
+                await nursery.start(trio.lowlevel.enable_ki_protection(self._supervise), loop)
+                yield
+                await loop.stop()
+            except (trio.Cancelled, GeneratorExit):
+                raise
+            except BaseException as error:
+                if isinstance(error, BaseExceptionGroup) and error.subgroup(trio.Cancelled):
+                    raise
+                failure = error  # it is raised outside the nursery, which would wrap it in a group
+                await loop.stop()
+        if failure is not None:
+            raise failure
 
     def _is_up(self) -> bool:
         """Whether the node was started and no thread is about to end it. Never waits."""
@@ -396,7 +458,7 @@ class Lifecycle:
             return await block.__aexit__(kind, error, trace)
         finally:
             try:
-                if self._thread is None:
+                if not self._in_thread:
                     await aside(self._forget)
                 await aside(close)
             finally:
@@ -404,117 +466,108 @@ class Lifecycle:
 
     async def aclose(self, limit_s: float) -> None:
         """End the driver without blocking the loop. An open `async with` block continues with a local-only node."""
-        if self._thread is None and self.driver is not None and event_loop() == "trio":
-            await self._stop(limit_s)
+        loop = self._loop
+        if loop is not None and not self._in_thread and event_loop() == "trio":
+            await loop.stop(limit_s)
+            await aside(self._forget)
         else:
             await aside(lambda: self.close(limit_s))
 
-    async def _stop(self, limit_s: float) -> None:
-        """Stop the driver that runs in a block. The block itself continues to its end."""
-        import trio
-
-        from crdtcache.network.shutdown import STOP_S
-
-        if self.driver is not None:
-            await self.stop(min(limit_s, STOP_S))
-            while self.running:  # it was cancelled, and is closing its sockets
-                await trio.lowlevel.checkpoint()
-            await aside(self._forget)
-
     # ---- in trio: one driver after the other ----------------------------------------------------------------------
 
-    @property
-    def conditions(self) -> Conditions:
-        """The conditions of the current driver."""
-        return self._driver.conditions
+    def _enter(self, loop: TrioLoop, phase: Phase) -> None:
+        if loop is self._loop:  # not so in a thread that was left behind
+            self._run.phase = phase
+        loop.limit(is_serving=phase is Phase.RUNNING)
 
-    async def run(self, *, task_status: trio.TaskStatus[None] | None = None) -> None:
-        """Run the driver of each role in turn, until the node stops."""
+    async def _supervise(self, loop: TrioLoop, *, task_status: trio.TaskStatus[None] | None = None) -> None:
+        """Run the driver of each role in turn until the node stops, and start it again whenever it fails.
+
+        Raises `ConfigError` if the first attempt shows that it can never listen, and no other error.
+        """
         import trio
 
-        machine, run, pid = self._roles.machine, self._run, os.getpid()
-        try:
-            while True:
-                if machine.is_changing:
-                    run.phase = Phase.CHANGING_ROLE
-                    await trio.to_thread.run_sync(self._roles.change)
-                    self._use_new_driver()
-                async with trio.open_nursery() as self._nursery:
-                    driver = self._driver
-                    await self._nursery.start(driver.run_in_trio if isinstance(driver, FollowerDriver) else driver.run)
-                    run.phase = Phase.RUNNING
-                    if task_status is not None:
-                        task_status.started()
-                        task_status = None
-                if not machine.is_changing or (self.stopping and trio.current_time() >= self._stop_by_s):
-                    return
-        except BaseExceptionGroup as group:  # the callers expect a `ConfigError` as it is
-            if len(group.exceptions) == 1 and isinstance(group.exceptions[0], Exception):
-                raise group.exceptions[0] from None
-            raise
-        finally:
-            if pid == os.getpid() and run.running:  # Python may end an abandoned task late, in a forked child
-                run.phase, self._nursery = Phase.RESTARTING, None
+        def report_start() -> None:
+            if not loop.started.is_set():
+                loop.started.set()
+                if task_status is not None:
+                    task_status.started()
 
-    def _review_role(self) -> None:
-        from crdtcache.network.shutdown import STOP_S
+        with loop.open_scope():
+            is_wanted = not loop.closing.is_set()  # a close before `token` was set has not reached trio
+            while is_wanted:
+                try:
+                    await self._run_role(loop, report_start)
+                    if not self._roles.machine.is_changing or not loop.left_s():
+                        break
+                except GeneratorExit:  # Python ends an abandoned task late, perhaps in a forked child
+                    raise
+                except BaseException as group:
+                    self._enter(loop, Phase.RESTARTING)
+                    found = group.exceptions if isinstance(group, BaseExceptionGroup) else ()
+                    error = found[0] if len(found) == 1 and isinstance(found[0], Exception) else group
+                    if next(leaves(error), None) is None:  # it was cancelled
+                        raise
+                    if isinstance(error, ConfigError) and not loop.started.is_set():
+                        raise error from None
+                    pause_s = self._failed(error)
+                    report_start()
+                    loop.wakeup = trio.Event()
+                    with trio.move_on_after(0 if loop.is_stopping else pause_s):
+                        await loop.wakeup.wait()  # raises here if the caller was cancelled as well
+                    if loop.is_stopping:
+                        break
+        self._enter(loop, Phase.CLOSED)
+        report_start()
 
-        if (
-            self._nursery is not None
-            and self._run.phase is Phase.RUNNING
-            and not self.stopping
-            and self._roles.review()
-        ):
-            self._run.phase = Phase.CHANGING_ROLE
-            self._nursery.start_soon(self._retire, STOP_S)
-
-    def _is_changing(self) -> bool:
-        return self._run.phase is Phase.CHANGING_ROLE or (self.running and self._roles.machine.is_changing)
-
-    async def stop(self, seconds: float = inf) -> None:
-        """End `run` after at most `seconds`. First make sure that another node has everything that is here."""
+    async def _run_role(self, loop: TrioLoop, report_start: Callable[[], None]) -> None:
+        """Run one driver until the role changes or the node stops. Another node then has everything that is here."""
         import trio
 
-        from crdtcache.network.shutdown import STOP_S
+        machine = self._roles.machine
+        wakeup = loop.wakeup = trio.Event()
+        if machine.is_changing:
+            self._enter(loop, Phase.CHANGING_ROLE)
+            await trio.to_thread.run_sync(self._roles.change)
+            self._use_new_driver()
+        driver = self._driver
 
-        end = trio.current_time() + (STOP_S if seconds == inf else seconds)
-        self.stopping, self._stop_by_s = True, end
-        while True:
-            await _until(lambda: not self._is_changing(), end - trio.current_time())
-            driver, left = self._driver, max(0.0, end - trio.current_time())
+        @trio.lowlevel.enable_ki_protection
+        async def drive(task_status: trio.TaskStatus[None]) -> None:
+            await (driver.run_in_trio if isinstance(driver, FollowerDriver) else driver.run)(task_status=task_status)
+            wakeup.set()
+
+        async with trio.open_nursery() as nursery:
+            await nursery.start(drive)
+            self._enter(loop, Phase.RUNNING)
+            report_start()
+            if not loop.is_stopping:
+                await wakeup.wait()
             if not isinstance(driver, FollowerDriver):
-                await self._retire(left)
-                break
-            if driver.clients is not None:
-                await driver.clients.stop()
-            await aside(partial(driver.deliver, left))
-            if not (self._is_changing() and left):
-                driver.stop()
-                break
-        if self._is_changing() and self._nursery is not None:
-            self._nursery.cancel_scope.cancel()
+                if machine.is_changing:
+                    self._enter(loop, Phase.CHANGING_ROLE)
+                await self._retire(driver, loop.left_s())
+            elif driver.running:
+                if driver.clients is not None:
+                    await driver.clients.stop()
+                await aside(partial(driver.deliver, loop.left_s()))
+                if not (machine.is_changing and loop.left_s()):  # otherwise it delivers its writes as a replica
+                    driver.stop()
 
-    async def _retire(self, seconds: float) -> None:
+    async def _retire(self, driver: Driver, seconds: float) -> None:
         import trio
 
-        driver, end = self._driver, trio.current_time() + seconds
-        assert not isinstance(driver, FollowerDriver)
-        if driver.running:
-            await _until(self._roles.retire(seconds), seconds)
+        end, is_retired = trio.current_time() + seconds, self._roles.retire(seconds)
+        with trio.move_on_at(end):
+            while not is_retired():  # noqa: ASYNC110 - `await_until` starts a thread, which raises at exit
+                await trio.sleep(_STEP_S)
         await driver.stop(max(0.0, end - trio.current_time()))
 
-    def abandon(self) -> None:
-        """Close the sockets of a run that trio has given up."""
-        self._run.phase, self._nursery = Phase.RESTARTING, None
-        self._driver.abandon()
-
-
-async def _until(holds: Callable[[], bool], seconds: float) -> None:
-    import trio
-
-    with trio.move_on_after(max(0.0, seconds)):
-        while not holds():  # noqa: ASYNC110 - there is no event for it, and this runs only once
-            await trio.sleep(_STEP_S)
+    def _review_role(self) -> None:
+        """A replica's driver calls it often."""
+        loop = self._loop
+        if loop is not None and self._run.phase is Phase.RUNNING and not loop.is_stopping and self._roles.review():
+            loop.wakeup.set()
 
 
 _with_peers: weakref.WeakSet[Lifecycle] = weakref.WeakSet()

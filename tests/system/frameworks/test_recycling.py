@@ -25,7 +25,8 @@ SERVERS = {
     "sync": GUNICORN + "sync",
     "gthread": GUNICORN + "gthread --threads 4 --preload",
     "gevent": GUNICORN + "gevent",
-    "uvicorn": f"uvicorn --workers 2 --port PORT --timeout-worker-healthcheck 60 --limit-max-requests LIMIT {APP}:asgi",
+    # Its supervisor waits for the whole health check if it pings a worker that is just ending.
+    "uvicorn": f"uvicorn --workers 2 --port PORT --timeout-worker-healthcheck 20 --limit-max-requests LIMIT {APP}:asgi",
 }
 
 

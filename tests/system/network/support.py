@@ -5,11 +5,12 @@ from __future__ import annotations
 import random
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import trio
 
+from crdtcache import Node
 from crdtcache.config.security import exposed
 from crdtcache.config.settings import digest_seed
 from crdtcache.core.clock import Reading
@@ -120,6 +121,46 @@ class Party:
 
     def changes(self, kind):
         return [event for event in self.events if isinstance(event, Change) and event.kind == kind]
+
+
+def node_of(driver):
+    """A node whose lifecycle runs `driver` in place of its own."""
+    node = Node(listen=None, control=False)
+    node._parts.roles.make_driver = lambda _: driver
+    return node
+
+
+class Threaded:
+    """Runs `driver` in the thread of a node."""
+
+    def __init__(self, driver):
+        self._lifecycle, self.loop = node_of(driver)._lifecycle, None
+
+    @property
+    def running(self):
+        return self.loop is not None and self.loop.thread.is_alive()
+
+    def start(self, timeout=LIMIT_S):
+        self._lifecycle.start(timeout)
+        self.loop = self._lifecycle._loop
+
+    def close(self, timeout=10.0):
+        self._lifecycle.close(timeout)
+
+
+@asynccontextmanager
+async def running(driver):
+    """Run `driver` around the body of an `async with`. Exceptions come out as they are, not in a group."""
+    try:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(driver.run)
+            yield
+            await driver.stop()
+            nursery.cancel_scope.cancel()
+    except ExceptionGroup as group:
+        if len(group.exceptions) > 1:
+            raise
+        raise group.exceptions[0] from None
 
 
 async def raw(address, data=b""):

@@ -10,8 +10,7 @@ import pytest
 import trio
 
 from crdtcache import Node
-from crdtcache.network.thread import running
-from tests.system.network.support import Party
+from tests.system.network.support import Party, running
 from tests.unit.network.test_certificates import Authority
 from tests.waiting import aeventually
 

@@ -20,10 +20,9 @@ from crdtcache.core.wire.messages import Pull
 from crdtcache.errors import ConfigError
 from crdtcache.network import transport as discovery
 from crdtcache.network.link import joined
-from crdtcache.network.thread import running
 from crdtcache.tuning import Tuning
 from tests.ports import free_port
-from tests.system.network.support import QUICK, Party, drained, raw
+from tests.system.network.support import QUICK, Party, drained, raw, running
 from tests.unit.network.test_driver import converged, greeting, lines
 from tests.waiting import aeventually
 

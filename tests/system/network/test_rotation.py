@@ -7,9 +7,8 @@ from contextlib import AsyncExitStack
 
 import trio
 
-from crdtcache.network.thread import running
 from tests.ports import free_port
-from tests.system.network.support import Party
+from tests.system.network.support import Party, running
 from tests.waiting import aeventually
 
 STEPS = [(b"old", b"new"), (b"new", b"old"), (b"new",)]

@@ -13,8 +13,7 @@ from crdtcache.core.outcome import Dial
 from crdtcache.core.wire.frames import frame
 from crdtcache.network.admission import Strangers
 from crdtcache.network.link import joined
-from crdtcache.network.thread import running
-from tests.system.network.support import Party, drained, raw
+from tests.system.network.support import Party, drained, raw, running
 from tests.waiting import aeventually
 
 SECRET = {"secret": b"s3cret"}

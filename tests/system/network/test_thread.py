@@ -18,19 +18,19 @@ import pytest
 import trio
 from trio._core._run import unrolled_run
 
+from crdtcache import Node
 from crdtcache.core.outcome import PeerDown
 from crdtcache.errors import ConfigError
 from crdtcache.network import transport as discovery
-from crdtcache.network.thread import NetworkThread
 from tests.extras import without_warnings
 from tests.ports import free_port
-from tests.system.network.support import QUICK, Party
+from tests.system.network.support import QUICK, Party, Threaded
 from tests.waiting import eventually
 
 
 @contextmanager
 def started(party):
-    thread = NetworkThread(party.driver, party.name)
+    thread = Threaded(party.driver)
     thread.start()
     try:
         yield thread
@@ -94,10 +94,10 @@ def test_a_port_in_use_is_raised_in_the_caller_and_nothing_is_left():
     first = Party("a", listen=f"127.0.0.1:{free_port()}")
     with started(first):
         second = Party("b", listen=first.driver.address, cluster="another")
-        thread = NetworkThread(second.driver)
+        thread = Threaded(second.driver)
         with pytest.raises(ConfigError, match="in use"):
             thread.start()
-        assert not thread.running
+        assert not second.driver.running
     thread.start()  # the port is free now
     thread.close()
 
@@ -112,7 +112,7 @@ def test_a_start_that_is_interrupted_leaves_no_node_that_listens(monkeypatch):
         raise KeyboardInterrupt
 
     party = Party("a")
-    thread = NetworkThread(party.driver)
+    thread = Threaded(party.driver)
     monkeypatch.setattr(threading.Thread, "start", interrupted)
     with pytest.raises(KeyboardInterrupt):
         thread.start()
@@ -123,7 +123,7 @@ def test_a_start_that_is_interrupted_leaves_no_node_that_listens(monkeypatch):
 
 
 def test_no_guard_beyond_loopback_is_raised_in_the_caller():
-    thread = NetworkThread(Party("a", listen="0.0.0.0:0").driver)
+    thread = Threaded(Party("a", listen="0.0.0.0:0").driver)
     with pytest.raises(ConfigError, match="secret="):
         thread.start()
 
@@ -131,7 +131,7 @@ def test_no_guard_beyond_loopback_is_raised_in_the_caller():
 def test_a_start_that_takes_too_long_is_given_up(monkeypatch):
     release = threading.Event()
     monkeypatch.setattr(discovery.socket, "getaddrinfo", lambda *_, **__: release.wait(60) and [])
-    thread = NetworkThread(Party("a", listen="slow.example:0").driver)
+    thread = Threaded(Party("a", listen="slow.example:0").driver)
     began = time.monotonic()
     with pytest.raises(ConfigError, match=r"did not listen within timeout=0.2 s"):
         thread.start(0.2)
@@ -141,7 +141,7 @@ def test_a_start_that_takes_too_long_is_given_up(monkeypatch):
 
 
 def test_closing_twice_and_before_a_start_does_nothing():
-    thread = NetworkThread(Party("a").driver)
+    thread = Threaded(Party("a").driver)
     thread.close()
     thread.start()
     thread.start()
@@ -184,7 +184,7 @@ def test_closing_is_quick_while_calls_names_and_peers_hang(monkeypatch):
     party = Party(
         "a", listen="127.0.0.1:0", peers=["dead.example", f"127.0.0.1:{silent.getsockname()[1]}", "127.0.0.1:1"]
     )
-    thread = NetworkThread(party.driver)
+    thread = Threaded(party.driver)
     thread.start()
     host, port = party.driver.address.split(":")
     with silent, socket.create_connection((host, int(port))):  # somebody who never greets
@@ -200,7 +200,7 @@ def test_a_thread_that_cannot_end_is_left_behind_in_time(caplog):
     party = Party("a")
     release = threading.Event()
     party.hook = lambda _: release.wait(60)
-    thread = NetworkThread(party.driver)
+    thread = Threaded(party.driver)
     thread.start()
     other = Party("b", peers=[party.driver.address])
     with started(other):  # its PeerUp blocks the thread in a callback of the user
@@ -210,7 +210,7 @@ def test_a_thread_that_cannot_end_is_left_behind_in_time(caplog):
         assert time.monotonic() - began < 30
     assert "left behind" in caplog.text
     release.set()
-    eventually(lambda: not any(t.name == "crdtcache" for t in threading.enumerate()))
+    eventually(lambda: not any(t is thread.loop.thread for t in threading.enumerate()))
 
 
 def test_a_driver_that_fails_starts_again_and_a_condition_says_why(caplog):
@@ -311,10 +311,10 @@ def test_a_close_that_is_interrupted_before_it_has_told_the_thread_can_be_repeat
     party = Party("a")
     with started(party) as thread:
         with monkeypatch.context() as patch:
-            patch.setattr(thread, "_call", interrupt)
+            patch.setattr(thread.loop, "call", interrupt)
             with pytest.raises(KeyboardInterrupt):
                 thread.close()
-        thread._at_exit()
+        thread.loop._at_exit()
         assert not party.driver.running
 
 
@@ -372,7 +372,7 @@ def test_what_a_busy_peer_does_not_take_at_once_reaches_it_in_order():
 
 
 def test_closing_is_quick_while_the_network_waits_for_its_next_start(monkeypatch):
-    monkeypatch.setattr("crdtcache.network.thread._FIRST_S", 30.0)
+    monkeypatch.setattr("crdtcache.runtime.lifecycle._FIRST_PAUSE_S", 30.0)
     party = Party("a")
     with started(party):
         with party.lock:
@@ -392,24 +392,23 @@ def test_wakes_after_the_thread_has_gone_are_swallowed():
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")  # that is what is tested
 def test_in_a_forked_child_there_is_no_thread_and_closing_does_nothing():
-    party = Party("a")
-    with started(party) as thread:
-        child = os.fork()
+    with Node(listen="127.0.0.1:0") as node:
+        loop, child = node._lifecycle._loop, os.fork()
         if child == 0:
-            fine = not thread.running
-            thread.close()
+            fine = not node.running
+            loop.end_thread(60)
+            node.close()
             os._exit(0 if fine else 1)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-        assert thread.running
+        assert node.running
 
 
 SCRIPT = """
     import sys, time
-    from tests.system.network.support import Party
-    from crdtcache.network.thread import NetworkThread
+    from tests.system.network.support import Party, Threaded, node_of
 
     party = Party("a", peers=["no-such-host.invalid", "127.0.0.1:1"])
-    thread = NetworkThread(party.driver)
+    thread = Threaded(party.driver)
     thread.start()
     print("up", flush=True)
 """
@@ -445,7 +444,7 @@ def test_what_a_process_wrote_just_before_its_end_is_sent():
             f"""
             thread.close()
             party = Party("c", peers=["{party.driver.address}"])
-            NetworkThread(party.driver).start()
+            Threaded(party.driver).start()
             while not party.links():
                 time.sleep(0.01)
             for number in range(3_000):
@@ -471,7 +470,7 @@ def test_a_process_that_is_told_to_end_while_it_ends_says_nothing_and_says_goodb
                 await real(seconds)
             party.driver.stop = stop
             signal.signal(signal.SIGALRM, lambda *_: sys.exit(3))
-            NetworkThread(party.driver).start()
+            Threaded(party.driver).start()
             while not party.links():
                 time.sleep(0.01)
             """
@@ -508,13 +507,12 @@ def test_ctrl_c_in_a_trio_program_reaches_its_body_as_it_is():
     code, errors, seconds = run(
         """
         import trio
-        from crdtcache.network.thread import running
 
         thread.close()
         other = Party("b")
 
         async def main():
-            async with running(party.driver), running(other.driver):
+            async with node_of(party.driver), node_of(other.driver):
                 print("waiting", flush=True)
                 await trio.sleep(60)
 
@@ -541,7 +539,7 @@ def test_a_port_that_is_taken_when_nobody_waits_for_it_any_more_is_asked_for_aga
     monkeypatch.setattr(trio, "run", run)
     with socket.create_server(("127.0.0.1", free_port())) as other:
         party = Party("a", listen=f"127.0.0.1:{other.getsockname()[1]}")
-        thread = NetworkThread(party.driver)
+        thread = Threaded(party.driver)
         thread.start()
         eventually(lambda: "is in use" in str(party.driver.conditions.texts()))
     eventually(lambda: party.driver.running)

@@ -20,7 +20,7 @@ PRELUDE = """
     import ctypes, gc, json, os, sys, threading, time, traceback, warnings
     warnings.simplefilter("ignore", DeprecationWarning)  # 3.12 and later warn of forks beside threads, ours too
     from crdtcache import Node
-    from crdtcache.network.thread import NetworkThread
+    from crdtcache.runtime.trio_loop import TrioLoop
 
     def until(condition, limit_s=30):
         end = time.monotonic() + limit_s
@@ -46,9 +46,9 @@ PRELUDE = """
         # Each writes more than a pipe holds: once a byte has come, that thread is in the system call, without the GIL.
         plenty, pipes = bytes(1 << 21), []
         for thread in gc.get_objects():
-            if type(thread) is NetworkThread and thread.running:
+            if type(thread) is TrioLoop and thread.thread in threading.enumerate():
                 reader, writer = os.pipe()
-                thread._call(lambda writer=writer: (os.write(writer, plenty), os.close(writer)))
+                thread.call(lambda writer=writer: (os.write(writer, plenty), os.close(writer)))
                 pipes.append(open(reader, "rb"))
                 pipes[-1].read(1)
         time.sleep(0.1)  # for other threads that are about to sleep

@@ -17,8 +17,7 @@ from crdtcache.config.security import TLS, bits, exposed, new_secret
 from crdtcache.errors import ConfigError
 from crdtcache.network.certificates import FromFiles, from_secrets
 from crdtcache.network.handshake import Refused
-from crdtcache.network.thread import running
-from tests.system.network.support import Party
+from tests.system.network.support import Party, running
 from tests.unit.network.test_handshake import HELLO, OTHER, meet
 
 

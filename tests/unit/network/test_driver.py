@@ -16,10 +16,9 @@ from crdtcache.network import admission
 from crdtcache.network import transport as discovery
 from crdtcache.network.handshake import pack
 from crdtcache.network.link import joined
-from crdtcache.network.thread import running
 from crdtcache.tuning import Tuning
 from tests.memory_network import Network
-from tests.system.network.support import QUICK, Party, drained, raw
+from tests.system.network.support import QUICK, Party, drained, node_of, raw, running
 from tests.waiting import aeventually
 
 OPENING = b"crdtcachen" + bytes(16)
@@ -465,13 +464,13 @@ async def test_a_peer_that_falls_silent_is_given_up(in_memory):
 async def test_what_the_body_raises_comes_out_as_it_is(in_memory):
     party = Party("a")
     with pytest.raises(KeyError, match="mine"):
-        async with running(party.driver):
+        async with node_of(party.driver):
             raise KeyError("mine")
     with pytest.raises(KeyboardInterrupt):
-        async with running(party.driver):
+        async with node_of(party.driver):
             raise KeyboardInterrupt
     with pytest.raises(ExceptionGroup, match="two of mine") as group:
-        async with running(party.driver):
+        async with node_of(party.driver):
             raise ExceptionGroup("two of mine", [KeyError(), ValueError()])
     assert len(group.value.exceptions) == 2
     assert not party.driver.running

@@ -1,0 +1,131 @@
+"""The trio run in which a node's drivers live: its thread, if it has one, and the way to stop it from outside.
+
+A daemon thread cannot keep a process alive, but it dies without its `finally`, so it is ended at exit. That starts no
+thread and asks no name server: on Python 3.12 the one raises at exit, and the other may take half a minute.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import threading
+from collections.abc import Callable, Iterator
+from functools import partial
+from math import inf
+
+import trio
+
+from crdtcache.errors import ConfigError
+from crdtcache.network.shutdown import GOODBYE_S, STOP_S
+from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
+
+__all__ = ["TrioLoop"]
+
+_log = logging.getLogger("crdtcache")
+
+
+class TrioLoop:
+    """Each start has a new one, so a thread that was left behind cannot disturb the next. It calls no other object."""
+
+    def __init__(self) -> None:
+        self.thread: threading.Thread | None = None
+        self.ident = 0  # of `thread`, while it runs
+        self.token: trio.lowlevel.TrioToken | None = None
+        self.started = threading.Event()  # the first attempt to listen is over, or no caller waits for it
+        self.error: ConfigError | None = None  # of that attempt
+        self.closing = threading.Event()  # trio is not run again
+        self.wakeup = trio.Event()  # the present role is over, or the node stops
+        self._scope = trio.CancelScope()
+        self._stop_by_s, self._is_serving = inf, False  # on trio's clock
+        self._stopped, self._ended, self._pid = trio.Event(), threading.Event(), os.getpid()
+        self._at_exit = partial(despite_signals, partial(self.end_thread, 10.0), self._ended, GOODBYE_S)
+
+    # ---- in trio --------------------------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def open_scope(self) -> Iterator[None]:
+        """The scope that a stop cancels when its time is over."""
+        self._scope, self.token = trio.CancelScope(), trio.lowlevel.current_trio_token()
+        try:
+            with self._scope:
+                yield
+        finally:
+            self._stopped.set()
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether a stop was requested."""
+        return self._stop_by_s < inf
+
+    def left_s(self) -> float:
+        """The time that a driver may take to hand over."""
+        return max(0.0, self._stop_by_s - trio.current_time()) if self.is_stopping else STOP_S
+
+    def limit(self, *, is_serving: bool) -> None:
+        """A driver that serves keeps the time of a stop by itself, and logs what is lost. All else is cancelled."""
+        self._is_serving = is_serving
+        if self.is_stopping:
+            self._scope.deadline = inf if is_serving else self._stop_by_s
+
+    def _request_stop(self, seconds: float) -> None:
+        end_s = trio.current_time() + (STOP_S if seconds == inf else seconds)
+        self._stop_by_s = min(self._stop_by_s, end_s)
+        self.limit(is_serving=self._is_serving)
+        self.wakeup.set()
+
+    async def stop(self, seconds: float = inf) -> None:
+        """Stop the node within `seconds` or the usual time, and wait for that."""
+        self._request_stop(min(seconds, STOP_S))
+        if self.token is not None:
+            await self._stopped.wait()
+
+    # ---- in other threads -----------------------------------------------------------------------------------------
+
+    def call(self, function: Callable[[], object]) -> None:
+        """Call `function` in trio, if that runs."""
+        if (token := self.token) is not None:
+            with contextlib.suppress(trio.RunFinishedError):
+                token.run_sync_soon(function)
+
+    def start_thread(self, main: Callable[[], None], name: str, timeout: float | None) -> None:
+        """Run `main` in a thread, and wait for `started` unless `timeout` is None. Nothing runs after an exception.
+
+        Raises `ConfigError`, and RuntimeError or MemoryError if the system refuses a new thread.
+        """
+
+        def run() -> None:
+            self.ident = threading.get_ident()
+            main()
+            self.token, self.ident = None, 0  # another thread may get the same number
+            self.started.set()
+            self._ended.set()
+
+        if timeout is None:
+            self.started.set()
+        self.thread = threading.Thread(target=run, name=name, daemon=True)
+        try:  # a signal handler may raise anywhere in it
+            self.thread.start()
+            at_exit(self._at_exit)
+            if not self.started.wait(timeout) or self.error is not None:
+                raise self.error or ConfigError(f"the node did not listen within timeout={timeout:g} s")  # noqa: TRY301
+        except BaseException:
+            self._ask_to_end(0.0)
+            if self.thread.is_alive():
+                self.thread.join(0.5)
+            raise
+
+    def _ask_to_end(self, seconds: float) -> None:
+        self.closing.set()
+        self.call(partial(self._request_stop, seconds))
+        not_at_exit(self._at_exit)  # only now: if a signal handler raises before, the end of the process repeats this
+
+    def end_thread(self, timeout: float) -> None:
+        """Stop the node and end the thread. Returns after at most `timeout` seconds."""
+        thread = self.thread
+        if thread is None or thread is threading.current_thread() or self._pid != os.getpid():
+            return
+        self._ask_to_end(timeout - min(0.6 * timeout, 1.2))  # the rest is for a thread that is slow to end
+        await_end(thread, self._ended, timeout)
+        if thread.is_alive():
+            _log.warning("the network thread did not end within %g s and is left behind", timeout)
