@@ -17,6 +17,7 @@ from __future__ import annotations
 import logging
 import os
 import signal
+import socket
 import threading
 from collections import deque
 from contextlib import suppress
@@ -27,7 +28,9 @@ from typing import Any, Final, NamedTuple, NoReturn
 import trio
 
 from crdtcache import TLS, Node, Tuning
+from crdtcache.core.entry import LOADING, STATE
 from crdtcache.core.report import peer_of
+from crdtcache.followers.channel import await_readable
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
@@ -37,7 +40,7 @@ from crdtcache.node import parts_of
 from crdtcache.process.log import HarmlessFormatter
 from crdtcache.process.pids import ProcessId, is_alive
 from crdtcache.process.socket_folder import listen_at
-from crdtcache.process.system import now
+from crdtcache.process.system import now, other_user
 from crdtcache.process.wait import await_until
 
 __all__ = ["main"]
@@ -109,15 +112,19 @@ class ReplicaProcess:
         peers = [*map(peer_of, order["peers"])]
         siblings = [Identity(*each[: len(Identity._fields)]) for each in order["siblings"]]
         roles.succeed(lock_file, order["killed"], peers, siblings, was_ready=order["ready"])
+        self._take_entries()
+        has_sole_copy = not any(order["arguments"][name] for name in ("listen", "peers", "path"))
         while True:
             async with self._node:
                 roles.open_to_host()  # last: before, it would call keys missing that are on the disk
                 _report("")
                 await self._serve()
-                if self._verdict is not Verdict.HAND_OVER:
+                if self._verdict is not Verdict.HAND_OVER or has_sole_copy:
                     lock_file = roles.close_to_host()
                 elif order["arguments"]["listen"] is not None:  # else the successor needs the disk, and at once
                     await await_until(roles.retire(_RETIRE_S), _RETIRE_S)
+            if self._verdict is Verdict.HAND_OVER and has_sole_copy:
+                await self._pass_entries(lock_file)
             if self._verdict is not Verdict.REST or not await self._rest():
                 return
             roles.succeed(lock_file, "", [], [], was_ready=True)
@@ -127,6 +134,8 @@ class ReplicaProcess:
 
     async def _serve(self) -> None:
         self._verdict, self._decided = Verdict.SERVE, trio.Event()
+        if self._woken_s > -inf:  # the worker that woke it has its time to connect now, however long the start took
+            self._woken_s = now()
         while self._verdict is Verdict.SERVE:
             self._notify_workers()
             with trio.move_on_after(_REVIEW_S):
@@ -146,6 +155,40 @@ class ReplicaProcess:
                         return True
         path.unlink(missing_ok=True)
         return False
+
+    # ---- new settings for a replica without a port, peers or a disk ------------------------------------------------
+
+    async def _pass_entries(self, lock_file: int) -> None:
+        """Free the host lock, and send all entries to the successor that a worker starts."""
+        path, end_s = self._roles.host_lock.handover_socket, now() + _DRAIN_S
+        replica, state = self._roles.replica, parts_of(self._node).state
+        assert replica is not None
+        state.keep_house()  # finishes the clears
+        with suppress(OSError), listen_at(path) as listener:  # a successor that has ended meanwhile takes nothing
+            os.close(lock_file)
+            while not await_readable([listener], _REVIEW_S):
+                await trio.lowlevel.checkpoint()
+                if now() > end_s or not any(is_alive(user.process) for user in self._workers.values()):
+                    path.unlink()
+                    return
+            path.unlink()
+            with listener.accept()[0] as successor:
+                successor.settimeout(_DRAIN_S)
+                for key, entry in list(replica.table.entries.items()) if not other_user(successor) else ():
+                    if entry[STATE] != LOADING:
+                        successor.sendall(messages.pack((key, messages.portable(entry, key, replica.profile.region))))
+
+    def _take_entries(self) -> None:
+        """Before the first start: receive the entries of a predecessor that waits in `_pass_entries`."""
+        replica, clock = self._roles.replica, parts_of(self._node).state.clock
+        assert replica is not None
+        with suppress(OSError), socket.socket(socket.AF_UNIX) as predecessor:
+            predecessor.settimeout(_DRAIN_S)
+            predecessor.connect(str(self._roles.host_lock.handover_socket))
+            with predecessor.makefile("rb") as stream, self._lock:
+                for pair in messages.unpack_all(stream) if not other_user(predecessor) else ():
+                    replica.relay.take([pair], clock.reading())
+                    replica.relay.finish(clock.reading())
 
     # ---- who needs the replica ------------------------------------------------------------------------------------
 

@@ -41,6 +41,11 @@ class HostLock:
         return directory() / f"{self._name}.full"
 
     @property
+    def handover_socket(self) -> Path:
+        """Where a replica process without a port offers its entries to its successor."""
+        return directory() / f"{self._name}.next"
+
+    @property
     def log(self) -> Path:
         """Where a replica in a process of its own writes what no worker could log."""
         return directory() / f"{self._name}.log"

@@ -12,7 +12,7 @@ Decision: not the frames of `core.wire.frames`. Their columns pay off for many e
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -107,6 +107,11 @@ def _long_int(number: object) -> object:
 def unpack(frame: bytes) -> Any:
     """The fields of a frame, with tuples for arrays. Raises ValueError."""
     return msgpack.unpackb(frame, use_list=False, ext_hook=_extension)
+
+
+def unpack_all(stream: Any) -> Iterator[Any]:
+    """The frames that follow each other in a binary file, each as `unpack` returns it."""
+    yield from msgpack.Unpacker(stream, use_list=False, ext_hook=_extension, max_buffer_size=0)
 
 
 def _extension(code: int, data: bytes) -> object:

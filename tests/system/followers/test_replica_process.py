@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from crdtcache import ConfigError, Node
+from crdtcache import ConfigError, Node, Tuning
 from crdtcache.cli import replica
 from crdtcache.cli.commands import main
 from crdtcache.config.security import new_secret
@@ -131,6 +131,45 @@ def test_workers_with_new_settings_get_a_new_replica_that_has_the_entries(host, 
             eventually(lambda: before not in replicas_in(host))
             assert new("cache.fetch('session', None, 60)") == "Ada"
             assert len(replicas_in(host)) == 1
+
+
+@pytest.mark.parametrize("with_disk", [False, True], ids=["maxsize", "path"])
+def test_a_replica_without_a_port_peers_or_a_disk_passes_its_entries_on(host, with_disk):
+    settings = {"path": str(host / "saved")} if with_disk else {"maxsize": 200}
+    with worker(host, listen=None) as old:
+        assert old("cache.wait_ready(60) and cache.namespace('n').set('gone', 1) and cache.namespace('n').clear() or 1")
+        assert old("cache.set('session', {'user': 'Ada'}, ttl=600) and cache.incr('visits', 3)") == 3
+        [before] = replicas_in(host)
+        with worker(host, listen=None, **settings) as new:
+            assert new("cache.wait_ready(60)")
+            old.process.communicate()
+            eventually(lambda: before not in replicas_in(host) and new("cache.wait_ready(1)"))
+            assert new("[cache.fetch('session'), cache.incr('visits'), len(cache)]") == [{"user": "Ada"}, 4, 2]
+            new.process.communicate()
+    assert not [*host.glob("*/*.next")]
+    if with_disk:
+        eventually(lambda: not replicas_in(host))
+        with Node(listen=None, **settings) as saved:
+            assert (saved["visits"], 0 < saved.ttl("session") < 600) == (4, True)
+
+
+def test_after_a_kill_no_worker_reads_an_old_session_that_another_is_about_to_send_again(host):
+    settings = {"listen": None, "path": str(host / "saved")}
+    with worker(host, **settings) as reader, worker(host, **settings) as writer:
+        assert writer(
+            "cache.wait_ready(60) and cache.set('s', 1) and cache.wait_replicated(to='region', timeout=60).ok"
+        )
+        eventually(lambda: reader("len(cache.peers)") == 2)
+        [killed] = replicas_in(host)
+        os.kill(killed, signal.SIGSTOP)  # so the disk does not get the next write
+        assert writer("bool(cache.set('s', 2))")
+        writer.freeze()
+        os.kill(killed, signal.SIGKILL)
+        began = time.monotonic()
+        eventually(lambda: reader(f"cache.wait_ready(1) and not cache.peers[0].name.endswith('-{killed}')"))
+        assert time.monotonic() - began > Tuning().silent_ms / 1_000  # it has waited for the writer's lease
+        writer.process.send_signal(signal.SIGCONT)
+        eventually(lambda: reader("cache.fetch('s')") == 2)
 
 
 def test_a_hung_replica_is_replaced_and_the_next_one_reads_the_disk(host):
