@@ -150,7 +150,8 @@ def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None], *, p
     """All workers hold a session. One deletes it and waits for the region. Returns where it was still shown then.
 
     Before some log-outs a replica is killed. In half of these a follower stands still meanwhile, and runs again only
-    after the wait, so it cannot have heard of either.
+    after the wait, so it cannot have heard of either. A lock is held in each round. All workers try to take it after
+    the log-out, and in half of the rounds those beside the killed replica also try from the moment of the kill.
     """
     rng, wrong, addresses = random.Random(seed), [], {host: f"127.0.0.1:{free_port()}" for host in "ab"}
     faulty = rng.sample(range(rounds), kills)
@@ -188,6 +189,8 @@ def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None], *, p
                 if json.loads(worker.process.stdout.readline()) is not None:
                     wrong.append(f"round {number}: a worker of host {worker.host} shows the session")
             if killed is not None:
+                if any(_tries_until_ready(each, take_lock) for each in hosts.all):
+                    wrong.append(f"round {number}: a lock that is held was granted again after the log-out")
                 hosts.replace(killed)
                 hosts.wait_connected()
     say(f"{rounds} log-outs, {kills} of them after a replica was killed: {len(wrong)} faults")

@@ -23,6 +23,8 @@ wsgi, asgi = get_wsgi_application(), get_asgi_application()
 
 from django.contrib.sessions.backends.cache import SessionStore  # noqa: E402 - it needs the settings
 
+started = set()  # the workers whose first lookup has started their node
+
 
 def log_in(_request):
     session = SessionStore()
@@ -32,9 +34,10 @@ def log_in(_request):
 
 
 def me(request):
-    began = time.monotonic()
+    began, is_first = time.monotonic(), os.getpid() not in started
     user = SessionStore(request.GET["key"]).get("user")
-    return JsonResponse({"user": user, "pid": os.getpid(), "ms": 1_000 * (time.monotonic() - began)})
+    started.add(os.getpid())
+    return JsonResponse({"user": user, "pid": os.getpid(), "ms": 1_000 * (time.monotonic() - began), "first": is_first})
 
 
 def keep_gil(request):

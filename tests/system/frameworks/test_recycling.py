@@ -73,9 +73,11 @@ def test_no_session_is_lost(server):
 if __name__ == "__main__":
     for name in sys.argv[2:] or SERVERS:
         found, during = visit(name, int(sys.argv[1]), 10)
-        lost, times = sum(each["user"] is None for each in found), sorted(each["ms"] for each in during)
+        lost = sum(each["user"] is None for each in found)
+        times = sorted(each["ms"] for each in during if not each["first"])
         print(
             f"{name}: {lost} of {len(found)} sessions lost in {len({each['pid'] for each in found})} workers; "
-            f"{len(times)} lookups in the stall: median {times[len(times) // 2]:.1f} ms, longest {times[-1]:.1f} ms",
+            f"{len(times)} lookups in the stall: median {times[len(times) // 2]:.1f} ms, longest {times[-1]:.1f} ms; "
+            f"with the start of a worker's node: {max(each['ms'] for each in found):.0f} ms",
             flush=True,
         )
