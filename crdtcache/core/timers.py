@@ -49,7 +49,9 @@ class Timers:
         due = min(map(call, _DUE, repeat(self)))
         if due:  # 0 means at once, and does not say since when
             # Only a timer that was set ahead can be late. Others, such as the sweeper's, may begin in the past.
-            timers = self.state.detector.due_ns, self.gossip_ns if self.state.links else NEVER, _pull_ns(self)
+            state = self.state
+            rhythm_ns = self.gossip_ns if state.links else state.directory.book.next_call_ns
+            timers = state.detector.due_ns, rhythm_ns, _pull_ns(self), self.joining.pauses.due_ns
             self._expected_ns = min([at for at in timers if self._ran_ns < at < NEVER], default=0)
         return due if due < NEVER else None
 

@@ -206,6 +206,24 @@ def test_a_process_that_stood_still_does_not_give_up_on_its_links() -> None:
     assert ("a", "b") in world.pipes
 
 
+def test_a_stall_without_links_ends_no_suspicion() -> None:
+    """Only a dial was due long ago. The suspicion has ended a moment ago."""
+    world = World("ab", tuning=replace(FAST, suspect_ms=2_000))
+    world.link_all()
+    world.run(500)
+    world.cut_off("b")
+    replica, state = world["a"], world["a"]._state
+    member = replica.members.known[world["b"].origin]
+    while member.suspicion is None or state.detector.due_ns < world.reading("a").mono_ns + 10**9:
+        world.run(10)
+        assert not member.claim.gone
+    state.directory.book.next_call_ns = world.reading("a").mono_ns + 10**7
+    replica.deadline()
+    world.now_ms += (state.detector.due_ns - world.reading("a").mono_ns) // 10**6 + 10
+    replica.advance(world.reading("a"))
+    assert not member.claim.gone
+
+
 def test_nor_does_one_that_has_something_to_do_at_once() -> None:
     """What is due at once said that nothing had been due."""
     world = World("ab")
