@@ -324,8 +324,8 @@ def frame_age_off() -> list[Patch]:
 
 
 @bug("cache-pressure")
-def e1_eviction_forgets() -> list[Patch]:
-    """E1: an evicted entry is forgotten, and leaves the digest."""
+def d4_eviction_forgets() -> list[Patch]:
+    """D4: an evicted entry is forgotten, and leaves the digest."""
 
     def evict(self: LWWMap, key: Key, reading: Reading) -> bool:
         held = self.table.entries.get(key)

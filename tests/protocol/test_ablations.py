@@ -306,7 +306,7 @@ OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
         touch_without_its_base,
         going.test_d3_where_a_touched_entry_is_absent_the_slice_says_dead_at_the_base_version,
     ),
-    "E1, D4": (eviction_forgets, going.test_d4_an_eviction_leaves_a_ghost_of_the_same_version_and_sends_nothing),
+    "D4": (eviction_forgets, going.test_d4_an_eviction_leaves_a_ghost_of_the_same_version_and_sends_nothing),
     "the age of frames": (
         no_frame_age,
         members.test_a_frame_that_is_too_old_is_discarded_and_its_link_opened_anew,

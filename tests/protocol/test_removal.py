@@ -1,4 +1,4 @@
-"""Ways to go (D1 to D4) and memory limits (E1 to E3)."""
+"""Ways to go (D1 to D4) and memory limits (E2, E3)."""
 
 from __future__ import annotations
 
@@ -307,7 +307,7 @@ def test_d3_where_a_touched_entry_is_absent_the_slice_says_dead_at_the_base_vers
     assert world["c"].map.offer("k", live_entry(*version[:2], 0, 1), world.reading("c"), None) is not Verdict.TAKEN
 
 
-# ---- D4, E1, E2, E3: memory -----------------------------------------------------------------------------------------
+# ---- D4, E2, E3: memory ---------------------------------------------------------------------------------------------
 
 
 def test_d4_an_eviction_leaves_a_ghost_of_the_same_version_and_sends_nothing() -> None:
@@ -320,7 +320,7 @@ def test_d4_an_eviction_leaves_a_ghost_of_the_same_version_and_sends_nothing() -
     assert world["b"].operations.evict("k", world.reading("b"))
     assert not world["b"].operations.evict("k", world.reading("b"))
     assert world.held("b", "k") == (*before[:STATE], GHOST, None)
-    assert world["b"].report.digest() == digest  # E1
+    assert world["b"].report.digest() == digest  # D4
     world.run(500)
     assert world["b"].report.stats()["entries_sent"] == sent
     assert world.get("a", "k") == "v"
@@ -402,7 +402,7 @@ def test_who_never_had_a_peer_keeps_no_ghosts() -> None:
 
 @pytest.mark.parametrize("ttl_ms", [0, 40], ids=["values", "what has expired"])
 @pytest.mark.parametrize(("crowded", "other"), [("child", "parent"), ("parent", "child")])
-def test_e1_what_a_fork_has_in_common_with_its_parent_is_lost_by_neither_because_the_other_makes_room(
+def test_d4_what_a_fork_has_in_common_with_its_parent_is_lost_by_neither_because_the_other_makes_room(
     crowded: str, other: str, ttl_ms: int
 ) -> None:
     """Found by fuzzing: before they had met, one forgot it outright, and told the other that it had been deleted."""

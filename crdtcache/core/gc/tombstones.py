@@ -1,4 +1,4 @@
-"""G1 to G5: decides when a tombstone is forgotten, and when the sweeps run. A full cache does not wait (F6)."""
+"""G1, G3, G4: decides when a tombstone is forgotten, and when the sweeps run. A full cache does not wait (F6)."""
 
 from __future__ import annotations
 

@@ -117,7 +117,7 @@ def _rank(entry: Entry) -> tuple[int, ...]:
 
 
 def with_later_lease(entry: Entry, other: Entry) -> Entry:
-    """`entry` with the later-stamped expiry of two versions of one register (K4).
+    """`entry` with the later-stamped expiry of two versions of one register (K3).
 
     Another node may touch a register while its writer adds. An increment keeps the expiry that its writer knew. So a
     later one is a touch that the writer had not heard of.

@@ -2,7 +2,7 @@
 
 `max_bytes` is shared like this once it is reached. Each kind may take more while the others need less.
 
-    values        a quarter (V2)
+    values        a quarter (E3)
     tombstones    an eighth
     counters      a half
     pins          a half (V4)

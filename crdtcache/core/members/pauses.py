@@ -1,4 +1,4 @@
-"""P1 to P4: a replica that was paused is behind until a peer has answered it, and it has that peer's writes.
+"""P1, P2: a replica that was paused is behind until a peer has answered it, and it has that peer's writes.
 
 Decision: only messages of wire version 2, so that a peer of release 0.2.0 answers as well.
 """
@@ -47,7 +47,7 @@ class Pauses:
         self._behind = False
         self._paused_ns = self._resumed_ns = 0  # the last pause
         self._asked: dict[int, None] = {}  # the links that were probed since that pause
-        self._has_come: Callable[[Reading], bool] | None = None  # P4: whether the writes that were missing have arrived
+        self._has_come: Callable[[Reading], bool] | None = None  # P2: whether the writes that were missing have arrived
 
     def is_behind(self, now_ns: int) -> bool:
         """Whether the entries may be those of before a pause. Any thread may ask, without the lock."""
@@ -84,7 +84,7 @@ class Pauses:
         return in_vain or (self._has_come is not None and self._has_come(reading))
 
     def _is_answered(self, now_ns: int) -> bool:
-        """P3: whether enough peers have answered since the pause."""
+        """P2: whether enough peers have answered since the pause."""
         tuning = self._members.tuning
         end_ns = self._resumed_ns + (tuning.silent_ms + tuning.dial_timeout_ms) * MS
         answered = [link for link in self._links.values() if not link.probes]

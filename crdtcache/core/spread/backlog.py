@@ -1,4 +1,4 @@
-"""The writes that peers have named and that are not here yet. Readiness (R1, P4) waits for them."""
+"""The writes that peers have named and that are not here yet. Readiness (R1, P2) waits for them."""
 
 from __future__ import annotations
 

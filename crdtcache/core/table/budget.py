@@ -1,4 +1,4 @@
-"""The memory that a table takes, and its limits (V2)."""
+"""The memory that a table takes, and its limits (E3)."""
 # ruff: noqa: D102 - `Budget` documents the methods
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class Budget(ABC):
 
     @abstractmethod
     def evicts(self) -> bool:
-        """Whether a value is to be evicted. Those without a pin may always take a quarter of `max_bytes` (V2)."""
+        """Whether a value is to be evicted. Those without a pin may always take a quarter of `max_bytes` (E3)."""
 
     def size_of(self, key: Key, entry: Entry) -> int:
         """The accounted bytes of an entry, with its key and its part of the index."""

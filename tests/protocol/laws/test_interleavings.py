@@ -69,7 +69,7 @@ def play(world: World, oracle: Oracle, action: tuple[Any, ...], number: int) -> 
         case ("evict", name, key):
             before = world[name].report.digest()
             world[name].operations.evict(key, world.reading(name))
-            assert world[name].report.digest() == before, "E1: an eviction changed the digest"
+            assert world[name].report.digest() == before, "D4: an eviction changed the digest"
         case ("fleeting", name, key, ttl):
             oracle.put(name, key, number, ttl)
         case ("touch", name, key, ttl):

@@ -1,4 +1,4 @@
-"""A replica that stood still is behind until it has what its peers wrote meanwhile (P1 to P4)."""
+"""A replica that stood still is behind until it has what its peers wrote meanwhile (P1, P2)."""
 
 from __future__ import annotations
 
