@@ -13,14 +13,12 @@ from sim.checks.clients import Clients
 from sim.checks.counters import Counted, KeptLease
 from sim.checks.excuses import ENDS
 from sim.checks.followers import FOLLOWERS
-from sim.checks.forgotten import NoOlderWrite
 from sim.checks.history import overlaps
 from sim.checks.oracle import Write
-from sim.checks.refilled import Refilled
 from sim.checks.safety import shown
 from sim.checks.slow_links import SLOW_LINKS
 from sim.checks.touches import Touched
-from sim.checks.useful import Flat, KeptInUse, Outgrown
+from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refilled
 from sim.engine.adapter import SimNode
 from sim.engine.timeline import MS, SECOND
 

@@ -1,17 +1,20 @@
-"""Checks that a full cache stays useful and small: I20, I21 and F8. An empty cache passes all checks of safety."""
+"""Checks of a full cache: I20 to I22, E9 and F8. An empty cache passes all checks of safety."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sized
 
 from crdtcache.core.clock import NEVER
-from crdtcache.core.entry import GHOST, Key
+from crdtcache.core.entry import AS_OF, GHOST, LIVE, STAMP, STATE, VALUE, Key
+from crdtcache.core.outcome import Change
 from crdtcache.core.replica import Replica
-from sim.checks.base import Check, Watched
+from sim.checks import losses
+from sim.checks.base import Check, Watched, text_of
+from sim.checks.losses import is_unrecorded
 from sim.engine.adapter import SimNode
 from sim.engine.timeline import SECOND
 
-__all__ = ["Flat", "KeptInUse", "Outgrown"]
+__all__ = ["Flat", "KeptInUse", "NoOlderWrite", "Outgrown", "Refilled"]
 
 _FILLED = 2 * SECOND  # after its start, a process that is caught up has the values that its peers use
 
@@ -95,3 +98,74 @@ def _containers(replica: Replica) -> Iterator[tuple[str, Sized]]:
     parts = (held.table, held.journal, held.tombstones, held.lapses, held.clears, held.counters)
     found = {name: each for part in parts for name, each in vars(part).items()} | {"shown": held.table.keys()}
     return ((name, each) for name, each in found.items() if isinstance(each, dict | list) and name not in capped)
+
+
+class NoOlderWrite(Check):
+    """I22: a process that has forgotten a write early holds no older value of that key afterwards.
+
+    Exceptions: F5 refuses no write from before the start of the process, and such a write lets later ones in. It
+    refuses no part of a counter either.
+    """
+
+    name = "I22"
+
+    def sample(self) -> None:
+        """Compare what each replica has forgotten with what it holds."""
+        oracle = self.world.oracle
+        for node in self.world.nodes:
+            if not isinstance(node.replica, Replica):
+                continue
+            held = node.replica.map
+            for version, as_of in losses.forgotten(held).items():
+                write = oracle.by_version.get(version)
+                entry = held.table.entries.get(write.key) if write is not None else None
+                if write is None or entry is None or entry[STATE] not in (LIVE, GHOST) or entry[AS_OF] >= as_of:
+                    continue
+                writes = oracle.writes.get(write.key, ())
+                if not any(each.version[0] <= held.horizon.born or oracle.counts(each.version) for each in writes):
+                    text = f"holds {text_of(entry[:2])}, and has forgotten the newer {text_of(version)}"
+                    raise self.fail(text, node=node.index, key=write.key)
+
+
+class Refilled(Check):
+    """E9: in the end, a node with room holds the values that another one has, but for those that it evicted itself.
+
+    It may also have asked for a value at a moment when no member had it in memory, or still be asking for one after the
+    other: with little room, few are asked for at once.
+    """
+
+    name = "E9"
+
+    def __init__(self, world: Watched) -> None:
+        super().__init__(world)
+        self._evicted: set[tuple[int, int, Key, int]] = set()
+        self._lacking: dict[int, int] = {}  # node -> how many values it had not asked for when all agreed
+
+    def changed(self, node: SimNode, change: Change) -> None:
+        """Note what a process evicts."""
+        if change.kind == "evicted":
+            self._evicted.add((node.index, node.process, change.key, change.entry[STAMP]))
+
+    def converged(self) -> None:
+        """Note how far each node has come."""
+        self._lacking = {node.index: len(node.full.map.journal.lacking) for node in self.world.nodes if node.full}
+
+    def final(self) -> None:
+        """Check the full nodes that can communicate."""
+        nodes = [self.world.nodes[index] for index in self.world.core]
+        full = [(node, node.full) for node in nodes if node.full is not None]
+        for node, replica in full:
+            # A node that does not listen does not tell what it evicts.
+            if not replica.table.budget.has_room(0) or not node.machine.listening:
+                continue
+            if 0 < len(replica.map.journal.lacking) < self._lacking.get(node.index, 0):
+                continue
+            for key, entry in replica.table.entries.items():
+                own = (node.index, node.process, key, entry[STAMP]) in self._evicted or is_unrecorded(key)
+                if entry[STATE] != GHOST or own or entry[VALUE].__class__ is tuple or key in replica.map.journal.missed:
+                    continue
+                for other, holder in full:
+                    theirs = holder.table.entries.get(key)
+                    if theirs is not None and theirs[:2] == entry[:2] and theirs[STATE] == LIVE:
+                        text = f"has room, and lacks a value that n{other.index} has"
+                        raise self.fail(text, node=node.index, key=key)

@@ -17,10 +17,8 @@ from sim.checks.clients import Clients
 from sim.checks.counters import Counted, KeptLease
 from sim.checks.ending import ENDING, Arrived, Bounded, Converges, Digests, NothingLost, Quiet
 from sim.checks.followers import FOLLOWERS
-from sim.checks.forgotten import NoOlderWrite
 from sim.checks.oracle import Oracle, Write
 from sim.checks.pruning import Prunes
-from sim.checks.refilled import Refilled
 from sim.checks.regions import REGIONS
 from sim.checks.safety import (
     SAFETY,
@@ -36,7 +34,7 @@ from sim.checks.safety import (
 from sim.checks.slow_links import CatchesUp, CrossesOnce, NotStale
 from sim.checks.touches import Touched
 from sim.checks.upkeep import FrameAge, Readable, Stalled, StaysForgotten
-from sim.checks.useful import Flat, KeptInUse, Outgrown
+from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refilled
 from sim.checks.verdicts import Verdicts, bound_ms
 from sim.engine.plan import Op
 from sim.engine.runs import run
