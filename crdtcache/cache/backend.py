@@ -30,7 +30,7 @@ class Backend(Protocol):
     tuning: Tuning
     correction: Correction
     listening: bool
-    tell: Callable[[list[Event]], None] | None
+    emit: Callable[[list[Event]], None] | None
 
     @property
     def written(self) -> Version: ...

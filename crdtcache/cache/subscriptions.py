@@ -328,7 +328,7 @@ class Subscriptions:
         is_text = not table.to_all and all(prefix.__class__ is str for prefix in prefixes)
         return cast("tuple[str, ...]", prefixes) if is_text else None
 
-    def tell(self, outcomes: Iterable[Outcome]) -> None:
+    def emit(self, outcomes: Iterable[Outcome]) -> None:
         """Put the events of a replica into the buffers of their subscribers. Callers hold the lock of the node."""
         while self._forgotten:
             self.remove(self._forgotten.pop())

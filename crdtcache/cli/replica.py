@@ -200,13 +200,13 @@ class ReplicaProcess:
 
     def _followers(self) -> list[FollowerState]:
         """The processes of this host that are connected and stay."""
-        served = self._roles.upstream.served.values()
-        return [each for each in served if each.beside and each.identity is not None and each not in self._left]
+        followers = self._roles.upstream.followers.values()
+        return [each for each in followers if each.beside and each.identity is not None and each not in self._left]
 
     def _review(self) -> None:
         """Set `_verdict`. A worker that holds the GIL has no connection, so it is its process that counts."""
         at_s, followers = now(), self._followers()
-        self._left.intersection_update(self._roles.upstream.served.values())
+        self._left.intersection_update(self._roles.upstream.followers.values())
         self._joined = {each: self._joined[each] for each in followers if each in self._joined}
         connected = {each.identity.number for each in followers if each.identity is not None}
         for number, user in list(self._workers.items()):
@@ -237,21 +237,21 @@ class ReplicaProcess:
 
     # ---- the calls of workers, under the lock ---------------------------------------------------------------------
 
-    def _join(self, served: FollowerState, *worker: Any) -> Wait[object]:
+    def _join(self, followers: FollowerState, *worker: Any) -> Wait[object]:
         self._add_worker(*worker[:4])
-        self._joined[served], self._woken_s = None, -inf
+        self._joined[followers], self._woken_s = None, -inf
         self._notify_workers()
         return Done(True)
 
-    def _leave(self, served: FollowerState) -> Wait[object]:
+    def _leave(self, followers: FollowerState) -> Wait[object]:
         """The reply is "leaving" if the worker is to wait until this replica has left. Else it comes after a save."""
-        assert served.identity is not None
-        self._left.add(served)
-        self._workers.pop(served.identity.number, None)
+        assert followers.identity is not None
+        self._left.add(followers)
+        self._workers.pop(followers.identity.number, None)
         self._review()
         if self._verdict in (Verdict.REST, Verdict.END):
-            served.unsafe.clear()  # or the worker would queue these writes again when this replica hangs up
-            served.safe = served.applied
+            followers.unsafe.clear()  # or the worker would queue these writes again when this replica hangs up
+            followers.safe = followers.applied
             self._token.run_sync_soon(self._decided.set)
             return Done("leaving")
         self._notify_workers()
@@ -282,12 +282,12 @@ class ReplicaProcess:
             workers = [each for each in self._followers() if each in self._joined]
             deputy = next((each for each in workers if each.listens), next(iter(workers), None))  # the oldest
             waiting, duties = self._records.waiting, {"deputy": True, "wants_seeds": self._seed_requests}
-            for served in workers:
-                own = facts | duties if served is deputy else facts
-                records = [waiting.popleft() for _ in range(len(waiting))] if served is deputy else []
-                if records or own != self._joined[served]:
-                    self._joined[served] = own
-                    self._roles.upstream.notify(served, (messages.HOST, own, records))
+            for followers in workers:
+                own = facts | duties if followers is deputy else facts
+                records = [waiting.popleft() for _ in range(len(waiting))] if followers is deputy else []
+                if records or own != self._joined[followers]:
+                    self._joined[followers] = own
+                    self._roles.upstream.notify(followers, (messages.HOST, own, records))
 
 
 def _report(error: str) -> None:

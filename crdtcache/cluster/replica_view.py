@@ -180,8 +180,8 @@ class ReplicaView:
         caller: FollowerState | None = None,
     ) -> Receipts:
         barriers = self.upstream.barriers if self.upstream is not None else None
-        followed = caller is not None or (self.upstream is not None and bool(self.upstream.served))
-        siblings = len(self.upstream.served) > 1 if self.is_process and self.upstream is not None else followed
+        followed = caller is not None or (self.upstream is not None and bool(self.upstream.followers))
+        siblings = len(self.upstream.followers) > 1 if self.is_process and self.upstream is not None else followed
         return Receipts(
             self._replica,
             self._lock,

@@ -78,11 +78,11 @@ class Gossip:
 
     def __init__(self) -> None:
         self.said: dict[int, int] = {}  # origin -> the own frontier, as last sent
-        self.told_ns = 0  # when a context message was last sent
+        self.context_sent_ns = 0  # when a context message was last sent
         self.met = 0  # the number of the last member that was named
         self.signed = 0  # the last own write that a keepalive has announced
         self.signed_ns = 0  # when that keepalive was sent
-        self.told = 0  # the peer's own stamp when it last sent a complete set of rows (G3)
+        self.complete_at = 0  # the peer's own stamp when it last sent a complete set of rows (G3)
 
 
 class Repairs:
@@ -193,15 +193,15 @@ class Link(ControlLink):
         """Whether one side lacks writes that the other one's log does not have any more."""
         return bool(self.too_old) or self.repairs.compared < self.repairs.owed
 
-    def say_gone(self, gone: list[tuple[Key, int, int]], held: Container[Key]) -> None:
-        """O3's answer: GONE, then the current entries of those keys that are in `held`.
+    def say_gone(self, gone: list[tuple[Key, int, int]], stored: Container[Key]) -> None:
+        """O3's answer: GONE, then the current entries of those keys that are in `stored`.
 
         The entries are looked up when the link can take them, because they may be a thousand times as large as the
         slice that is answered.
         """
         for start in range(0, len(gone), 512):
             self.say(encode(Gone(gone[start : start + 512])))
-        self.feed.better.update((key, None) for key, _, _ in gone if key in held)
+        self.feed.better.update((key, None) for key, _, _ in gone if key in stored)
 
     @property
     def goes_on(self) -> bool:

@@ -26,7 +26,7 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.map import clearing, expiry
 from crdtcache.core.map.keys import named, space_key
-from crdtcache.core.members.claims import Standing
+from crdtcache.core.members.members import Standing
 from crdtcache.core.outcome import Event
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.table.budget import weight
@@ -48,7 +48,7 @@ class Operations:
         self.origin, self.seed = state.map.origin, seed  # no properties, because each `set` reads them
         self.table, self.tuning, self.correction = state.map.table, state.tuning, state.correction
         #: Called by `take_events` with its result, under the lock. So the events are in the order of the changes.
-        self.tell: Callable[[list[Event]], None] | None = None
+        self.emit: Callable[[list[Event]], None] | None = None
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
         self._memory, self._backlog, self._sessions = parts.memory, parts.backlog, parts.sessions
         self._loaders, self._receipts, self._sweeper = parts.relay.loaders, parts.receipts, parts.sweeper
@@ -75,8 +75,8 @@ class Operations:
         events: list[Event] = [*changes, *self._state.events]
         changes.clear()
         self._state.events.clear()
-        if self.tell is not None:
-            self.tell(events)
+        if self.emit is not None:
+            self.emit(events)
         return events
 
     # ---- one key --------------------------------------------------------------------------------------------------

@@ -288,7 +288,7 @@ class Outbox:
             session.sent_bytes += len(messages[-1])
             session.active_ns = reading.mono_ns
 
-    def tell(self, link: Link, reading: Reading) -> None:
+    def send_context(self, link: Link, reading: Reading) -> None:
         """Queue a context message: the rows of this replica, and the members that it has met.
 
         The first message on a link has all rows. Later ones have the rows of origins that have written since, and a few
@@ -301,7 +301,7 @@ class Outbox:
         said, used = link.gossip.said, self._members.in_use(reading.mono_ns)
         rows, clock_ms, mark = self.position(reading, said)
         fresh = [member for member in used if member.number > link.gossip.met][:_MOST_MEMBERS]
-        if not link.gossip.told_ns:
+        if not link.gossip.context_sent_ns:
             others = self._members.former(link.hello)  # the peer then takes a later generation than that process had
         else:
             here = {member.row.origin: None for member in used}
@@ -325,12 +325,12 @@ class Outbox:
         context = ContextMessage(rows, clock_ms, mark, members, root, *self._clocks(link, reading), pruned)
         link.say(encode(context))
         self._compat.notify_gaps(link)
-        link.gossip.told_ns = reading.mono_ns
+        link.gossip.context_sent_ns = reading.mono_ns
         self._counts["contexts_sent"] += 1
 
     def say_after_rows(self, number: int, message: bytes, reading: Reading) -> None:
         """Queue a context message on a link, and then `message`."""
-        self.tell(self._links[number], reading)
+        self.send_context(self._links[number], reading)
         self._links[number].say(message)
         self._ready[number] = None
 

@@ -103,12 +103,12 @@ class Persistence:
         than a peer. Call `recalled` when the disk has answered.
         """
         self._map.journal.spill = spill
-        self._state.recalls.ask = ask
+        self._state.disk_reads.ask = ask
 
     @recovering
     def recalled(self, key: Key) -> None:
         """The disk was asked for `key`. If it had the value, `take_back` was called."""
-        self._state.recalls.answer(key)
+        self._state.disk_reads.answer(key)
         self._state.refetch.recalled(key)
 
     @recovering

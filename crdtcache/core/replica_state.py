@@ -98,8 +98,8 @@ class ReplicaState:
         self.gaps = Gaps(lwwmap.tuning, rng, self.compat.not_logged, region)
         self.absences = Absences(lwwmap, members, self.gaps, seeded=seeded)
         self.fetches = Fetches(lwwmap, members, self.links, self.ready, region)
-        self.recalls = DiskReads(lwwmap, self.links, self.fetches)
-        self.refetch = Refetch(lwwmap, self.fetches, self.recalls)
+        self.disk_reads = DiskReads(lwwmap, self.links, self.fetches)
+        self.refetch = Refetch(lwwmap, self.fetches, self.disk_reads)
 
     def mend(self) -> None:
         """Repair a change that an exception has interrupted. If this is interrupted as well, the next call does it."""

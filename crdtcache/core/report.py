@@ -9,7 +9,7 @@ from crdtcache.core.clock import MS, stamp_ms
 from crdtcache.core.components import Exchange
 from crdtcache.core.entry import COUNT, DEAD, GHOST, Entry, Key, Version
 from crdtcache.core.link_state import Link
-from crdtcache.core.members.claims import Standing
+from crdtcache.core.members.members import Standing
 from crdtcache.core.replica_state import COUNTS, ReplicaState, recovering
 from crdtcache.core.spread import versions_ahead
 

@@ -36,13 +36,13 @@ class Timers:
     def __init__(
         self, state: ReplicaState, parts: Exchange, links: Links, operations: Operations, reading: Reading
     ) -> None:
-        self.state, self.held, self.links, self.operations = state, state.map, links, operations
+        self.state, self.lwwmap, self.links, self.operations = state, state.map, links, operations
         self.sweeper, self.memory, self.rounds, self.joining = parts.sweeper, parts.memory, parts.rounds, parts.joining
         self.forwarding, self.sessions, self.outbox = parts.forwarding, parts.sessions, parts.outbox
         self.gossip_ns = reading.mono_ns
         self._expected_ns = 0  # when `advance` was due; shows whether this process was stalled
         self._ran_ns = 0  # when the last frame or timer was handled
-        self._stood_still = False
+        self._stalled = False
 
     def deadline(self) -> int | None:
         """The earliest time of the table."""
@@ -69,26 +69,26 @@ class Timers:
         """Note whether the last deadline has passed long ago."""
         self._ran_ns = now_ns
         if 0 < self._expected_ns < now_ns - _LATE_NS:
-            self._stood_still = True
+            self._stalled = True
 
     def forgive_silence(self, now_ns: int) -> None:
         """The stall rule: if this process was stalled, it has not read yet what its peers sent meanwhile."""
         self.note_stall(now_ns)
-        if self._stood_still:
-            self._stood_still = False
+        if self._stalled:
+            self._stalled = False
             for link in self.state.links.values():
                 link.heard_ns = max(link.heard_ns, now_ns - self.state.tuning.keepalive_ms * MS)
             self.state.detector.stalled(now_ns)
 
 
 def _clear(up: Timers, reading: Reading) -> None:
-    clearing.clear_step(up.held, reading)
+    clearing.clear_step(up.lwwmap, reading)
 
 
 def _keep_limits(up: Timers, reading: Reading) -> None:
     up.sweeper.lead_ms = line_of(*reading)
     up.memory.keep(reading)
-    if up.sweeper.refills():
+    if up.sweeper.refetches():
         up.state.refetch.look(reading.mono_ns, up.state.gaps.target)
 
 
@@ -103,10 +103,10 @@ def _gossip(up: Timers, reading: Reading) -> None:
     up.gossip_ns = reading.mono_ns + round(state.tuning.context_ms * state.rng.uniform(0.8, 1.2) * MS)
     if not state.gaps:  # no write is missing here that any peer has announced
         for link in state.links.values():
-            state.members.known[link.hello.origin].heard_out = link.gossip.told
+            state.members.known[link.hello.origin].heard_out = link.gossip.complete_at
         state.absences.widen_horizon(reading.mono_ns)
     number = state.rng.choice(list(state.links))
-    up.outbox.tell(state.links[number], reading)
+    up.outbox.send_context(state.links[number], reading)
     state.ready[number] = None
 
 
@@ -119,7 +119,7 @@ def _pull(up: Timers, reading: Reading) -> None:
     if not state.gaps or state.filling:
         return
     patience_ms = partial(_patience_ms, up, reading.mono_ns)
-    for link, pull in state.gaps.pulls(reading, up.held.context.reach, state.links.values(), patience_ms):
+    for link, pull in state.gaps.pulls(reading, up.lwwmap.context.reach, state.links.values(), patience_ms):
         link.say(encode(pull))
         state.counts["pulls"] += 1
 
@@ -131,9 +131,9 @@ def _patience_ms(up: Timers, reading_ns: int, origin: int) -> int:
     near = [m for m in full_members(state.members.alive(reading_ns)) if m.row.region == state.region]
     if up.joining.ready:
         # A replica that was ready from its start has yet to meet its region.
-        meets = not up.held.context.reach(origin) and any(member.link is None for member in near)
+        meets = not up.lwwmap.context.reach(origin) and any(member.link is None for member in near)
         return turn_ms * max(meets, min(up.forwarding.turn(origin), _MOST_TURNS))
-    own = state.detector.own.generation, up.held.origin
+    own = state.detector.own.generation, up.lwwmap.origin
     older = [member for member in near if (member.row.generation, member.row.origin) < own]
     links = [state.links[member.link] for member in older if member.link is not None]
     if any(not link.is_ready for link in links):
@@ -144,7 +144,7 @@ def _patience_ms(up: Timers, reading_ns: int, origin: int) -> int:
 
 
 def _end_waits(up: Timers, reading: Reading) -> None:
-    up.held.end_waits(reading, up.state.gaps.target)
+    up.lwwmap.end_waits(reading, up.state.gaps.target)
 
 
 def _dial(up: Timers, reading: Reading) -> None:
@@ -161,10 +161,10 @@ class _Chore(NamedTuple):
 
 _TIMERS: Final = (
     # The map
-    _Chore(lambda up: 0 if up.held.clears.pending else NEVER, _clear),
+    _Chore(lambda up: 0 if up.lwwmap.clears.pending else NEVER, _clear),
     _Chore(lambda up: up.sweeper.due_ns(), lambda up, now: up.sweeper.sweep(now)),
-    _Chore(lambda up: 0 if up.held.table.prefixes.waiting else NEVER, lambda up, _: up.operations.index_step()),
-    _Chore(lambda up: up.held.large.due_ns(), _end_waits),
+    _Chore(lambda up: 0 if up.lwwmap.table.prefixes.waiting else NEVER, lambda up, _: up.operations.index_step()),
+    _Chore(lambda up: up.lwwmap.large.due_ns(), _end_waits),
     # Memory. While a limit is exceeded or values can be fetched, the sweeper is due.
     _Chore(lambda up: up.memory.due_ns, lambda up, now: up.memory.compare_limits(now)),
     _Chore(lambda _: NEVER, _keep_limits, eager=True),

@@ -188,7 +188,7 @@ class Admission:
             return self._hello(connection, address)
 
         limit_s = self._handshake_s(address, _PATIENCE * self._tuning.silent_ms)
-        admitted: Admitted | str = f"no greeting within {limit_s:g} s"
+        admitted: Admitted | str = f"no handshake within {limit_s:g} s"
         try:
             self._check_use(address)
             with self._lock:
@@ -344,7 +344,7 @@ class Admission:
     def _contain(self, error: Exception) -> str:
         text = "a connection ended by an error of this package or of the system; the node goes on"
         self._conditions.begin("connection", text, lasts_s=PASSING_S, error=error)
-        return f"greeting failed: {type(error).__name__}"
+        return f"handshake failed: {type(error).__name__}"
 
 
 async def knock(

@@ -276,7 +276,7 @@ def unpack(frame: bytes) -> Hello:
         stop = start + 2 + int.from_bytes(frame[start : start + 2], "big")
         value = _value(frame[start + 2 : stop], kind) if start + 2 <= stop <= len(frame) else None
         if value is None:
-            raise NotAPeer(f"a greeting with {name} missing or malformed")
+            raise NotAPeer(f"a handshake with {name} missing or malformed")
         values.append(value)
         start = stop
     return Hello(*values)  # type: ignore[arg-type]

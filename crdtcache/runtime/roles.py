@@ -190,7 +190,7 @@ class Roles:
 
     def _adopt(self, backend: Backend, disk: Saver | None) -> None:
         state = self._state
-        self.disk, backend.tell = disk, state.subscriptions.tell
+        self.disk, backend.emit = disk, state.subscriptions.emit
         state.overflow, state.replica = disk.overflow if disk is not None else None, self.replica
         state.use_backend(backend, self.line)
 
@@ -250,10 +250,10 @@ class Roles:
             return None
 
         def tell(events: list[Event]) -> None:
-            state.subscriptions.tell(events)
-            upstream.tell(events)
+            state.subscriptions.emit(events)
+            upstream.emit(events)
 
-        self._server, local.progress.upstream, replica.operations.tell = server, upstream, tell
+        self._server, local.progress.upstream, replica.operations.emit = server, upstream, tell
         upstream.barriers.expect(self._expected, state.clock.reading())
         self._expected = self._expected if self._services else ()  # see `open_to_host`
         return upstream
@@ -273,7 +273,7 @@ class Roles:
             with self._state.lock:
                 server.upstream.end()
                 if self.replica is not None and self._local is not None:
-                    self.replica.operations.tell, self._local.progress.upstream = self._state.subscriptions.tell, None
+                    self.replica.operations.emit, self._local.progress.upstream = self._state.subscriptions.emit, None
                 self._state.listen()
 
     def _take_follower(self, admitted: Admitted) -> None:

@@ -6,8 +6,8 @@ from typing import Any
 
 from crdtcache.core.entry import VALUE
 from crdtcache.core.map import checkpoint, eviction
-from crdtcache.core.map.expired import ExpiredEntries
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.removal_queues import ExpiredEntries
 from sim.bugs import Patch, bug
 
 

@@ -11,9 +11,9 @@ from crdtcache.core.gc import tombstones
 from crdtcache.core.gc.absences import Absences
 from crdtcache.core.map import lwwmap, slices
 from crdtcache.core.map.clears import Clears
-from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.loads import LoadOrder
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
+from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.gaps import Gaps
 from crdtcache.core.values.refetch import Refetch

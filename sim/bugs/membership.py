@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core.members.claims import Claim, Suspicion
 from crdtcache.core.members.detector import Detector
-from crdtcache.core.members.members import Member
+from crdtcache.core.members.members import Claim, Member, Suspicion
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Heard, Probe
 from sim.bugs import Patch, bug
@@ -25,13 +24,13 @@ def accusation_not_answered() -> list[Patch]:
 @bug("who-is-alive")
 def accused_not_told() -> list[Patch]:
     """Claims: a claim is told to all members except the accused one."""
-    told = Detector.told
+    merge_claims = Detector.merge_claims
 
     def broken(self: Detector, link: Any, claims: Any, now_ns: int) -> None:
         mine = self._members.origin
-        told(self, link, claims._replace(statements=[s for s in claims.statements if s.origin != mine]), now_ns)
+        merge_claims(self, link, claims._replace(statements=[s for s in claims.statements if s.origin != mine]), now_ns)
 
-    return [Patch(Detector, "told", broken)]
+    return [Patch(Detector, "merge_claims", broken)]
 
 
 @bug("who-is-alive")

@@ -8,8 +8,8 @@ from crdtcache.core import timers
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.gc import tombstones
 from crdtcache.core.gc.absences import Absences
-from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.horizon import Horizon
+from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.persistence import Persistence
 from crdtcache.core.replica_state import ReplicaState
 from sim.bugs import Patch, bug

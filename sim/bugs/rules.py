@@ -16,9 +16,9 @@ from crdtcache.core.gc.absences import Absences
 from crdtcache.core.link_state import FrameTimes, Link
 from crdtcache.core.map import slices
 from crdtcache.core.map.context import Context
-from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
+from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.operations import Operations
 from crdtcache.core.outbox import Outbox
 from crdtcache.core.repair.anti_entropy import Sessions
@@ -363,15 +363,15 @@ def d4_ghost_read_as_an_older_value() -> list[Patch]:
 @bug("calm-sea")
 def last_write_sent_again() -> list[Patch]:
     """W1: with each context message, the cursor goes back before the last own write. An idle cluster never rests."""
-    tell = Outbox.tell
+    send_context = Outbox.send_context
 
     def broken(self: Outbox, link: Link, reading: Reading) -> None:
-        tell(self, link, reading)
+        send_context(self, link, reading)
         own, cursors = self._map.origin, link.feed.cursors
         if own in cursors and (last := self._map.context.last.get(own, 0)):
             cursors[own] = min(cursors[own], last - 1)
 
-    return [Patch(Outbox, "tell", broken)]
+    return [Patch(Outbox, "send_context", broken)]
 
 
 @bug("older-than-the-mark")

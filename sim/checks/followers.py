@@ -301,7 +301,7 @@ class Tidy(FollowerCheck):
             follower, server = process.follower, process.server
             if server is None or process.stream is None or not process.is_at_rest():
                 continue
-            noted, held = server.upstream.served[process.stream.number].cached, follower.table.entries
+            noted, held = server.upstream.followers[process.stream.number].cached, follower.table.entries
             if lacking := [key for key in held if key not in noted]:
                 raise self.fail(
                     f"does not know that f{process.number} holds it", node=server.node.index, key=lacking[0]
@@ -312,8 +312,8 @@ class Tidy(FollowerCheck):
                 raise self.fail(f"f{process.number} keeps notes of keys that it does not hold", node=process.node.index)
         for server in self.crowd.servers.values() if self.crowd is not None else ():
             followers = sum(process.server is server for process in self._processes())
-            if len(server.upstream.served) > followers:
-                raise self.fail(f"serves {len(server.upstream.served)} of {followers}", node=server.node.index)
+            if len(server.upstream.followers) > followers:
+                raise self.fail(f"serves {len(server.upstream.followers)} of {followers}", node=server.node.index)
 
 
 FOLLOWERS: tuple[type[Check], ...] = (

@@ -17,7 +17,7 @@ from dataclasses import replace
 from typing import Any
 
 from crdtcache.core.entry import DEAD, STATE, VALUE
-from crdtcache.core.members.claims import Standing
+from crdtcache.core.members.members import Standing
 from crdtcache.core.outcome import Change, Dial, Event, LinkBroken, PeerGone, PeerUp
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.frames import Limits, decode

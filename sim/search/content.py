@@ -24,7 +24,7 @@ _NO_CONTENT = (
     *("_digest", "_slice", "replaced", "_turn"),  # follow from the rest; `_turn` matters only among many members
     *("young", "old", "_order", "groups"),  # the order of use: nothing is evicted
     *("tuning", "_tuning", "rng", "_rng", "_limits", "hello", "row", "_spread"),  # the same for ever
-    *("_told", "link_of"),  # worked out from the links
+    *("_deliveries", "link_of"),  # worked out from the links
     *("addresses", "next_call_ns", "correction", "line"),  # the search calls peers, and no clock is wrong
 )
 _FIELDS: dict[type, tuple[str, ...]] = {}

@@ -64,7 +64,7 @@ class Process:
         while not self.frozen and (frame := self.attachment.poll(self.now)) is not None:
             self.up.append(frame)
         busy, upstream = bool(self.up), self.world.upstream(self.at)
-        while self.up and self.link in upstream.served:
+        while self.up and self.link in upstream.followers:
             upstream.receive(self.link, self.up.popleft(), self.world.reading(self.at))
         return busy and not self.up
 
@@ -73,7 +73,7 @@ class Process:
         upstream, reading = self.world.upstream(self.at), self.world.reading(self.at)
         for number in upstream.advance(reading):
             upstream.lost(number, reading)
-        if self.link in upstream.served:
+        if self.link in upstream.followers:
             self.down.extend(upstream.poll(self.link, reading))
 
     def read(self):
@@ -136,7 +136,7 @@ class WorldWithFollowers(World):
         replica = self[name]
         if replica not in self._upstreams:
             upstream = self._upstreams[replica] = Upstream(replica, random.Random(self.rng.random()), {}, lambda: None)
-            upstream.ready, replica.operations.tell = True, upstream.tell
+            upstream.ready, replica.operations.emit = True, upstream.emit
         return self._upstreams[replica]
 
     def follower(self, name=None, *, offset_ms=0, queue_bytes=None, maxsize=None):

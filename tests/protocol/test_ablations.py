@@ -20,9 +20,9 @@ from crdtcache.core.gc import tombstones
 from crdtcache.core.link_state import FrameTimes, Link
 from crdtcache.core.map import rewind as rewind_room
 from crdtcache.core.map.context import Context
-from crdtcache.core.map.expired import ExpiredEntries
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
+from crdtcache.core.map.removal_queues import ExpiredEntries
 from crdtcache.core.members.correction import Correction, line_of
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.repair.session import Session

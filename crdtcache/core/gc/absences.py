@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS, MS, Reading, stamp_ms
-from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.members.members import Member, Members
 from crdtcache.core.spread.gaps import Gaps
 

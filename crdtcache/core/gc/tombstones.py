@@ -98,7 +98,7 @@ class Sweeper:
     def due_ns(self) -> int:
         """The earliest time at which an entry may expire, die, be collected or be evicted."""
         lwwmap, sweep_ns = self._map, self._map.tuning.sweep_ms * MS
-        if lwwmap.lapses.overdue or lwwmap.tombstones.aged or lwwmap.table.budget.over() or self.refills():
+        if lwwmap.lapses.overdue or lwwmap.tombstones.aged or lwwmap.table.budget.over() or self.refetches():
             return self.swept_ns + sweep_ns
         due = self._ripe_ns if lwwmap.tombstones.deleted or lwwmap.tombstones.lapsed else NEVER
         next_ms = lwwmap.table.expiring.next_ms()
@@ -107,9 +107,9 @@ class Sweeper:
             due = min(due, (next_ms - self.lead_ms) * MS, self.swept_ns + 10 * sweep_ns)
         return max(due, self.swept_ns + sweep_ns)
 
-    def refills(self) -> bool:
+    def refetches(self) -> bool:
         """Whether there is anybody to ask for values that are not here. A running bootstrap delivers most of them."""
-        reachable = self._state.links or self._state.recalls.ask is not None
+        reachable = self._state.links or self._state.disk_reads.ask is not None
         return bool(reachable and self._state.refetch) and not self._state.filling
 
     def sweep(self, reading: Reading) -> None:

@@ -39,13 +39,13 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
             begun = key in lwwmap.table.sums  # restarted since the clear, and already reported
             notifies = entry[STATE] not in (DEAD, LOADING, COUNT) and key not in lwwmap.counters.veiled and not begun
             if notifies and not lwwmap.lapses.told_expired(key, entry, reading):
-                lwwmap.journal.tell("deleted", key, entry, remote=theirs)
+                lwwmap.journal.emit("deleted", key, entry, remote=theirs)
             lwwmap.replace(key, None, entry, reading, remote=theirs, silent=True)
         elif named(key) in lwwmap.counters.registers and lwwmap.counters.refresh(named(key), None, reading):
             continue
         elif _is_hidden(lwwmap, key, entry, reading):
             lwwmap.table.show(key, entry)
-            lwwmap.journal.tell("set", key, entry, remote=entry[ORIGIN] != lwwmap.origin)
+            lwwmap.journal.emit("set", key, entry, remote=entry[ORIGIN] != lwwmap.origin)
     del lwwmap.clears.pending[-count:]  # last: a step that an exception ended is taken again
 
 

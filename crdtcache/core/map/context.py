@@ -17,9 +17,9 @@ from xxhash import xxh3_64_intdigest
 
 from crdtcache.core.wire.messages import Row
 
-__all__ = ["MOST_TOLD", "Context"]
+__all__ = ["MOST_SENT", "Context"]
 
-MOST_TOLD = 16_384
+MOST_SENT = 16_384
 """With this many origins known, only a write adds another one.
 
 Otherwise a member could invent them until memory is full.
@@ -67,7 +67,7 @@ class Context:
 
     def is_full(self, origin: int) -> bool:
         """Whether there is no room for `origin`, unless it comes with a write."""
-        return len(self.frontier) >= MOST_TOLD and origin not in self.frontier
+        return len(self.frontier) >= MOST_SENT and origin not in self.frontier
 
     def know(self, origin: int) -> None:
         """Give `origin` a row if it has none.

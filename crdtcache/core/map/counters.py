@@ -36,9 +36,9 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.author import Author
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counter_value import Tally, amount, fits, number_of, sum_of, with_later_lease
-from crdtcache.core.map.expired import ExpiredEntries
 from crdtcache.core.map.journal import Journal
 from crdtcache.core.map.keys import FOLDED, counter_of, named, register_key
+from crdtcache.core.map.removal_queues import ExpiredEntries
 from crdtcache.core.table.digest import GROUPS
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CounterError
@@ -194,7 +194,7 @@ class Counters:
             total = amount(whole) + amount(entry) - (amount(old) if old is not None else 0)
             after = (*max(whole[:TOUCH], entry[:TOUCH]), *lease, *whole[AS_OF:VALUE], total)
             table.show_sum(counter, after)
-            self._journal.tell("set", counter, after, whole, remote=remote)
+            self._journal.emit("set", counter, after, whole, remote=remote)
             return True
         registers = self.registers.setdefault(counter, {})
         if entry is not None:
@@ -249,11 +249,11 @@ class Counters:
         before = was or before
         if self._journal.listening and (_event_fields(after) != _event_fields(before) or hidden is not None):
             if after is not None:
-                self._journal.tell("set", key, after, before, remote=remote)
+                self._journal.emit("set", key, after, before, remote=remote)
             elif before is not None:
                 since = tally.last_removal()
                 kind = "expired" if tally.last_expiry(since, reading.wall_ms) > since else "deleted"
-                self._journal.tell(kind, key, tally.number or before, before, remote=remote)
+                self._journal.emit(kind, key, tally.number or before, before, remote=remote)
         return True
 
     def veil(self, keys: Iterable[Key]) -> None:

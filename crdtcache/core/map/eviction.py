@@ -107,7 +107,7 @@ def drop(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
     lwwmap.journal.evicted += shown
     lwwmap.replace(key, None, entry, reading, remote=False, silent=True)
     if shown:
-        lwwmap.journal.tell("evicted", key, entry)
+        lwwmap.journal.emit("evicted", key, entry)
 
 
 class Evicted:

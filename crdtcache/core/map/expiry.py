@@ -23,9 +23,9 @@ from crdtcache.core.entry import (
     expired_entry,
 )
 from crdtcache.core.map import eviction
-from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.keys import named
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.removal_queues import Cutoff
 
 __all__ = ["expire", "free_overdue"]
 
@@ -54,7 +54,7 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
         if table.hide(key) or (entries[key][STATE] == LIVE and entries[key][TOUCH] != reported):
             hidden.append(key)
             lwwmap.journal.expired += 1
-            lwwmap.journal.tell("expired", key, entries[key])
+            lwwmap.journal.emit("expired", key, entries[key])
     lapses.valued += due
     if len(lapses.valued) > 2 * len(overdue) + 1_000:  # most of them are dead
         lapses.valued = list(overdue)
@@ -158,6 +158,6 @@ def _come_back(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None
         return
     if entry[STATE] == LIVE and table.shown(key) is None and not cleared(entry, lwwmap.clears.mark_of(key)):
         table.show(key, entry)
-        lwwmap.journal.tell("set", key, entry)
+        lwwmap.journal.emit("set", key, entry)
     elif entry[STATE] == GHOST:  # its value may have made room meanwhile
         lwwmap.journal.lack(key)

@@ -32,7 +32,7 @@ class Journal:
         self.conflicts: list[tuple[Key, Version, Version]] = []  # the latest overwritten ones: key, winner, loser
         self.pressed: dict[str, int] = {}  # a kind of loss for lack of room -> its last time, in Unix ms
 
-    def tell(self, kind: str, key: Key, entry: Entry, previous: Entry | None = None, *, remote: bool = False) -> None:
+    def emit(self, kind: str, key: Key, entry: Entry, previous: Entry | None = None, *, remote: bool = False) -> None:
         """Collect a change for the event handlers, if there are any."""
         if self.listening:
             self.changes.append(Change(kind, key, entry, previous, remote))

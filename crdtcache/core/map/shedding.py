@@ -70,7 +70,7 @@ def forget_unnamed(
             lwwmap.journal.shed += 1
             lwwmap.journal.evicted += shown is not None
             if shown is not None:
-                lwwmap.journal.tell("evicted", key, shown)
+                lwwmap.journal.emit("evicted", key, shown)
     return 0 if len(ghosts) == len(old) else _ghost_bytes(lwwmap.table, old)
 
 

@@ -33,10 +33,9 @@ import random
 from collections.abc import Collection, Iterable, Mapping
 
 from crdtcache.core.clock import MS, NEVER
-from crdtcache.core.members.claims import MOST, Claim, Standing, Suspicion
 from crdtcache.core.members.connection import ControlLink
 from crdtcache.core.members.directory import Directory
-from crdtcache.core.members.members import Member
+from crdtcache.core.members.members import MOST, Claim, Member, Standing, Suspicion
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Claims, Heard, Probe, Statement
 
@@ -88,7 +87,7 @@ class Detector:
     def leave(self) -> None:
         """This replica is about to stop. Notify all members at once. `back` revokes it."""
         self._say(self.own._replace(standing=Standing.LEFT))
-        self._tell()
+        self._send_news()
 
     def back(self) -> None:
         """This replica had left, and continues."""
@@ -169,7 +168,7 @@ class Detector:
         if member is not None and at > member.vouched_ns:
             member.vouched_ns, member.asked_ns = at, 0
 
-    def told(self, link: ControlLink, claims: Claims, now_ns: int) -> None:
+    def merge_claims(self, link: ControlLink, claims: Claims, now_ns: int) -> None:
         """Merge the claims that a peer has sent."""
         for origin, generation, incarnation, standing, witness in claims.statements:
             # Ignore standings of later versions, and numbers so great that the accused member could not exceed them.
@@ -229,7 +228,7 @@ class Detector:
         if now_ns - self._forgot_ns >= _FORGET_NS:
             self._forgot_ns = now_ns
             self._directory.forget(now_ns)
-        self._tell()
+        self._send_news()
         # Timers that fall within half a timeout are handled together.
         self.due_ns = max(self.due_ns, now_ns + self._tuning.probe_timeout_ms * MS // 2)
 
@@ -298,7 +297,7 @@ class Detector:
         if claim.standing != before.standing:
             self.judged.append(member)
 
-    def _tell(self) -> None:
+    def _send_news(self) -> None:
         origins = [origin for origin in self._news if origin == self._members.origin or origin in self._members.known]
         self._news.clear()
         self._send(origins, self._links.values())

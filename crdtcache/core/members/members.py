@@ -1,22 +1,98 @@
-"""The members that this replica knows. `Member` has the claim about each one, which `detector` decides."""
+"""M1 and M2: the members that this replica knows, and the claim about each one, which `detector` decides."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import NamedTuple
 
 from crdtcache.core.clock import MS
-from crdtcache.core.members.claims import MOST, Claim, Standing, Suspicion
 from crdtcache.core.members.correction import ClockLine, plausible
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.tuning import Tuning
 
-__all__ = ["Member", "Members"]
+__all__ = ["MOST", "Claim", "Member", "Members", "Standing", "Suspicion"]
+
+MOST = 1 << 60
+"""A greater generation or incarnation is made up, and cannot be exceeded later."""
 
 _HEDGE_NS = 5 * MS  # beyond two round trips, a caller does not wait for one member
 _LAST_NS = 1_000 * MS  # if no other member can be asked
 _MOST_MEMBERS = 4_096  # with those that are gone; a cluster has up to 1,000
 _MOST_LEFT = 64  # of those that left so long ago that no peer names them any more
+
+
+class Standing(IntEnum):
+    """The standing of a member. With the same incarnation, a later one beats an earlier one."""
+
+    ALIVE = 0
+    SUSPECT = 1
+    DOWN = 2
+    LEFT = 3
+
+
+class Claim(NamedTuple):
+    """A statement about one process. The greater tuple replaces the smaller one, as with versions of an entry.
+
+        alive --not heard--> suspect --still not heard--> down        left: it said so itself
+          ^                     |                          |
+          '----- it refutes, with a higher incarnation ----'
+
+    Decision: the time that a suspect has depends on the number of members that suspect it (Lifeguard). It falls from
+    six times the least time to the least time, with three more accusers. So one slow process suspects many members and
+    gets none of them declared down. Refused: a fixed time. It is slow for all members, or too short when the observer
+    stalls. Source: Das, Gupta, Motivala 2002 (SWIM); Dadgar, Phillips, Currey 2018 (Lifeguard).
+    """
+
+    generation: int  # the start of the process: a later one of the same name replaces an earlier one
+    incarnation: int  # raised by the accused member, to refute a claim
+    standing: int
+
+    @property
+    def gone(self) -> bool:
+        """Whether the process is down or has left."""
+        return self.standing >= Standing.DOWN
+
+
+_MOST_CONFIRMATIONS = 3
+_SPAN = 6  # a suspect with a single accuser has this many times the least time
+
+
+class Suspicion:
+    """The time that a suspect has left to refute: `least_ms` with enough accusers, six times that with one.
+
+    `linked`: how many others surely have a link to the suspect, if not all members should have one.
+    """
+
+    __slots__ = ("_accusers", "_expected", "_least_ns", "_start_ns")
+
+    def __init__(self, members: int, least_ms: int, now_ns: int, linked: int | None = None) -> None:
+        self._start_ns = now_ns
+        # One accuser is never enough at once. Of two members, the other may be right. Of three, the third may not know.
+        self._expected = min(_MOST_CONFIRMATIONS, max(1, members - 2) if linked is None else linked)
+        self._least_ns = round(least_ms * max(1.0, math.log10(max(members, 1)))) * MS
+        self._accusers: dict[int, None] = {}
+
+    def confirm(self, accuser: int) -> bool:
+        """Add an accuser. Returns whether it is new and counts."""
+        if accuser in self._accusers or len(self._accusers) > self._expected:
+            return False
+        self._accusers[accuser] = None
+        return True
+
+    def restart(self, now_ns: int) -> None:
+        """Begin again, because this process was stalled. It could not hear the suspect meanwhile."""
+        self._start_ns = now_ns
+
+    @property
+    def ends_ns(self) -> int:
+        """When the suspect is declared down, unless it refutes."""
+        others = max(0, len(self._accusers) - 1)  # without the first one
+        share = math.log(others + 1) / math.log(self._expected + 1) if self._expected else 1.0
+        most = self._least_ns * _SPAN
+        return self._start_ns + max(self._least_ns, round(most - (most - self._least_ns) * share))
 
 
 @dataclass(slots=True)

@@ -21,8 +21,7 @@ import random
 from dataclasses import dataclass
 
 from crdtcache.core.clock import MS, NEVER
-from crdtcache.core.members.claims import Standing
-from crdtcache.core.members.members import Members
+from crdtcache.core.members.members import Members, Standing
 
 __all__ = ["ANSWERS", "IN_VAIN_MS", "PATIENT", "Contact", "AddressBook", "host_of", "is_localhost"]
 

@@ -21,9 +21,9 @@ from crdtcache.core.gc import origins, tombstones
 from crdtcache.core.link_state import Link
 from crdtcache.core.map import expiry
 from crdtcache.core.map.bulk import take_new
-from crdtcache.core.map.expired import Cutoff
 from crdtcache.core.map.horizon import Piece
 from crdtcache.core.map.lwwmap import UNSETTLED, Verdict
+from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.outbox import Outbox
 from crdtcache.core.repair.session import EXPECTED, Phase, Session
 from crdtcache.core.replica_state import ReplicaState
@@ -414,11 +414,11 @@ class Sessions:
             self._map.clock.accept(own.reach(row.origin))
             self._gaps.reached(row.origin, own.reach(row.origin))
         origins.adopt(self._map, session.prune_mark, reading)
-        told = {row.origin: None for row in rows}
+        named = {row.origin: None for row in rows}
         for origin in adopts:
-            if origin not in told:
+            if origin not in named:
                 link.rows.pop(origin, None)  # the peer has pruned it, and has nothing more to give
-        kept = told | {other.hello.origin: None for other in self._links.values()}
+        kept = named | {other.hello.origin: None for other in self._links.values()}
         rowed = [origin for origin in adopts if origin in own.frontier]  # a peer may name an origin without a row here
         gone = [origin for origin in rowed if origin not in kept and own.ends(origin) <= own.prune_mark]
         origins.prune(self._map, gone, 0, self._links.values())

@@ -46,7 +46,7 @@ class Forwarding:
         self._wait_ns = tuning.graft_delay_ms * MS
         self.detours = Detours(state)
         self.link_of: dict[int, Link] = {}  # by member, as of the last view
-        self._told: dict[tuple[int, Role], dict[int, Delivery]] = {}
+        self._deliveries: dict[tuple[int, Role], dict[int, Delivery]] = {}
         self._kept: dict[int, None] = {}  # members that stay gateways of own writes until their backlog ends
         self.due_ns = NEVER  # when the view is computed again, after a change
         state.map.log.backlog = self._backlog
@@ -83,7 +83,7 @@ class Forwarding:
         # from others.
         self._spread.see(_places(m for m in alive if m.link is not None or not self._members.worth(m.row.origin)))
         self._spread.joiners = {member: None for member, link in self.link_of.items() if not link.is_ready}
-        self._told.clear()
+        self._deliveries.clear()
         self.detours.review(now_ns)
         own, context = self._map.origin, self._map.context
         wanted = self._targets(own, Role.WRITER)
@@ -132,9 +132,9 @@ class Forwarding:
         return mesh
 
     def _targets(self, origin: int, role: Role) -> dict[int, Delivery]:
-        targets = self._told.get((origin, role))
+        targets = self._deliveries.get((origin, role))
         if targets is None:
-            targets = self._told[origin, role] = self._spread.targets(origin, role, self.link_of)
+            targets = self._deliveries[origin, role] = self._spread.targets(origin, role, self.link_of)
         return targets
 
     def wrote(self) -> None:

@@ -36,7 +36,7 @@ class _Gap:
     asked: int | None = None  # the link of the pull that is under way
     asked_ns: int = 0
     source: int = 0  # the link of the last pull
-    still_ns: int = 0  # since when nothing has come; 0: it was not checked yet
+    quiet_ns: int = 0  # since when nothing has come; 0: it was not checked yet
     fed: bool = False  # slices have come that left no hole, even if they were repeated
     ahead: int = 0  # versions up to this stamp have overtaken their slices (X4)
     feeder: int = 0  # the link on which they came
@@ -82,13 +82,13 @@ class Gaps:
         gap = self._wanted[origin]
         gap.ahead, gap.feeder = max(upto, gap.ahead), link.number
         if not self._is_far(link):
-            gap.still_ns = now_ns
+            gap.quiet_ns = now_ns
 
     def fed(self, origin: int, now_ns: int) -> None:
         """A slice of `origin` has come that left no hole. More are probably on their way."""
         gap = self._wanted.get(origin)
         if gap is not None:
-            gap.fed, gap.still_ns = True, now_ns
+            gap.fed, gap.quiet_ns = True, now_ns
 
     def ahead_of(self, origin: int) -> int:
         """The stamp up to which versions of `origin` have overtaken their slices."""
@@ -183,15 +183,15 @@ class Gaps:
                 continue
             moved = gap.lo is not None and lo > gap.lo
             gap.due_ns = now + self._tuning.context_ms * MS
-            if moved or not gap.still_ns:
-                gap.lo, gap.still_ns = lo, now
+            if moved or not gap.quiet_ns:
+                gap.lo, gap.quiet_ns = lo, now
             if moved and gap.fed and any(link.number == gap.source and _has(link, origin, lo) for link in links):
                 continue  # the gap is being filled: one pull is answered by all slices up to the head
             if moved:
                 compat.reopen(links, origin)
             link = self._who_has(origin, lo, links)
             near = link is not None and not self._is_far(link)
-            if not near and now - gap.still_ns < self._wait_ms(origin, link, links, patience_ms, reading) * MS:
+            if not near and now - gap.quiet_ns < self._wait_ms(origin, link, links, patience_ms, reading) * MS:
                 gap.due_ns = now + self._tuning.graft_delay_ms * MS
                 continue
             if link is not None and not lo and compat.awaits_fill(link, links, now - self._tuning.silent_ms * MS):

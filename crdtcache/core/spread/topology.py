@@ -104,22 +104,22 @@ class Topology:
     def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
         """The members of `linked` that this replica notifies of writes of `origin`, and in which form."""
         group = group_of(origin)
-        told: dict[int, Delivery] = {}
+        deliveries: dict[int, Delivery] = {}
         order, below = self._tree(group)
         star = len(order) <= self._star
         if role is Role.WRITER and not star and order[0] != self.origin:
-            self._enter(order, linked, told)
+            self._enter(order, linked, deliveries)
         elif role is not Role.MEMBER:
-            told |= dict.fromkeys(order if star else (order[0], *below[order[0]]), Delivery.COPY)
+            deliveries |= dict.fromkeys(order if star else (order[0], *below[order[0]]), Delivery.COPY)
         if self._crosses(origin, role):
             for region in self._regions:
                 if region != self.region:
-                    self._enter(self.gateways(region, group), linked, told)
+                    self._enter(self.gateways(region, group), linked, deliveries)
         if not star:
-            told |= dict.fromkeys(below[self.origin], Delivery.COPY)
-        told.pop(self.origin, None)
-        told.pop(origin, None)
-        return {member: tell for member, tell in told.items() if member in linked}
+            deliveries |= dict.fromkeys(below[self.origin], Delivery.COPY)
+        deliveries.pop(self.origin, None)
+        deliveries.pop(origin, None)
+        return {member: delivery for member, delivery in deliveries.items() if member in linked}
 
     def onward(self, origin: int, regions: Iterable[str], linked: Container[int]) -> dict[int, Delivery]:
         """W6: the members of `linked` through which writes of `origin` enter those of `regions` that are known."""
@@ -137,10 +137,10 @@ class Topology:
         at_home = role in (Role.WRITER, Role.RELAYED) or self._region_of.get(origin) == self.region
         return role is not Role.MEMBER and at_home
 
-    def _enter(self, order: Sequence[int], linked: Container[int], told: dict[int, Delivery]) -> None:
+    def _enter(self, order: Sequence[int], linked: Container[int], deliveries: dict[int, Delivery]) -> None:
         """A copy for the first member of `order` that can be reached from here, a row for the second."""
         reached = [origin for origin in order if origin in linked and origin != self.origin]
-        told |= zip(reached[:2], (Delivery.GATEWAY, Delivery.ROW), strict=False)
+        deliveries |= zip(reached[:2], (Delivery.GATEWAY, Delivery.ROW), strict=False)
 
     def neighbours(self) -> dict[int, None]:
         """All members that exchange writes of any origin with this replica: links to them are useful. Symmetric."""

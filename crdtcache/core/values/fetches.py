@@ -86,7 +86,7 @@ class Fetches:
 
     # ---- which values, and from which member ----------------------------------------------------------------------
 
-    def told(self, link: Link, now_ns: int) -> None:
+    def announced(self, link: Link, now_ns: int) -> None:
         """A peer has announced large values. Fetch them."""
         keys, self._map.large.news = self._map.large.news, []
         for key in filter(self._map.large.is_awaited, keys):

@@ -31,10 +31,10 @@ _MOST_WAITING = 1_024  # requests that wait; any more are answered at once
 class Refetch:
     """The values that one replica lacks. True if some of them can be fetched now."""
 
-    def __init__(self, lwwmap: LWWMap, fetches: Fetches, recalls: DiskReads) -> None:
+    def __init__(self, lwwmap: LWWMap, fetches: Fetches, disk_reads: DiskReads) -> None:
         self._map = lwwmap
         self._fetches = fetches
-        self._recalls = recalls
+        self._disk_reads = disk_reads
         self._asked: list[Key] = []
         self._unread: dict[Key, None] = {}  # those of them for which the disk has not answered
         self._rests = False  # nothing of a whole batch was found
@@ -83,11 +83,11 @@ class Refetch:
                 self._map.large.early.setdefault(key, Early(version, None, now_ns))
                 continue
             self._asked.append(key)
-            if self._recalls.ask is None:
+            if self._disk_reads.ask is None:
                 self._fetches.bring(key, now_ns)
             else:
                 self._unread[key] = None
-                self._recalls.ask(key, True)
+                self._disk_reads.ask(key, True)
         self._until_ns = now_ns + _PATIENCE_NS
 
     def _is_evicted(self, key: Key) -> bool:

@@ -75,7 +75,7 @@ class Follower:
         self.near, self.queue, self.calls = Near(table), Queue(queue_bytes), Calls()
         self.clock = Clock(tuning.max_drift_ms, tuning.reject_ms)
         self.listening = self.attached = False
-        self.tell: Callable[[list[Event]], None] | None = None
+        self.emit: Callable[[list[Event]], None] | None = None
         self.events: list[Event] = []
         self.lease_ms = NEVER  # N6: the end of the lease, in wall time; NEVER while there is no lease
         self.home = ""  # the region whose regional values the upstream may get; none if it runs an earlier release
@@ -402,8 +402,8 @@ class Follower:
     def take_events(self) -> list[Event]:
         """All events since the last call."""
         events, self.events = self.events, []
-        if events and self.tell is not None:
-            self.tell(events)
+        if events and self.emit is not None:
+            self.emit(events)
         return events
 
     def stats(self) -> dict[str, int]:

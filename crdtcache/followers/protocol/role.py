@@ -127,6 +127,6 @@ class Retirement:
 
     def _waits(self, successor: str) -> bool:
         if self._phase is _Phase.DISMISSING:
-            return bool(self._upstream.served)
+            return bool(self._upstream.followers)
         awaited = "awaited" if self._phase is _Phase.AWAITING_SUCCESSOR else "filling"
         return self._upstream.succession(successor) == awaited

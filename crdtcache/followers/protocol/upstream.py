@@ -57,9 +57,9 @@ class Upstream:
         self.authoritative = False  # whether locks may rely on it all the same, because it reaches no member
         self.address = ""  # where it listens
         self.changes = 0  # requests that may have given the replica something to send
-        self.served: dict[int, FollowerState] = {}
+        self.followers: dict[int, FollowerState] = {}
         self.due: dict[FollowerState, None] = {}  # the followers that are due a report
-        self.barriers = Barriers(replica, self.served, self._make_due)
+        self.barriers = Barriers(replica, self.followers, self._make_due)
         self._replica, self._relay, self._rng, self._wake = replica, replica.relay, rng, wake
         self._services: dict[str, Service] = {
             "announce": self._announce,
@@ -85,20 +85,20 @@ class Upstream:
 
     def connected(self, number: int, reading: Reading, *, beside: bool) -> None:
         """Register a new connection. `beside`: it comes from a process of this host."""
-        self.served[number] = self._holders.add(number, reading.mono_ns, beside=beside)
+        self.followers[number] = self._holders.add(number, reading.mono_ns, beside=beside)
         self._relay.watch(self._holders.changed, self._holders.by_key)
         self.barriers.changed()
 
     def lost(self, number: int, reading: Reading) -> None:
         """Forget a connection that has ended. Its follower drops its cache, and may reconnect."""
-        follower = self.served.pop(number, None)
+        follower = self.followers.pop(number, None)
         if follower is None:
             return
         self._holders.remove(follower)
         self.due.pop(follower, None)
         for key in [key for key, bit in self._relay.loaders.items() if bit == follower.bit]:
             self._replica.operations.announce(key, 0, reading, by=follower.bit)
-        if not self.served:
+        if not self.followers:
             self._stop_watching()
         if follower.beside:
             self._look_ns = 0
@@ -114,7 +114,7 @@ class Upstream:
         `dismiss`: they must hang up now.
         """
         self._retiring = True
-        for follower in self.served.values():
+        for follower in self.followers.values():
             if follower.identity is not None:
                 self.notify(follower, (messages.DISMISS if dismiss else messages.RETIRE,))
 
@@ -126,7 +126,7 @@ class Upstream:
         """
         if successor and successor != self._replica.name:
             return "ready" if self._replica.report.is_ready_member(successor) else "filling"
-        return "awaited" if self.served else "none"
+        return "awaited" if self.followers else "none"
 
     def inherit(self, attachment: Attachment, reading: Reading) -> FollowerState:
         """Apply the queue of the follower that this process was. Calls with a caller end without a reply."""
@@ -135,7 +135,7 @@ class Upstream:
         attachment.follower.listening = False
         attachment.connected(reading)
         self.connected(0, reading, beside=False)
-        follower = self.served[0]
+        follower = self.followers[0]
         while (frame := attachment.poll(reading)) is not None:
             self.receive(0, frame, reading)
             for answer in self.poll(0, reading):
@@ -154,12 +154,14 @@ class Upstream:
     @property
     def listening(self) -> bool:
         """Whether a follower wants all changes as events."""
-        return any(follower.listens for follower in self.served.values())
+        return any(follower.listens for follower in self.followers.values())
 
     def siblings(self) -> list[Peer]:
         """The followers of this host, as peers."""
         found = [
-            follower.identity for follower in self.served.values() if follower.beside and follower.identity is not None
+            follower.identity
+            for follower in self.followers.values()
+            if follower.beside and follower.identity is not None
         ]
         return [Peer(*who[1:4], who.number, who.generation, "", True, 0, "alive", True) for who in found]
 
@@ -184,7 +186,7 @@ class Upstream:
 
     def answer(self, number: int, frame: bytes, reading: Reading) -> bytes | None:
         """`receive` and `poll` in one short step, for a lone GET of a plain value. None: call `receive`."""
-        follower, table = self.served[number], self._replica.table
+        follower, table = self.followers[number], self._replica.table
         if len(frame) > _SHORT or follower in self.due or follower.identity is None or follower.dismissed:
             return None
         try:
@@ -209,7 +211,7 @@ class Upstream:
 
     def receive(self, number: int, frame: bytes, reading: Reading) -> None:
         """Process one frame. Raises `Broken`."""
-        follower, self._now = self.served[number], reading
+        follower, self._now = self.followers[number], reading
         applied = follower.applied
         if follower.identity is not None and follower.upstream != self._replica.origin:
             raise Broken("the clock of this replica was set back, so it does not account for the origin any more")
@@ -327,10 +329,10 @@ class Upstream:
 
     # ---- events of the replica ------------------------------------------------------------------------------------
 
-    def tell(self, events: Sequence[Event]) -> None:
+    def emit(self, events: Sequence[Event]) -> None:
         """Forward the events of the replica. A follower generates the events of its own writes itself."""
         writer, written = self._holders.writing or (None, None)
-        listeners = [follower for follower in self.served.values() if follower.listens]
+        listeners = [follower for follower in self.followers.values() if follower.listens]
         for event in events:
             if isinstance(event, Change):
                 own = {event.key} == {written} and event.kind in ("set", "deleted")  # sets, for `python -bb`
@@ -342,7 +344,7 @@ class Upstream:
                         )
             elif isinstance(event, PeerUp | PeerDown | PeerGone):
                 self._look_ns = 0
-                for follower in self.served.values():
+                for follower in self.followers.values():
                     if follower.identity is not None:
                         self.notify(follower, (messages.MEMBER, *_member_notice(event)))
 
@@ -363,7 +365,7 @@ class Upstream:
         return (
             bool(self.intake.stranded or self.intake.withdrawn)
             or self.barriers.is_busy()
-            or any(follower.calls for follower in self.served.values())
+            or any(follower.calls for follower in self.followers.values())
         )
 
     def advance(self, reading: Reading) -> list[int]:
@@ -375,7 +377,7 @@ class Upstream:
             self.intake.revert(reading)
         self.barriers.advance(reading)
         clock, ahead = self._replica.map.clock.last, self.barriers.is_ahead(reading)
-        for follower in self.served.values():
+        for follower in self.followers.values():
             for number, (wait, until_ns) in list(follower.calls.items()) if follower.calls else ():
                 if wait.step() or now >= until_ns:
                     del follower.calls[number]
@@ -392,25 +394,25 @@ class Upstream:
         since_ns = now - (tuning.silent_ms + tuning.keepalive_ms // 10) * _MS  # the lease, and some drift of clocks
         return [
             n
-            for n, follower in self.served.items()
+            for n, follower in self.followers.items()
             if follower.heard_ns < since_ns or len(follower.notices) > _MOST_NOTICES
         ]
 
     def _notify_peers(self, reading: Reading) -> bool:
         """Send the peers to all followers, if more than their lag has changed. Returns whether it did."""
-        peers = self.peers(reading.mono_ns) if self.served else []
+        peers = self.peers(reading.mono_ns) if self.followers else []
         roster = [peer._replace(lag_ms=None) for peer in peers]
         if roster == self._roster:
             return False
         self._roster = roster
-        for follower in self.served.values():
+        for follower in self.followers.values():
             if follower.identity is not None:
                 self.notify(follower, (messages.PEERS, [*map(row_of, peers)]))
         return True
 
     def poll(self, number: int, reading: Reading) -> list[bytes]:
         """The frames of the next report for a connection; none if there is nothing to send."""
-        follower = self.served[number]
+        follower = self.followers[number]
         if self.due.pop(follower, NEVER) is NEVER or follower.identity is None or follower.dismissed:
             return []
         follower.dismissed = (messages.DISMISS,) in follower.notices if self._retiring else False

@@ -111,7 +111,7 @@ class UpstreamProcess:
         self._noted = 0  # the oracle knows the writes of the replica up to this stamp
         self._write = self.upstream.intake.write
         vars(self.upstream.intake).update(write=self._apply)
-        replica.operations.tell = self._tell
+        replica.operations.emit = self._tell
 
     @property
     def runs(self) -> bool:
@@ -218,7 +218,7 @@ class UpstreamProcess:
     # ---- reports to the oracle --------------------------------------------------------------------------------------
 
     def _tell(self, events: list[Event]) -> None:
-        self.upstream.tell(events)
+        self.upstream.emit(events)
         if self._changes is not None:  # the upstream has taken these, so the node does not get them
             self._changes += [event for event in events if isinstance(event, Change)]
 

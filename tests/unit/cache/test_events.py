@@ -263,7 +263,7 @@ def test_peers_come_and_go(node):
     others = [Dial("1.2.3.4:5"), LinkBroken(1, "x")]
     gone = PeerGone(MemberRow(7, 1, "web-2", "us", "", "", 0), "down")
     with node._parts.state.lock:
-        node._parts.state.subscriptions.tell([PeerUp(1, hello), *others, PeerDown(hello, "silent"), gone])
+        node._parts.state.subscriptions.emit([PeerUp(1, hello), *others, PeerDown(hello, "silent"), gone])
     assert node.wait_handled()
     assert [(e.kind, e.peer, e.region, e.key, e.version, e.reason) for e in got] == [
         ("peer_up", "web-2", "us", None, None, ""),

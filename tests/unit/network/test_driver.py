@@ -329,7 +329,7 @@ async def test_a_node_whose_peers_cannot_be_reached_works_and_says_once_that_it_
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", "it speaks HTTP, not crdtcache"),
         (b"\xff" * 100, "it does not speak this protocol: a frame of 4294967295 bytes"),
         (b"", "closed by the other side"),
-        (None, "no greeting within 9 s"),
+        (None, "no handshake within 9 s"),
     ],
     ids=["http", "noise", "nothing", "silence"],
 )

@@ -8,10 +8,9 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.link_state import Link
-from crdtcache.core.members.claims import Claim, Standing
 from crdtcache.core.members.detector import Detector
 from crdtcache.core.members.directory import Directory
-from crdtcache.core.members.members import Member, Members
+from crdtcache.core.members.members import Claim, Member, Members, Standing
 from crdtcache.core.wire.frames import Limits, decode, frame
 from crdtcache.core.wire.messages import Claims, Heard, Hello, Message, Probe, Statement
 from crdtcache.tuning import Tuning
@@ -62,9 +61,9 @@ class Bench:
             link.take()
         return messages
 
-    def told(self, origin: int, *statements: Statement) -> None:
+    def merge_claims(self, origin: int, *statements: Statement) -> None:
         """A member says what it believes."""
-        self.detector.told(self.links[origin], Claims(list(statements)), self.now)
+        self.detector.merge_claims(self.links[origin], Claims(list(statements)), self.now)
 
     def hears(self, *origins: int) -> None:
         for origin in origins:
@@ -170,7 +169,7 @@ def down_after(bench: Bench, origin: int, *witnesses: int, incarnation: int = 0)
         bench.run(50, *rest)
         if bench.standing(origin) == SUSPECT:
             for witness in witnesses:
-                bench.told(witness, statement(origin, SUSPECT, incarnation, witness=True))
+                bench.merge_claims(witness, statement(origin, SUSPECT, incarnation, witness=True))
         assert bench.now_ms - began < 120_000
     return (bench.now_ms - began) / 1_000
 
@@ -186,9 +185,9 @@ def test_a_suspect_that_more_do_not_hear_is_down_the_sooner(members: int, witnes
 
 def test_who_only_repeats_a_suspicion_does_not_confirm_it() -> None:
     bench = Bench(49)
-    bench.told(2, statement(1, SUSPECT))
+    bench.merge_claims(2, statement(1, SUSPECT))
     for origin in range(3, 40):
-        bench.told(origin, statement(1, SUSPECT))
+        bench.merge_claims(origin, statement(1, SUSPECT))
     ends = bench[1].suspicion.ends_ns if bench[1].suspicion else 0
     assert ends - bench.now == pytest.approx(6 * 6_800 * MS, rel=0.01)
 
@@ -196,8 +195,8 @@ def test_who_only_repeats_a_suspicion_does_not_confirm_it() -> None:
 def test_nobody_is_down_for_a_member_that_hears_it() -> None:
     """Whatever the others say: that one is on the wrong side of a cut, or too old to know what a claim is."""
     bench = Bench(5)
-    bench.told(2, statement(1, SUSPECT, witness=True))
-    bench.told(3, statement(1, SUSPECT, witness=True))
+    bench.merge_claims(2, statement(1, SUSPECT, witness=True))
+    bench.merge_claims(3, statement(1, SUSPECT, witness=True))
     bench.run(60_000, *bench.links)
     assert bench.standing(1) == SUSPECT
 
@@ -205,7 +204,7 @@ def test_nobody_is_down_for_a_member_that_hears_it() -> None:
 def test_the_accused_refutes_in_a_higher_incarnation_and_tells_all() -> None:
     bench = Bench(3)
     for incarnation, standing in ((0, SUSPECT), (1, DOWN), (7, SUSPECT)):
-        bench.told(2, Statement(ME, GENERATION, incarnation, standing, False))
+        bench.merge_claims(2, Statement(ME, GENERATION, incarnation, standing, False))
         bench.run(100, *bench.links)
         refuted = Claims([Statement(ME, GENERATION, incarnation + 1, ALIVE, False)])
         assert [bench.said(origin) for origin in bench.links] == [[refuted]] * 3
@@ -213,11 +212,11 @@ def test_the_accused_refutes_in_a_higher_incarnation_and_tells_all() -> None:
 
 def test_an_accusation_that_was_refuted_long_ago_is_answered_to_whoever_still_makes_it() -> None:
     bench = Bench(3)
-    bench.told(2, Statement(ME, GENERATION, 4, SUSPECT, False))
+    bench.merge_claims(2, Statement(ME, GENERATION, 4, SUSPECT, False))
     bench.run(100, *bench.links)
     for origin in bench.links:
         bench.said(origin)
-    bench.told(3, Statement(ME, GENERATION, 1, DOWN, False))
+    bench.merge_claims(3, Statement(ME, GENERATION, 1, DOWN, False))
     bench.run(100, *bench.links)
     own = Claims([Statement(ME, GENERATION, 5, ALIVE, False)])
     assert [bench.said(origin) for origin in bench.links] == [[], [], [own]]
@@ -225,15 +224,15 @@ def test_an_accusation_that_was_refuted_long_ago_is_answered_to_whoever_still_ma
 
 def test_a_refutation_ends_the_suspicion_and_brings_back_who_was_down() -> None:
     bench = Bench(3)
-    bench.told(2, statement(1, SUSPECT))
-    bench.told(3, statement(1, ALIVE, 1))
+    bench.merge_claims(2, statement(1, SUSPECT))
+    bench.merge_claims(3, statement(1, ALIVE, 1))
     bench.run(60_000, *bench.links)
     assert bench[1].claim == Claim(1, 1, ALIVE)
-    bench.told(2, statement(1, DOWN, 1))
+    bench.merge_claims(2, statement(1, DOWN, 1))
     assert bench.standing(1) == DOWN
-    bench.told(3, statement(1, SUSPECT, 1))
+    bench.merge_claims(3, statement(1, SUSPECT, 1))
     assert bench.standing(1) == DOWN, "down beats suspect"
-    bench.told(1, statement(1, ALIVE, 2))
+    bench.merge_claims(1, statement(1, ALIVE, 2))
     assert bench.standing(1) == ALIVE
     assert down_after(bench, 1, 2, 3, incarnation=2) < 10, "and it is watched again"
 
@@ -241,7 +240,7 @@ def test_a_refutation_ends_the_suspicion_and_brings_back_who_was_down() -> None:
 def test_who_was_away_is_told_what_is_said_of_it_and_of_others() -> None:
     bench = Bench(3)
     bench.lose(1)
-    bench.told(2, statement(1, DOWN), statement(3, ALIVE, 2))
+    bench.merge_claims(2, statement(1, DOWN), statement(3, ALIVE, 2))
     bench.run(50, 2, 3)
     [claims] = bench.meet(hello(1))
     assert claims == Claims([statement(1, DOWN), statement(3, ALIVE, 2)])
@@ -250,7 +249,7 @@ def test_who_was_away_is_told_what_is_said_of_it_and_of_others() -> None:
 def test_after_a_stall_of_this_process_nobody_is_suspected_for_what_it_did_not_hear() -> None:
     bench = Bench(9)
     bench.run(2_000, *bench.links)
-    bench.told(2, statement(1, SUSPECT, witness=True))
+    bench.merge_claims(2, statement(1, SUSPECT, witness=True))
     bench.run(1_500, *(origin for origin in bench.links if origin != 1))
     assert bench[1].asked_ns
     bench.now_ms += 30_000
@@ -269,27 +268,27 @@ def test_who_leaves_says_so_and_is_not_waited_for() -> None:
     bench.detector.leave()
     goodbye = Claims([Statement(ME, GENERATION, 0, LEFT, False)])
     assert [bench.said(origin) for origin in bench.links] == [[goodbye]] * 3
-    bench.told(1, Statement(ME, GENERATION, 0, DOWN, False))
+    bench.merge_claims(1, Statement(ME, GENERATION, 0, DOWN, False))
     assert bench.detector.own.standing == LEFT
     other = Bench(3)
-    other.told(1, statement(1, LEFT))
+    other.merge_claims(1, statement(1, LEFT))
     other.lose(1)
     assert [member.row.origin for member in other.members.in_use(other.now)] == [2, 3]
 
 
 def test_a_peer_that_suspects_a_member_is_told_that_it_has_left() -> None:
     bench = Bench(3)
-    bench.told(1, statement(1, LEFT))
+    bench.merge_claims(1, statement(1, LEFT))
     bench.run(100, *bench.links)
     for origin in bench.links:
         bench.said(origin)
-    bench.told(2, statement(1, SUSPECT))
+    bench.merge_claims(2, statement(1, SUSPECT))
     assert [bench.said(origin) for origin in bench.links] == [[], [Claims([statement(1, LEFT)])], []]
 
 
 def test_a_peer_that_names_a_member_as_in_use_is_told_that_it_has_left() -> None:
     bench = Bench(3)
-    bench.told(1, statement(1, LEFT))
+    bench.merge_claims(1, statement(1, LEFT))
     bench.detector.correct(bench.links[2], [1, 3, 4])
     assert [bench.said(origin) for origin in bench.links] == [[], [Claims([statement(1, LEFT)])], []]
 
@@ -311,14 +310,16 @@ def test_a_process_whose_clock_is_behind_that_of_the_one_before_it_becomes_the_l
     bench.detector.succeed(GENERATION + 50, bench.now)
     bench.run(50, *bench.links)
     assert bench.said(1) == [Claims([Statement(ME, GENERATION + 51, 0, ALIVE, False)])]
-    bench.told(1, Statement(2, 8, 0, ALIVE, False))
+    bench.merge_claims(1, Statement(2, 8, 0, ALIVE, False))
     assert bench[2].row.generation == 8
 
 
 def test_words_of_later_versions_and_made_up_numbers_are_passed_over() -> None:
     bench = Bench(2)
-    bench.told(1, Statement(2, 1, 0, 4, False), Statement(2, 1, 1 << 62, DOWN, False), Statement(99, 1, 0, DOWN, False))
-    bench.told(1, Statement(ME, GENERATION, 1 << 63, DOWN, False))
+    bench.merge_claims(
+        1, Statement(2, 1, 0, 4, False), Statement(2, 1, 1 << 62, DOWN, False), Statement(99, 1, 0, DOWN, False)
+    )
+    bench.merge_claims(1, Statement(ME, GENERATION, 1 << 63, DOWN, False))
     assert bench.standing(2) == ALIVE
     assert bench.detector.own == Claim(GENERATION, 0, ALIVE)
 
@@ -326,9 +327,9 @@ def test_words_of_later_versions_and_made_up_numbers_are_passed_over() -> None:
 def test_whatever_incarnation_is_claimed_the_accused_can_answer_and_is_believed() -> None:
     accused, other = Bench(2), Bench(2)
     for incarnation in ((1 << 60) - 1, 1 << 60):
-        accused.told(1, Statement(ME, GENERATION, incarnation, DOWN, False))
-        other.told(1, statement(2, DOWN, incarnation))
-    other.told(1, statement(2, ALIVE, accused.detector.own.incarnation))
+        accused.merge_claims(1, Statement(ME, GENERATION, incarnation, DOWN, False))
+        other.merge_claims(1, statement(2, DOWN, incarnation))
+    other.merge_claims(1, statement(2, ALIVE, accused.detector.own.incarnation))
     assert other.standing(2) == ALIVE
 
 
@@ -362,7 +363,7 @@ def test_a_suspicion_is_left_to_those_who_watch_the_suspect() -> None:
     bench.directory.linked_anew({2: None, 3: None}, bench.now)
     bench.lose(1)
     bench.run(5_000, 2, 3)
-    bench.told(2, statement(1, SUSPECT, witness=True))
+    bench.merge_claims(2, statement(1, SUSPECT, witness=True))
     bench.run(60_000, 2, 3)
     assert bench.standing(1) == SUSPECT
     assert not asked(bench, 1)
@@ -383,7 +384,7 @@ def test_who_is_gone_for_ninety_days_is_forgotten_with_its_addresses() -> None:
 def test_one_of_the_gone_is_called_each_minute_and_all_at_once_when_they_are_back() -> None:
     bench = Bench(5)
     for origin in (1, 2, 3):
-        bench.told(5, statement(origin, LEFT))
+        bench.merge_claims(5, statement(origin, LEFT))
         bench.lose(origin)
 
     def calls(seconds: int) -> list[str]:
@@ -399,15 +400,15 @@ def test_one_of_the_gone_is_called_each_minute_and_all_at_once_when_they_are_bac
     assert first == [hello(origin).advertise for origin in (1, 2, 3)]
     assert calls(180) == first
     for origin in (1, 2, 3):
-        bench.told(5, statement(origin, ALIVE, 1))
+        bench.merge_claims(5, statement(origin, ALIVE, 1))
     assert set(calls(2)) == set(first)
 
 
 def test_a_suspect_behind_a_firewall_that_rejects_is_dialled_soon_after_it_refutes() -> None:
     bench = Bench(2)
     bench.lose(2)
-    bench.told(1, statement(2, SUSPECT))
+    bench.merge_claims(1, statement(2, SUSPECT))
     address = bench.directory.book.addresses[hello(2).advertise]
     address.vacant, address.due_ns = True, bench.now + 40_000 * MS
-    bench.told(1, statement(2, ALIVE, 1))
+    bench.merge_claims(1, statement(2, ALIVE, 1))
     assert address.due_ns <= bench.now + TUNING.redial_ms * MS

@@ -6,9 +6,8 @@ import random
 from dataclasses import replace
 from itertools import pairwise
 
-from crdtcache.core.members.claims import Standing
 from crdtcache.core.members.directory import Directory
-from crdtcache.core.members.members import Members
+from crdtcache.core.members.members import Members, Standing
 from crdtcache.core.outcome import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
 from crdtcache.core.wire.messages import MemberRow, Pull
 from sim.engine.manual import FAST, HOUR_MS, MS, World

@@ -5,9 +5,8 @@ from __future__ import annotations
 import random
 from itertools import pairwise
 
-from crdtcache.core.members.claims import Standing
 from crdtcache.core.members.directory import Directory
-from crdtcache.core.members.members import Members
+from crdtcache.core.members.members import Members, Standing
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.tuning import Tuning
 
