@@ -127,7 +127,7 @@ def test_it_may_ask_for_many_keys_at_once() -> None:
     assert not world["a"].report.stats()["links_broken"]
 
 
-def test_it_is_told_of_removals_that_are_in_no_log() -> None:
+def test_it_is_notified_of_removals_that_are_in_no_log() -> None:
     world = beside()
     world.put("a", "k", "old")
     world.run(100)
@@ -138,7 +138,7 @@ def test_it_is_told_of_removals_that_are_in_no_log() -> None:
     assert world.get("p", "k") is None
 
 
-def test_it_is_told_if_its_touch_came_too_late() -> None:
+def test_it_is_notified_if_its_touch_came_too_late() -> None:
     """The entry had died on all others. This node alone went on showing it, until the end of the new lease."""
     world = beside(gc_hold_ms=100)
     world.put("a", "k", 1, ttl_ms=100)
@@ -153,7 +153,7 @@ def test_it_is_told_if_its_touch_came_too_late() -> None:
     assert [world.get(name, "k") for name in "abp"] == [None] * 3
 
 
-def test_it_is_told_if_its_touch_of_a_counter_came_too_late() -> None:
+def test_it_is_notified_if_its_touch_of_a_counter_came_too_late() -> None:
     """Another node had added to the counter meanwhile, so the touch was one of an older version."""
     world = beside(gc_hold_ms=100)
     world["a"].operations.add("hits", 1, world.wall_ms("a") + 100, world.reading("a"))

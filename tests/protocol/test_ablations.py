@@ -275,7 +275,7 @@ OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
         no_seams,
         slices.test_a_relay_does_not_end_a_slice_between_a_record_and_what_it_stands_for,
     ),
-    "records say since when": (since_forgotten, slices.test_a_relay_tells_since_when_a_record_stands_for_its_key),
+    "records say since when": (since_forgotten, slices.test_a_relay_reports_since_when_a_record_stands_for_its_key),
     "announcing issues": (announced_not_issued, context.test_a_row_that_was_announced_is_issued),
     "accepted stamps move the clock": (
         accepted_left_out,

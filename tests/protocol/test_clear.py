@@ -78,7 +78,7 @@ def test_what_survives_a_clear_is_shown_again_also_where_its_key_was_overdue() -
     assert world["b"].table.shown("k") is not None
 
 
-def test_what_survives_a_clear_is_told_again_because_it_was_missing_for_a_moment() -> None:
+def test_what_survives_a_clear_is_reported_again_because_it_was_missing_for_a_moment() -> None:
     """A near cache that had looked meanwhile kept the miss."""
     world = World("ab")
     world.link_all()
@@ -174,7 +174,7 @@ def told(world: World, name: str) -> list[tuple[str, Key]]:
     return [(change.kind, change.key) for change in world.changes(name)]
 
 
-def test_a_key_that_is_cleared_and_deleted_in_one_frame_is_told_as_deleted_once() -> None:
+def test_a_key_that_is_cleared_and_deleted_in_one_frame_is_reported_as_deleted_once() -> None:
     """The tombstone took the place of the hidden entry, and subscribers kept the old value."""
     for clear_all in (True, False):
         world = World("ab")
@@ -190,7 +190,7 @@ def test_a_key_that_is_cleared_and_deleted_in_one_frame_is_told_as_deleted_once(
         assert told(world, "b") == [("set", "n:k"), ("deleted", "n:k")]
 
 
-def test_an_expiry_that_meets_a_clear_is_told_once() -> None:
+def test_an_expiry_that_meets_a_clear_is_reported_once() -> None:
     world = World("ab")
     world.link_all()
     world.run(100)
@@ -203,7 +203,7 @@ def test_an_expiry_that_meets_a_clear_is_told_once() -> None:
     assert told(world, "b") == [("set", "n:k"), ("expired", "n:k")]
 
 
-def test_a_key_that_a_late_touch_brings_back_is_told_again() -> None:
+def test_a_key_that_a_late_touch_brings_back_is_reported_again() -> None:
     world = World("ab")
     world.link_all()
     world.put("a", "k", 1, ttl_ms=100)

@@ -55,7 +55,7 @@ def broken(world: World) -> list[str]:
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_branches_that_the_peer_was_not_told_of_end_the_link(message: Nodes | List | Turn) -> None:
+def test_branches_that_the_peer_was_not_notified_of_end_the_link(message: Nodes | List | Turn) -> None:
     world = linked()
     world.inject("b", "a", Open(2, 1, 0, (0, 0), 77, 2_000), message)
     assert any("of the digest where it was not asked for" in reason for reason in broken(world))
@@ -179,7 +179,7 @@ def test_of_invented_members_nothing_is_kept_beyond_the_bound_and_the_view_is_no
     assert views < 20
 
 
-def test_of_more_origins_than_fit_a_message_those_are_told_that_write() -> None:
+def test_of_more_origins_than_fit_a_message_those_are_sent_that_write() -> None:
     world = linked()
     world.add("c")
     world.link("a", "c")

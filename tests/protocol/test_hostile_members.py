@@ -121,7 +121,7 @@ def test_a_process_that_is_made_up_does_not_replace_a_real_one_for_ever() -> Non
     assert world.get("c", "k") == "new", "at once, and not by a pull"
 
 
-def test_a_process_that_is_down_since_before_all_time_can_be_told_to_the_next_one_of_its_name() -> None:
+def test_a_process_that_is_down_since_before_all_time_can_be_reported_to_the_next_one_of_its_name() -> None:
     siege = Siege(corrected=False)
     world = siege.world
     row = MemberRow(77, (1 << 60) - 1, "c", "", "", "", (1 << 64) - 1)

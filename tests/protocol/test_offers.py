@@ -102,7 +102,7 @@ def test_o3_a_live_one_that_is_covered_but_not_held_is_answered_gone(state: int,
     assert (held.table.entries["k"][VALUE] if smaller else held.table.entries.get("k")) == ("held" if smaller else None)
 
 
-def test_o3_who_is_told_gone_forgets_exactly_that_version() -> None:
+def test_o3_who_receives_gone_forgets_exactly_that_version() -> None:
     held = a_map()
     offer(held, live(5))
     assert not held.gone("k", (AT + 4, A), NOW)
@@ -298,7 +298,7 @@ def test_an_overwrite_that_had_seen_the_old_value_is_no_conflict() -> None:
     assert conflicts(world, "a") == conflicts(world, "b") == []
 
 
-def test_a_write_that_nobody_was_told_of_and_that_lost_is_reported_by_its_writer() -> None:
+def test_a_write_that_nobody_was_notified_of_and_that_lost_is_reported_by_its_writer() -> None:
     world = World("ab")
     world.link_all()
     world.run(60)

@@ -154,7 +154,7 @@ def test_a_write_whose_value_is_lost_is_still_announced():
 
 
 @pytest.mark.parametrize(("count", "size"), [(650, 3_000), (4, 500_000)])
-def test_a_receipt_waits_for_the_values(count, size):
+def test_an_ack_waits_for_the_values(count, size):
     ocean = Ocean()
     ocean.burst(0, count, size)
     version = ocean[0].table.entries[f"k{count - 1}"][:2]

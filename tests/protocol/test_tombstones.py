@@ -57,7 +57,7 @@ def test_a_member_that_is_away_holds_collection_back_until_it_is_out_of_use() ->
     assert world["a"].report.stats()["unsafe_gc"] == 0
 
 
-def test_a_delete_from_before_the_first_meeting_waits_until_the_member_has_told_its_writes() -> None:
+def test_a_delete_from_before_the_first_meeting_waits_until_the_member_has_sent_its_writes() -> None:
     world = World("ab", tuning=QUIET, seeded=True)
     world.put("a", "k", "older")
     world.now_ms += 5

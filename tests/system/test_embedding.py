@@ -114,7 +114,7 @@ def test_ctrl_c_is_the_applications_own():
     assert script(code) == "interrupted True"
 
 
-def test_dead_peers_delay_no_start_and_no_wildcard_is_told():
+def test_dead_peers_delay_no_start_and_no_wildcard_is_advertised():
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
         Node([f"127.0.0.1:{silent.getsockname()[1]}", "127.0.0.1:1"], listen="0.0.0.0:0", insecure=True) as node,

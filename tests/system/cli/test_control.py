@@ -218,7 +218,7 @@ def test_one_command_shows_which_worker_lacks_a_key_and_why(run):
         assert six.get("user:42") is None
 
 
-def test_inspect_tells_of_a_result_that_was_too_large(run):
+def test_inspect_reports_a_result_that_was_too_large(run):
     with LocalCluster(2, max_value_bytes="10KB") as workers:
         load = workers[0].cached(key="page:{name}")(lambda name: "x" * 20_000)
         assert len(load("home")) == 20_000

@@ -16,7 +16,7 @@ from tests.unit.cluster.test_election import PATIENT, at_once
 from tests.waiting import eventually
 
 
-def test_a_receipt_that_overtakes_the_rival_s_write_does_not_decide():
+def test_an_ack_that_overtakes_the_rival_s_write_does_not_decide():
     """The later write wins, and it waits behind 9 MB of earlier ones."""
     with LocalCluster(2) as cluster:
         early, late = cluster
@@ -79,7 +79,7 @@ async def test_all_of_twenty_four_confirm_a_write() -> None:
             assert len(done.acked) == 23
 
 
-def test_the_receipt_wakes_the_writer(monkeypatch):
+def test_the_ack_wakes_the_writer(monkeypatch):
     monkeypatch.setattr(wait, "_WOKEN_S", LONG_S)  # only a frame ends a pause in time
     with LocalCluster(2) as (writer, peer):
         began = wait.now()

@@ -86,7 +86,7 @@ def test_it_moves_to_its_zone_and_falls_back_to_its_region_and_then_to_any_repli
         assert far["moves"] == 3
 
 
-def test_seeds_that_are_down_or_never_greet_are_passed_over():
+def test_seeds_that_are_down_or_never_answer_are_passed_over():
     patient = Tuning(silent_ms=60_000)  # for one greeting
     with Node(listen=ANY, name="up") as upstream, ExitStack() as stack:
         mute = [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2)]

@@ -292,14 +292,14 @@ async def test_when_a_member_goes_the_names_are_asked_again(monkeypatch):
 # ---- addresses ----------------------------------------------------------------------------------------------------
 
 
-async def test_listening_at_one_address_that_one_is_told_to_others():
+async def test_listening_at_one_address_that_one_is_advertised():
     party = Party("a")
     async with running(party.driver):
         assert party.replica.profile.advertise == party.driver.address == party.replica.profile.advertise
         assert not party.driver.address.endswith(":0")
 
 
-async def test_listening_everywhere_the_address_of_a_link_is_told_and_never_the_wildcard():
+async def test_listening_everywhere_the_address_of_a_link_is_advertised_and_never_the_wildcard():
     first = Party("a", listen="0.0.0.0:0", insecure=True)
     async with running(first.driver):
         assert first.driver.address.startswith("0.0.0.0:")
@@ -336,7 +336,7 @@ async def test_the_first_address_of_a_link_stays_unless_it_was_loopback():
             assert party.replica.profile.advertise == f"{outside}:{port}"
 
 
-async def test_what_the_user_says_is_told_as_it_is():
+async def test_what_the_user_says_is_advertised_as_it_is():
     party = Party("a", listen="0.0.0.0:0", insecure=True, advertise="web-1.example")
     async with running(party.driver):
         other = Party("b", listen=None, peers=["127.0.0.1:" + party.driver.address.rpartition(":")[2]])

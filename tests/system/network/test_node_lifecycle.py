@@ -404,7 +404,7 @@ def test_the_last_machine_of_a_service_can_be_restarted(monkeypatch):
         assert refused.status()["ready"] is False
 
 
-def test_expiry_is_told_by_itself():
+def test_expiry_is_reported_by_itself():
     gone = []
     with make() as node:
         node.on("expired", call=lambda event: gone.append((event.key, event.old)))
@@ -452,7 +452,7 @@ def test_a_port_that_is_taken_starts_nothing():
         assert node["a"] == 1
 
 
-def test_a_worker_that_is_slow_to_greet_is_a_worker_all_the_same():
+def test_a_worker_that_is_slow_in_the_handshake_is_a_worker_all_the_same():
     """A start must not fail because the first of many, on a busy machine, has had no turn for a second."""
     with socket.socket() as first, ExitStack() as stack:
         first.bind(("127.0.0.1", 0))
@@ -472,7 +472,7 @@ def test_a_worker_that_is_slow_to_greet_is_a_worker_all_the_same():
 
 
 @pytest.mark.parametrize("listen", ["192.0.2.1:0", "no-such-host.invalid:1"])
-def test_addresses_that_are_not_this_hosts_are_told_at_start(listen):
+def test_addresses_that_are_not_this_hosts_are_reported_at_start(listen):
     node = make(listen=listen)
     with pytest.raises(ConfigError):
         node.start()
@@ -993,7 +993,7 @@ def test_the_thread_argument():
         make(thread=False).start()
 
 
-def test_events_of_peers_are_told_in_the_thread_of_the_handlers():
+def test_events_of_peers_are_reported_in_the_thread_of_the_handlers():
     with make(name="one") as one:
         seen = []
         one.on(

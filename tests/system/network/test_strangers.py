@@ -149,7 +149,7 @@ async def test_the_greediest_address_makes_way_first_and_of_one_address_a_silent
     assert len(strangers) == 128
 
 
-async def test_a_connection_whose_greeting_has_failed_makes_way_before_a_member_of_the_same_address():
+async def test_a_connection_whose_handshake_has_failed_makes_way_before_a_member_of_the_same_address():
     strangers = Strangers()
     member = strangers.enter("10.0.0.1")
     member.spoke = True

@@ -302,7 +302,7 @@ def held(party):
         go_on.set()
 
 
-def test_a_close_that_is_interrupted_before_it_has_told_the_thread_can_be_repeated(monkeypatch):
+def test_a_close_that_is_interrupted_before_it_has_notified_the_thread_can_be_repeated(monkeypatch):
     """The end of the process repeats it. It found nothing to close, and unsent writes were lost."""
 
     def interrupt(_):

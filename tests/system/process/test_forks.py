@@ -420,7 +420,7 @@ def test_the_network_thread_imports_nothing_once_it_runs():
     assert told == [{"late": []}]
 
 
-def test_a_parent_does_not_wait_to_tell_what_its_children_have_from_the_fork():
+def test_a_parent_does_not_wait_to_send_what_its_children_have_from_the_fork():
     """They have it though it was never sent to them, and nobody else can be reached."""
     told = run("""
         node = Node(["127.0.0.1:1"], listen="127.0.0.1:0").start()

@@ -93,7 +93,7 @@ def test_events_name_the_database_and_the_key_in_it():
 
 
 @pytest.mark.parametrize("name", NAMES, ids=range(len(NAMES)))
-def test_a_near_cache_is_told_the_name_in_its_database(name):
+def test_a_near_cache_is_sent_the_name_in_its_database(name):
     with door() as (_, port), Peer(port, protocol=3) as reader, Peer(port, protocol=3) as hearer, Peer(port) as writer:
         for client in (reader, writer):
             client.ask("SELECT", 1)

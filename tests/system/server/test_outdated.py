@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.system.server.support import Peer, door, hear
 
 
-def test_a_tracking_client_is_told_when_the_former_value_is_hidden():
+def test_a_tracking_client_is_notified_when_the_former_value_is_hidden():
     with door() as (cache, port), Peer(port, protocol=3) as reader:
         cache["a"] = "old"
         reader.ask("CLIENT", "TRACKING", "ON")

@@ -378,7 +378,7 @@ class TestConnections:
 
 
 class TestTracking:
-    def test_a_client_is_told_when_a_key_changes_that_it_has_read(self):
+    def test_a_client_is_notified_when_a_key_changes_that_it_has_read(self):
         with door() as (cache, port), Peer(port, protocol=3) as reader, Peer(port) as writer:
             assert reader.ask("CLIENT", "TRACKING", "ON") == b"OK"
             cache["a"] = "old"
@@ -400,7 +400,7 @@ class TestTracking:
                     reader.ask("GET", "a")
             assert len(node._lifecycle.driver.clients["resp"]._server.readers._of[b"a"]) < 10
 
-    def test_a_client_is_told_of_the_last_change_by_a_handler_that_is_stopped(self):
+    def test_a_client_is_notified_of_the_last_change_by_a_handler_that_is_stopped(self):
         with door() as (cache, port), Peer(port, protocol=3) as reader:
             reader.ask("CLIENT", "TRACKING", "ON", "BCAST")
             cache.on("set", call=lambda event: cache.set(str(event.value + 1), event.value + 1))
@@ -411,7 +411,7 @@ class TestTracking:
             assert told == [b"%d" % number for number in range(102)]
             assert len(cache) == 102
 
-    def test_a_client_is_told_the_name_that_it_used_for_a_very_long_key(self):
+    def test_a_client_is_sent_the_name_that_it_used_for_a_very_long_key(self):
         with door() as (cache, port), Peer(port, protocol=3) as reader:
             name = "search:" + "x" * 2_000
             cache[name] = "old"
@@ -420,14 +420,14 @@ class TestTracking:
             cache[name] = "new"
             assert reader.read() == [b"invalidate", [name.encode()]]
 
-    def test_a_client_with_a_prefix_is_told_that_all_has_changed_if_a_very_long_key_has(self):
+    def test_a_client_with_a_prefix_is_notified_that_all_has_changed_if_a_very_long_key_has(self):
         with door() as (cache, port), Peer(port, protocol=3) as reader:
             reader.ask("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "search:")
             for name in ("search:" + "x" * 2_000, "search:" + "\u044f" * 1_000):
                 cache[name] = 1
                 assert reader.read() == [b"invalidate", None]
 
-    def test_a_change_by_another_node_is_told(self):
+    def test_a_change_by_another_node_is_reported(self):
         with LocalCluster(2, resp="127.0.0.1:0") as cluster:
             here, there = cluster
             here["a"] = 1

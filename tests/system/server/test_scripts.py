@@ -81,7 +81,7 @@ class TestUse:
         script = "redis.call('set', 'a', ARGV[1]); return redis.call('get', 'a')"
         assert client.ask("EVAL", script, 0, value) == value
 
-    def test_a_near_cache_is_told_of_keys_that_a_script_has_read(self, shared):
+    def test_a_near_cache_is_notified_of_keys_that_a_script_has_read(self, shared):
         with Peer(shared[1], protocol=3) as reader:
             reader.ask("CLIENT", "TRACKING", "ON")
             reader.ask("EVAL", "return redis.call('get', 'flag')", 0)

@@ -74,7 +74,7 @@ def test_it_says_what_ran_and_how_to_repeat_it(recording, tmp_path):
     assert run(read_plan(plan)).trace == result.trace
 
 
-def test_a_violation_is_told_with_its_reason(failed):
+def test_a_violation_is_reported_with_its_reason(failed):
     found = failed.result.violation
     said = text_of(ET.fromstring(page(failed, "again")))
     assert f"Violation of {found.invariant}" in said
@@ -114,7 +114,7 @@ class TestPictures:
         assert "cut, n0 n1 | n2: 3.000 s to 9.000 s" in told
         assert "crash, n1: 1.000 s to 2.000 s" in told
 
-    def test_keys_behind_are_told_from_when_to_when(self, small):
+    def test_keys_behind_are_reported_from_when_to_when(self, small):
         told = tips(plots.staleness(small))
         assert any(re.fullmatch(r"n2, 6\.\d+ s to 9\.\d+ s: behind on 1 key", tip) for tip in told)
         assert any(re.fullmatch(r"n1, 5\.\d+ s to 9\.\d+ s: behind on 1 key", tip) for tip in told)

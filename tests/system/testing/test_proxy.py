@@ -90,7 +90,7 @@ async def refused(stream):
             return True
 
 
-async def test_the_greeting_arrives_unchanged_after_a_handshake_across_the_delay(world):
+async def test_the_first_bytes_arrive_unchanged_after_a_tcp_handshake_across_the_delay(world):
     _, ports, echoes, _ = world
     began = trio.current_time()
     stream = await dial(ports, "ap-1", "eu")
@@ -188,7 +188,7 @@ async def test_a_service_that_is_gone_refuses(world):
     ],
     ids=["too long", "no greeting", "unknown region", "http"],
 )
-async def test_who_does_not_greet_is_reset(world, bytes_sent):
+async def test_who_sends_no_handshake_is_reset(world, bytes_sent):
     _, ports, echoes, _ = world
     stream = await connect(ports["eu-1"])
     await stream.send_all(bytes_sent)
@@ -196,7 +196,7 @@ async def test_who_does_not_greet_is_reset(world, bytes_sent):
     assert not echoes["eu-1"].taken
 
 
-def test_a_greeting_names_the_region_of_its_caller():
+def test_a_handshake_names_the_region_of_its_caller():
     assert named_in(greeting("eu"), "region") == "eu"
     assert named_in(greeting("eu"), "origin") is None
     assert named_in(greeting("eu")[:-1], "region") is None

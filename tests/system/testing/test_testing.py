@@ -148,7 +148,7 @@ def test_a_tick_closes_no_link_that_has_a_frame_in_flight():
         assert [node.stats()["frames_old"] for node in cluster] == [0, 0]
 
 
-def test_a_node_that_was_closed_comes_back_and_is_told_what_it_missed():
+def test_a_node_that_was_closed_comes_back_and_is_sent_what_it_missed():
     with LocalCluster(3) as cluster:
         cluster[2].close()
         cluster[0]["a"] = 1

@@ -56,7 +56,7 @@ class InProduction(Shop, unittest.TestCase):
             assert (self.price.peek(), elsewhere(self.price), self.price()) == (MISSING, 7, 9)
         assert seen == [9]
 
-    def test_a_load_after_a_write_that_the_cache_was_not_told_of(self):
+    def test_a_load_after_a_write_that_the_cache_was_not_notified_of(self):
         with transaction.atomic():
             run("update one set price = 8")
             assert (self.price(), self.price.peek()) == (8, MISSING)

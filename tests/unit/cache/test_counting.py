@@ -127,7 +127,7 @@ def test_a_counter_that_was_overwritten_does_not_come_back_when_the_new_value_is
 
 
 @pytest.mark.replica_only("a follower holds the sum of a counter, and none of its parts")
-def test_the_clear_of_a_counter_is_told_once() -> None:
+def test_the_clear_of_a_counter_is_reported_once() -> None:
     cache = Node()
     deleted: list[object] = []
     cache.on("deleted", call=lambda event: deleted.append((event.key, event.old)))
@@ -138,7 +138,7 @@ def test_the_clear_of_a_counter_is_told_once() -> None:
     assert deleted == [("hits", 6)]
 
 
-def test_the_expiry_of_a_number_that_was_set_and_counted_is_told_once() -> None:
+def test_the_expiry_of_a_number_that_was_set_and_counted_is_reported_once() -> None:
     clock = FakeClock()
     cache = Node(clock=clock)
     expired: list[object] = []

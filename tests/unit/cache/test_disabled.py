@@ -52,7 +52,7 @@ def test_a_default_that_another_thread_is_storing_just_then(node):
     assert "c" not in node
 
 
-def test_mistakes_are_told_all_the_same(node):
+def test_mistakes_are_reported_all_the_same(node):
     with node.disabled():
         with pytest.raises(KeyTypeError):
             node.get(1.5)

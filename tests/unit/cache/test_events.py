@@ -99,14 +99,14 @@ def test_what_an_event_carries(node):
     assert repr(event) == "<Event set 'a'>"
 
 
-def test_many_writes_are_told_one_by_one(node, seen):
+def test_many_writes_are_reported_one_by_one(node, seen):
     node.update({i: i for i in range(1_200)})
     assert [event[1] for event in seen.all()] == list(range(1_200))
     node.delete_many([3, 4])
     assert [event[:2] for event in seen.all()[-2:]] == [("deleted", 3), ("deleted", 4)]
 
 
-def test_eviction_for_want_of_room_is_told(clock):
+def test_eviction_for_want_of_room_is_reported(clock):
     node = Node(maxsize=5, clock=clock)
     evicted = []
     node.on("evicted", call=lambda event: evicted.append((event.key, event.old)))

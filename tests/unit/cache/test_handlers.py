@@ -45,7 +45,7 @@ def test_a_handler_that_blocks_delays_no_write_and_no_watch_and_is_a_condition(n
     assert node.status()["conditions"] == []
 
 
-def test_a_handler_that_is_too_slow_is_told_once_how_many_events_it_lost(node, blocked, monkeypatch):
+def test_a_handler_that_is_too_slow_is_notified_once_how_many_events_it_lost(node, blocked, monkeypatch):
     monkeypatch.setattr(subscriptions, "_MOST_WAITING", 10)
     told = []
     node.on("set", prefix="k", call=lambda event: told.append((event.kind, event.key or event.count)))

@@ -143,7 +143,7 @@ def test_an_exception_of_a_signal_handler_loses_no_write_that_returned() -> None
         signal.signal(signal.SIGALRM, before)
 
 
-def test_a_key_that_expired_and_was_written_again_tells_of_its_deletion() -> None:
+def test_a_key_that_expired_and_was_written_again_reports_its_deletion() -> None:
     """Until a peer's clock was heard an expired key stayed marked as told; its next delete said nothing."""
     clock = FakeClock()
     node = Node(peers=["127.0.0.1:1"], listen=None, clock=clock)

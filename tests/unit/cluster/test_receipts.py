@@ -87,7 +87,7 @@ def test_the_twins_wait_in_a_loop_and_the_plain_ones_refuse_to() -> None:
         asyncio.run(use(cluster[0], cluster[1]))
 
 
-def test_who_is_alone_has_told_all_and_who_has_met_nobody_of_its_peers_has_not() -> None:
+def test_who_is_alone_has_sent_all_and_who_has_met_nobody_of_its_peers_has_not() -> None:
     alone = Node()
     alone["k"] = 1
     assert alone.wait_replicated(to="all", timeout=0).ok

@@ -97,7 +97,7 @@ def test_a_low_terminal_loses_the_gaps_first_and_always_has_the_latest_news():
     assert lines[-1] == "19.0 s  something happened"
 
 
-def test_plain_tells_each_piece_of_news_once_and_a_summary_now_and_then():
+def test_plain_prints_each_piece_of_news_once_and_a_summary_now_and_then():
     out = io.StringIO()
     board = Board(out, live=False, colour=False)
     seen = view()

@@ -53,7 +53,7 @@ def test_a_world_that_cannot_be_is_status_2_with_the_limit(arguments, message, c
     assert captured.out == ""
 
 
-def test_help_tells_the_defaults(capsys):
+def test_help_shows_the_defaults(capsys):
     with pytest.raises(SystemExit) as end:
         main(["demo", "--help"])
     assert end.value.code == 0

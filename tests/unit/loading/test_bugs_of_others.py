@@ -905,7 +905,7 @@ def test_an_object_that_is_called_with_await(node):
     assert asyncio.run(main()) == ("EUR", "EUR", 1)
 
 
-def test_a_coroutine_in_place_of_its_result_is_told(node):
+def test_a_coroutine_in_place_of_its_result_is_reported(node):
     async def fetch(): ...
 
     coroutine = fetch()

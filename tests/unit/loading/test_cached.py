@@ -249,7 +249,7 @@ def test_key_functions(node, runs):
         {"ttl": 0},
     ],
 )
-def test_mistakes_are_told_at_the_decorator(node, arguments):
+def test_mistakes_are_reported_at_the_decorator(node, arguments):
     with pytest.raises(ConfigError):
         node.cached(**arguments)(lambda x: x)
 

@@ -264,7 +264,7 @@ def test_they_stand_on_one_another(node):
     assert dict(node) == {"item:2": 2}
 
 
-def test_mistakes_are_told_at_the_decorator(node):
+def test_mistakes_are_reported_at_the_decorator(node):
     @node.cached
     def get_user(user_id: int, lang: str = "en") -> str:
         return ""

@@ -333,7 +333,7 @@ async def test_a_node_whose_peers_cannot_be_reached_works_and_says_once_that_it_
     ],
     ids=["http", "noise", "nothing", "silence"],
 )
-async def test_a_peer_that_is_no_node_is_told_of_and_called_ever_more_slowly(in_memory, answer, words):
+async def test_a_peer_that_is_no_node_is_reported_and_called_ever_more_slowly(in_memory, answer, words):
     calls = []
 
     async def strange(stream):
@@ -370,7 +370,7 @@ async def test_a_peer_that_is_no_node_is_told_of_and_called_ever_more_slowly(in_
         OPENING + joined([bytes(4_096)]) * 50,
     ],
 )
-async def test_garbage_instead_of_a_greeting_closes_that_link_and_nothing_else(in_memory, garbage):
+async def test_garbage_instead_of_a_handshake_closes_that_link_and_nothing_else(in_memory, garbage):
     first = Party("a")
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address])
@@ -394,7 +394,7 @@ async def test_garbage_instead_of_a_greeting_closes_that_link_and_nothing_else(i
         joined([b"\xc1"] * 3),
     ],
 )
-async def test_garbage_after_a_good_greeting_closes_that_link_and_nothing_else(in_memory, garbage):
+async def test_garbage_after_a_good_handshake_closes_that_link_and_nothing_else(in_memory, garbage):
     first = Party("a")
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address])
@@ -411,7 +411,7 @@ async def test_garbage_after_a_good_greeting_closes_that_link_and_nothing_else(i
             first.replica.check()
 
 
-async def test_garbage_in_the_same_packet_as_the_greeting_closes_the_link(in_memory):
+async def test_garbage_in_the_same_packet_as_the_handshake_closes_the_link(in_memory):
     first = Party("a")
     async with running(first.driver):
         for garbage in (b"\xff\xff\xff\xff", joined([b"\xc1"])):
@@ -421,7 +421,7 @@ async def test_garbage_in_the_same_packet_as_the_greeting_closes_the_link(in_mem
         await aeventually(lambda: first.links() == 0)
 
 
-async def test_half_open_greetings_are_given_up(in_memory):
+async def test_half_open_handshakes_are_given_up(in_memory):
     first = Party("a")
     async with running(first.driver):
         began = trio.current_time()
@@ -433,7 +433,7 @@ async def test_half_open_greetings_are_given_up(in_memory):
         assert SILENT_S <= trio.current_time() - began <= 3 * SILENT_S
 
 
-async def test_a_greeting_in_drops_does_not_live_longer(in_memory):
+async def test_a_handshake_in_drops_does_not_live_longer(in_memory):
     first = Party("a")
     async with running(first.driver):
         began = trio.current_time()
@@ -514,7 +514,7 @@ async def test_an_exception_while_a_frame_is_taken_in_costs_that_link_only(in_me
     assert "ended by an error" in caplog.text
 
 
-async def test_an_exception_during_a_greeting_costs_that_connection_only(in_memory, monkeypatch, caplog):
+async def test_an_exception_during_a_handshake_costs_that_connection_only(in_memory, monkeypatch, caplog):
     async def fails(*_, **__):
         raise MemoryError
 

@@ -180,7 +180,7 @@ async def test_a_refusal_is_four_letters():
     assert len(PLAIN) == OPENING_BYTES
 
 
-async def test_a_greeting_is_what_it_was_when_this_was_written():
+async def test_a_handshake_is_what_it_was_when_this_was_written():
     first = HELLO._replace(wire_min=1, wire_max=1)
     assert pack(first).startswith(
         b"\0\x08\0\0\0\0\0\0\0\x01\0\x08\0\0\0\0\0\0\0\x01\0\x04shop\0\x08\0\0\0\0\0\0\0\x01\0\x05web-1\0\x02eu\0\x01z"
@@ -192,7 +192,7 @@ async def test_a_greeting_is_what_it_was_when_this_was_written():
 
 
 @pytest.mark.parametrize("number", range(len(HELLO) - len(Hello._field_defaults)))
-def test_a_greeting_that_ends_early_names_the_field(number):
+def test_a_handshake_that_ends_early_names_the_field(number):
     start = sum(len(field) for field in _packed_fields()[:number])
     with pytest.raises(NotAPeer, match=HELLO._fields[number]):
         unpack(pack(HELLO)[:start])
@@ -200,7 +200,7 @@ def test_a_greeting_that_ends_early_names_the_field(number):
         unpack(pack(HELLO)[: start + 2])
 
 
-def test_the_greeting_of_an_earlier_release_lacks_the_later_fields():
+def test_the_handshake_of_an_earlier_release_lacks_the_later_fields():
     assert unpack(b"".join(_packed_fields()[: HELLO._fields.index("joining")])) == HELLO
 
 
@@ -212,19 +212,19 @@ def _packed_fields():
 @pytest.mark.parametrize(
     "changes", [{"name": "x" * 256}, {"name": "two\nlines"}, {"zone": "\x1b[2J"}, {"partial": 2}, {"region": "\u202e"}]
 )
-def test_a_malformed_greeting_is_no_peer(changes):
+def test_a_malformed_handshake_is_no_peer(changes):
     with pytest.raises(NotAPeer, match=next(iter(changes))):
         unpack(pack(HELLO._replace(**changes)))
 
 
 @given(st.binary(max_size=300) | st.binary(max_size=9).map(lambda rest: pack(HELLO)[:60] + rest))
-def test_arbitrary_bytes_are_no_greeting_and_raise_nothing_else(frame):
+def test_arbitrary_bytes_are_no_handshake_and_raise_nothing_else(frame):
     with pytest.raises(NotAPeer):
         unpack(frame)
 
 
 @given(st.randoms(use_true_random=False))
-def test_a_damaged_greeting_is_read_or_refused(rng):
+def test_a_damaged_handshake_is_read_or_refused(rng):
     got, _ = trio.run(answer_to, PLAIN + draw.mutated(joined([pack(HELLO)]), rng))
     assert isinstance(got, (Hello, NotAPeer, LinkLost, Refused))
 
@@ -265,7 +265,7 @@ async def test_somebody_who_says_nothing_is_waited_for_only_as_long_as_the_calle
 
 @pytest.mark.parametrize("field", ["cluster", "name", "region", "zone"])
 @pytest.mark.parametrize("text", ["x" * 256, "a\nb", "\ud800"])
-def test_own_names_that_no_greeting_can_carry_are_an_error_at_home(field, text):
+def test_own_names_that_no_handshake_can_carry_are_an_error_at_home(field, text):
     with pytest.raises(ConfigError, match=field):
         check_hello(HELLO._replace(**{field: text}))
 

@@ -71,7 +71,7 @@ async def test_a_frame_that_came_with_the_last_one_before_trust_is_measured_by_t
     assert await link.receive_some() == [b"x" * 1_000]
 
 
-async def test_a_bad_length_behind_the_greeting_is_seen_at_once():
+async def test_a_bad_length_behind_the_handshake_is_seen_at_once():
     ours, theirs = trio.testing.memory_stream_pair()
     link = FrameStream(ours, 16)
     await theirs.send_all(joined([b"hello"]) + b"\xff\xff\xff\xff")

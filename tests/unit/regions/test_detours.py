@@ -76,7 +76,7 @@ def test_a_silent_link_is_bypassed_before_it_is_closed(cluster):
     assert ap["flag"] == "on"
 
 
-def test_large_values_and_receipts_take_the_detour_too(cluster):
+def test_large_values_and_acks_take_the_detour_too(cluster):
     eu, ap, page = cluster[0], cluster[1], os.urandom(100_000)
     cluster.cut("eu", "ap")
     cluster.advance("1s")

@@ -155,7 +155,7 @@ def test_who_is_alone_prunes_nothing() -> None:
     assert known(world, "a") == [C]
 
 
-def test_a_peer_that_has_told_no_rows_yet_agrees_with_nothing() -> None:
+def test_a_peer_that_has_sent_no_rows_yet_agrees_with_nothing() -> None:
     world = met("ab")
     world["b"].map.context.know(C)  # a peer has named this process; no write of it has come
     world.now_ms += 60_000

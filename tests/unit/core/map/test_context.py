@@ -325,7 +325,7 @@ def test_rows_of_the_own_origin_and_those_too_far_ahead_are_not_taken_over() -> 
     assert context.frontier[B] == world["b"].map.clock.limit(world.wall_ms("b"))
 
 
-def test_who_is_behind_is_told_at_once_and_not_again_and_again() -> None:
+def test_who_is_behind_is_notified_at_once_and_not_again_and_again() -> None:
     world = World("ab", tuning=replace(LONG, context_ms=10_000))
     world.link_all()
     world.run(100)
@@ -362,7 +362,7 @@ def test_a_link_remembers_nothing_of_members_that_never_wrote() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from(["dot", "advance", "last"]), st.integers(1, 12)), max_size=30))
-def test_a_context_covers_what_it_was_told_and_keeps_no_dot_within_its_frontier(steps: list[tuple[str, int]]) -> None:
+def test_a_context_covers_what_it_received_and_keeps_no_dot_within_its_frontier(steps: list[tuple[str, int]]) -> None:
     context, told, frontier = Context(100), set(), 0
     for kind, stamp in steps:
         if kind == "dot":

@@ -199,7 +199,7 @@ def test_a_number_that_was_set_for_ever_is_not_ended_by_those_who_had_not_heard_
     assert sums(world) == [1_051, 1_051]
 
 
-def test_a_set_that_ends_several_registers_is_told_once() -> None:
+def test_a_set_that_ends_several_registers_is_reported_once() -> None:
     """A message that names a key twice is refused, and the link is closed."""
     world = World("ab")
     add(world, "b"), world.run(10)
@@ -375,7 +375,7 @@ def test_a_number_that_was_evicted_is_still_counted() -> None:
     assert sums(world) == [102, 102]
 
 
-def test_what_a_process_had_told_stays_when_it_ends() -> None:
+def test_what_a_process_had_sent_stays_when_it_ends() -> None:
     world = World("ab")
     world.link_all()
     add(world, "a", delta=5)
@@ -464,7 +464,7 @@ def test_subscribers_hear_of_the_sum_and_of_no_register() -> None:
         assert told[-1][:2] == ("deleted", "hits")
 
 
-def test_a_counter_that_survives_a_clear_is_told_again_with_its_sum() -> None:
+def test_a_counter_that_survives_a_clear_is_reported_again_with_its_sum() -> None:
     """Lookups have missed it for a moment, and a near cache that had looked then kept the miss."""
     world = World("ab")
     world.link_all()
@@ -479,7 +479,7 @@ def test_a_counter_that_survives_a_clear_is_told_again_with_its_sum() -> None:
     assert told == [("set", "hits", 5), *[("set", "hits", 6), ("set", "others", 1)] * 2]
 
 
-def test_a_touch_of_a_counter_is_told_to_nobody() -> None:
+def test_a_touch_of_a_counter_is_reported_to_nobody() -> None:
     world = World("ab")
     world.link_all()
     world.put("a", "hits", 5, 1_000), add(world, "a"), add(world, "b")
@@ -508,7 +508,7 @@ def test_an_interrupted_change_is_repaired() -> None:
     assert add(world, "a") == 3
 
 
-def test_a_counter_that_is_begun_anew_after_a_clear_is_not_told_as_deleted() -> None:
+def test_a_counter_that_is_begun_anew_after_a_clear_is_not_reported_as_deleted() -> None:
     """The increment comes before the number that was cleared is forgotten."""
     world = World("ab")
     world.link_all()
@@ -568,7 +568,7 @@ def test_a_counter_that_cannot_be_repairs_nothing() -> None:
         world["a"].operations.add(((((1,),),),), 1, 0, world.reading("a"))
 
 
-def test_a_repair_tells_nothing_of_counters_that_did_not_change() -> None:
+def test_a_repair_reports_nothing_of_counters_that_did_not_change() -> None:
     world = World("a")
     add(world, "a")
     world.run(10)

@@ -75,7 +75,7 @@ def test_a_peer_gets_a_value_from_the_disk_of_another_node():
     assert world.get("b", "first") == "old"
 
 
-def test_a_peer_is_told_that_the_disk_has_no_value():
+def test_a_peer_is_notified_that_the_disk_has_no_value():
     world, asked = World("ab"), []
     world["a"].persistence.keep_evicted(lambda *_: True, lambda key, _: asked.append(key))
     world.put("a", "x", 1)

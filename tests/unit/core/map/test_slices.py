@@ -54,7 +54,7 @@ def test_a_cut_does_not_pass_a_write_whose_key_was_written_again_beyond_it() -> 
     assert "x" in held.table.entries  # taken as an offer
 
 
-def test_a_relay_tells_since_when_a_record_stands_for_its_key() -> None:
+def test_a_relay_reports_since_when_a_record_stands_for_its_key() -> None:
     """Otherwise a third replica, cut between the two by a parked item, covers a write of which it has nothing."""
     relay = a_map(B)
     apply_slice(relay, a_slice(0, AT + 40, item("x", AT + 10, AT + 40), item("y", AT + 20)), NOW, None)

@@ -471,7 +471,7 @@ def test_of_one_write_that_two_take_back_the_writers_stands_and_a_value_before_n
 
 
 @pytest.mark.parametrize("calls", [False, True], ids=["who is called", "who calls"])
-def test_a_greeting_that_waited_long_says_little_of_the_clock(calls: bool) -> None:
+def test_a_handshake_that_waited_long_says_little_of_the_clock(calls: bool) -> None:
     """A process that had no time for five seconds finds the greetings of all others that have called it meanwhile."""
     world = World("abcd", corrected=True, tuning=Tuning())
     others = {name: world[name].links.hello(world.reading(name)) for name in "bcd"}
@@ -486,7 +486,7 @@ def test_a_greeting_that_waited_long_says_little_of_the_clock(calls: bool) -> No
     assert world["a"].report.stats()["begun_anew"] == 0
 
 
-def test_a_clock_that_is_set_right_after_a_greeting_is_measured_by_it() -> None:
+def test_a_clock_that_is_set_right_after_a_handshake_is_measured_by_it() -> None:
     """No frame with a round trip has come yet: what is written goes by monotonic time, and nobody has to reject it."""
     world = World("ab", corrected=True, tuning=Tuning())
     assert (

@@ -201,7 +201,7 @@ def test_nobody_is_down_for_a_member_that_hears_it() -> None:
     assert bench.standing(1) == SUSPECT
 
 
-def test_the_accused_refutes_in_a_higher_incarnation_and_tells_all() -> None:
+def test_the_accused_refutes_in_a_higher_incarnation_and_notifies_all() -> None:
     bench = Bench(3)
     for incarnation, standing in ((0, SUSPECT), (1, DOWN), (7, SUSPECT)):
         bench.merge_claims(2, Statement(ME, GENERATION, incarnation, standing, False))
@@ -237,7 +237,7 @@ def test_a_refutation_ends_the_suspicion_and_brings_back_who_was_down() -> None:
     assert down_after(bench, 1, 2, 3, incarnation=2) < 10, "and it is watched again"
 
 
-def test_who_was_away_is_told_what_is_said_of_it_and_of_others() -> None:
+def test_who_was_away_is_sent_what_is_said_of_it_and_of_others() -> None:
     bench = Bench(3)
     bench.lose(1)
     bench.merge_claims(2, statement(1, DOWN), statement(3, ALIVE, 2))
@@ -276,7 +276,7 @@ def test_who_leaves_says_so_and_is_not_waited_for() -> None:
     assert [member.row.origin for member in other.members.in_use(other.now)] == [2, 3]
 
 
-def test_a_peer_that_suspects_a_member_is_told_that_it_has_left() -> None:
+def test_a_peer_that_suspects_a_member_is_notified_that_it_has_left() -> None:
     bench = Bench(3)
     bench.merge_claims(1, statement(1, LEFT))
     bench.run(100, *bench.links)
@@ -286,7 +286,7 @@ def test_a_peer_that_suspects_a_member_is_told_that_it_has_left() -> None:
     assert [bench.said(origin) for origin in bench.links] == [[], [Claims([statement(1, LEFT)])], []]
 
 
-def test_a_peer_that_names_a_member_as_in_use_is_told_that_it_has_left() -> None:
+def test_a_peer_that_names_a_member_as_in_use_is_notified_that_it_has_left() -> None:
     bench = Bench(3)
     bench.merge_claims(1, statement(1, LEFT))
     bench.detector.correct(bench.links[2], [1, 3, 4])

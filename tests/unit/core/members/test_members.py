@@ -342,7 +342,7 @@ def test_who_is_away_is_waited_for_also_by_a_process_that_never_met_it() -> None
     assert joiner.map.context.frontier.keys() >= {world["x"].origin}, "so that the low watermark waits for it"
 
 
-def test_those_who_tell_each_other_of_one_that_is_away_let_go_of_it() -> None:
+def test_those_who_notify_each_other_of_one_that_is_away_let_go_of_it() -> None:
     """However often it is told on, and however long each frame travels."""
     world = World("abcx", tuning=replace(FAST, gc_hold_ms=5_000))
     world.link_all()

@@ -226,7 +226,7 @@ def test_of_many_that_join_at_once_each_asks_for_what_was_there_and_passes_nothi
     assert [world[name].report.stats()["entries_received"] for name in "bcdef"] == [200] * 5
 
 
-def test_two_members_that_both_take_the_other_for_the_asker_do_not_send_a_receipt_to_and_fro() -> None:
+def test_two_members_that_both_take_the_other_for_the_asker_do_not_send_an_ack_to_and_fro() -> None:
     world = World("ab")
     world.link_all()
     world.run(100)
@@ -245,7 +245,7 @@ def test_two_members_that_both_take_the_other_for_the_asker_do_not_send_a_receip
     assert receipts
 
 
-def test_a_receipt_does_not_go_round_for_ever_in_a_ring_of_members_that_have_lost_the_asker() -> None:
+def test_an_ack_does_not_go_round_for_ever_in_a_ring_of_members_that_have_lost_the_asker() -> None:
     """Each of three took the next one for the asker, which had ended. They sent it round as fast as they could."""
     world = World("abcd", tuning=replace(FAST, context_ms=10_000))
     world.link_all()

@@ -48,7 +48,7 @@ def told(
 @pytest.mark.parametrize(
     "sizes", [(2,), (5,), (24,), (25,), (60,), (1, 1), (3, 1, 2), (24, 25), (20,) * 5, (200, 7, 1)]
 )
-def test_everybody_is_told_once_and_every_region_is_crossed_to_once(sizes: tuple[int, ...]) -> None:
+def test_everybody_is_notified_once_and_every_region_is_crossed_to_once(sizes: tuple[int, ...]) -> None:
     spreads = cluster(*sizes)
     for writer in random.Random(2).sample(list(spreads), min(len(spreads), 12)):
         hops, copies, crossed, _ = told(spreads, writer)
@@ -75,7 +75,7 @@ def test_the_second_of_a_region_hears_that_there_is_something() -> None:
     assert all(sum(o in rows for o in spreads[writer].order("r1", group)) <= 1 for writer in [next(iter(spreads))])
 
 
-def test_whoever_had_to_pull_tells_all_that_the_one_before_it_should_have_told() -> None:
+def test_whoever_had_to_pull_notifies_all_that_the_one_before_it_should_have_notified() -> None:
     spreads = cluster(12, 12, 60)
     writer = next(iter(spreads))
     for region in ("r1", "r2"):
@@ -146,6 +146,6 @@ def test_groups_share_the_load_of_being_first() -> None:
     assert len(set(leading)) == 2 * GROUPS
 
 
-def test_a_member_that_nobody_else_is_seen_by_tells_nobody() -> None:
+def test_a_member_that_nobody_else_is_seen_by_notifies_nobody() -> None:
     assert Topology(7, "r0", STAR, FAN_OUT).targets(7, Role.WRITER, {}) == {}
     assert Topology(7, "r0", STAR, FAN_OUT).targets(8, Role.PULLED, {}) == {}
