@@ -115,6 +115,10 @@ typedef struct {
 } Part;
 
 #define TABLE_OF(part) (((Part *)(part))->table)
+/* snapshot.c */
+extern PyTypeObject SnapshotType;
+PyObject *snapshot_take(Table *table, PyObject *arguments, PyObject *keywords);
+
 #define METHOD(function) ((PyCFunction)(void (*)(void))(function))
 
 extern PyTypeObject PartType, ViewType, BudgetType, WheelType, DigestType;

@@ -198,14 +198,6 @@ static PyObject *has_stamp_above(Table *table, PyObject *reach)
     Py_RETURN_FALSE;
 }
 
-static PyObject *all_keys(Table *table, PyObject *unused)
-{
-    PyObject *keys = PyList_New(0);
-    if (keys != NULL && keys_append(table, keys, table->arrivals, BY_ARRIVAL, false, PY_SSIZE_T_MAX) < 0)
-        Py_CLEAR(keys);
-    return keys;
-}
-
 static PyObject *oldest(Table *table, PyObject *unused)
 {
     Record *record = order_oldest(table);
@@ -269,7 +261,7 @@ static PyMethodDef table_methods[] = {
     {"share", METHOD(share), METH_O},
     {"shared", METHOD(shared), METH_VARARGS},
     {"has_stamp_above", METHOD(has_stamp_above), METH_O},
-    {"all_keys", METHOD(all_keys), METH_NOARGS},
+    {"snapshot", METHOD(snapshot_take), METH_VARARGS | METH_KEYWORDS},
     {"oldest", METHOD(oldest), METH_NOARGS},
     {"inherit", METHOD(inherit), METH_VARARGS | METH_KEYWORDS},
     {"rest", METHOD(rest), METH_NOARGS},
@@ -296,7 +288,7 @@ PyTypeObject TableType = {
 
 int table_add_types(PyObject *module)
 {
-    PyTypeObject *types[] = {&TableType, &PartType, &ViewType, &BudgetType, &WheelType, &DigestType};
+    PyTypeObject *types[] = {&TableType, &PartType, &ViewType, &BudgetType, &WheelType, &DigestType, &SnapshotType};
     if (digest_load_hash() < 0 || records_load_salt() < 0)
         return -1;
     for (size_t i = 0; i < sizeof types / sizeof types[0]; i++)

@@ -399,7 +399,7 @@ class Saver:
             anew = anew or database.outdated
             whole = self._copy() if anew else None
             with self._lock:
-                recent = replica.table.recent() if anew or last else []
+                recent = replica.table.snapshot(by_use=True) if (anew or last) and replica.table.budget.live else ()
                 due = anew or recent or replica.persistence.unsaved(mark)
                 saved = replica.persistence.checkpoint() if due else None
                 horizon = replica.persistence.horizon(self._clock.reading(), whole=anew) if due else ()
@@ -422,7 +422,7 @@ class Saver:
         table = self._replica.table
         with self._lock:
             self._replica.persistence.checkpoint()  # its changes are in the table
-            keys = table.all_keys()
+            keys = table.snapshot()
         entries = staging_for(table)
         for some in _batches(keys, self._replica.tuning.step_entries):
             with self._lock:
@@ -437,7 +437,7 @@ class Saver:
         saved: Staged,
         accounted: Accounted,
         evicted: Iterable[Mapping[Key, Entry]],
-        recent: list[Key],
+        recent: Iterable[Key],
         horizon: Iterable[Piece],
         *,
         anew: bool,
@@ -452,12 +452,12 @@ class Saver:
         self.overflow.room.begin(database.size)
 
     def _rows(
-        self, saved: Staged, evicted: Iterable[Mapping[Key, Entry]], recent: list[Key], horizon: Iterable[Piece]
+        self, saved: Staged, evicted: Iterable[Mapping[Key, Entry]], recent: Iterable[Key], horizon: Iterable[Piece]
     ) -> Iterator[bytes]:
         """The rows of a checkpoint, the order of use and the horizon, each once evicted values have made room."""
         step = self._replica.tuning.step_entries
         changes = map(encode_changes, portions(_with_values(saved, evicted), step))
-        used = map(encode_used, _batches(filter(self._replica.table.is_used, reversed(recent)), step))
+        used = map(encode_used, _batches(filter(self._replica.table.is_used, recent), step))
         for row in chain(changes, used, map(encode_horizon, horizon)):
             self._stalled_s = 0.0
             self.overflow.leave_room(len(row))

@@ -1,10 +1,10 @@
 """The cost of followers: memory of many workers, a miss, an idle one under writes, and a forked job.
 
-    python -m tests.bench.host                               48 workers, 1,000,000 keys of 1 KB: two minutes, 3 GB
-    python -m tests.bench.host --workers 8 --keys 100000
+    python -m tests.bench.host                               16 workers, 200,000 keys of 1 KB: about a minute
+    python -m tests.bench.host --workers 48 --keys 1000000
 
-The workers are forked from a process that has imported everything, as `gunicorn --preload` does it. Each reads keys
-until it holds as much as it may. Lookups, hits, and GET of redis-py take turns in one worker. Needs redis-server.
+The workers are forked from a process that has imported everything, as `gunicorn --preload` does it. Each reads all
+keys. Then misses, which ask the replica, and GET of redis-py take turns in one worker. Needs redis-server.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ from typing import Any
 
 from crdtcache import Node
 from tests.bench.servers import client, redis_server
+from tests.waiting import eventually
 
 VALUE_BYTES = 1_000
-READ = 6_000  # keys that each worker reads: as many as it can hold
+BATCH = 500  # keys of one `get_many`
 ASKED, REDIS = "a lookup that asks the replica", "GET by redis-py"
 ROUNDS = 40
 CALLS = 50  # of each kind in a round
@@ -43,17 +44,19 @@ def shared_mb(pids: list[int]) -> float:
         for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
             if line.startswith("Pss:"):
                 total += int(line.split()[1])
-    return total / 1_000
+    return total * 1_024 / 1e6
 
 
 def full(keys: int) -> None:
-    """The replica: fills itself and tells its address. For each line of its input it writes for a while."""
+    """The replica. At the first line of its input it stores the keys, and at each further one it writes for a while."""
     rng = random.Random(1)
     settings: dict[str, Any] = {"maxsize": None, "max_bytes": None, "secret": SECRET, "one_copy_per_host": True}
     with Node(listen="127.0.0.1:0", **settings) as node:
+        print(node.status()["address"], flush=True)
+        input()
         for number in range(keys):
             node[f"key:{number}"] = rng.randbytes(VALUE_BYTES)
-        print(node.status()["address"], flush=True)
+        print(keys, flush=True)
         for _ in sys.stdin:
             end, count = time.monotonic() + IDLE_S, 0
             while time.monotonic() < end:
@@ -63,42 +66,33 @@ def full(keys: int) -> None:
             print(count, flush=True)
 
 
-def worker(node: Node[str, bytes], keys: int, ready: int, go_on: int, port: int) -> None:
-    """Read keys until the memory of this worker is full. The one that gets a `port` of Redis then times lookups."""
-    node.start()
-    node.wait_ready(PATIENCE_S)
-    rng = random.Random(os.getpid())
-    missed = 0
-    for _ in range(READ):
-        key = f"key:{rng.randrange(keys)}"
-        while node.get(key) is None:  # so many workers that read as fast as they can overload the replica
-            missed += 1
-            time.sleep(0.05)
-    tell(ready, {"missed": missed, "held": node.stats()["live"]})
-    os.read(go_on, 1)
-    if port:
-        tell(ready, times(node, keys, port))
-        os.read(go_on, 1)
+def worker(node: Node[str, bytes], keys: int, answers: int, orders: int, port: int) -> None:
+    """Attach, read all keys, and time lookups if there is a `port` of Redis. Each step waits for an order."""
+    assert node.start().wait_ready(PATIENCE_S)
+    report(answers, {})
+    os.read(orders, 1)
+    for first in range(0, keys, BATCH):
+        wanted = [f"key:{number}" for number in range(first, min(first + BATCH, keys))]
+        eventually(lambda wanted=wanted: len(node.get_many(wanted)) == len(wanted))  # a busy replica may answer late
+    report(answers, {})
+    os.read(orders, 1)
+    report(answers, times(node, port) if port else {})
     os._exit(0)
 
 
-def tell(pipe: int, what: dict[str, Any]) -> None:
+def report(pipe: int, what: dict[str, Any]) -> None:
     """Send one line that is short enough to arrive whole."""
     os.write(pipe, json.dumps(what).encode() + b"\n")
 
 
-def times(node: Node[str, bytes], keys: int, port: int) -> dict[str, float]:
+def times(node: Node[str, bytes], port: int) -> dict[str, float]:
     """The median time of each call in microseconds. All take turns."""
     rng = random.Random(2)
     redis = client(port)
     redis.set("key", "x" * VALUE_BYTES)
-    alone: Node[str, bytes] = Node(maxsize=None)
-    alone["key:0"] = node["key:0"]
     calls: dict[str, Callable[[], object]] = {
-        ASKED: lambda: node[f"key:{rng.randrange(keys)}"],
+        ASKED: lambda: node.get(f"absent:{rng.random()}"),
         REDIS: lambda: redis.get("key"),
-        "a hit in such a worker": lambda: node["key:0"],
-        "a hit in a node that shares nothing": lambda: alone["key:0"],
     }
     taken: dict[str, list[float]] = {name: [] for name in calls}
     for _ in range(ROUNDS):
@@ -142,8 +136,8 @@ def job_ms(node: Node[str, bytes]) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench.host", description=__doc__.partition("\n")[0])
-    parser.add_argument("--workers", type=int, default=48)
-    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--workers", type=int, default=16)
+    parser.add_argument("--keys", type=int, default=200_000)
     parser.add_argument("--full", action="store_true", help=argparse.SUPPRESS)
     chosen = parser.parse_args()
     if chosen.full:
@@ -155,33 +149,39 @@ def main() -> None:
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
             assert process.stdout is not None
             address = process.stdout.readline().strip()
-            one = shared_mb([process.pid])
             node: Node[str, bytes] = Node(address, listen="127.0.0.1:0", secret=SECRET, one_copy_per_host=True)
-            (reading, ready), (go_on, going) = os.pipe(), os.pipe()
-            pids = []
+            (reading, answers), pids, orders = os.pipe(), [], []
             for number in range(chosen.workers):
                 port = redis.connection_pool.connection_kwargs["port"] if not number else 0
+                orders.append(os.pipe())
                 pids.append(os.fork())
                 if not pids[-1]:
-                    worker(node, chosen.keys, ready, go_on, port)
+                    worker(node, chosen.keys, answers, orders[-1][0], port)
             lines = os.fdopen(reading)
-            told = [json.loads(lines.readline()) for _ in pids]
-            together = shared_mb([process.pid, os.getpid(), *pids])
-            os.write(going, b"x" * len(pids))
-            taken = json.loads(lines.readline())
-            os.write(going, b"x")
+
+            def step() -> list[dict[str, float]]:
+                """Let the workers take their next step, one after the other."""
+                return [os.write(pipe, b"x") and json.loads(lines.readline()) for _, pipe in orders]
+
+            assert all(lines.readline() for _ in pids)
+            base = shared_mb([process.pid, os.getpid(), *pids])
+            print(file=process.stdin, flush=True)
+            process.stdout.readline()
+            one = shared_mb([process.pid, os.getpid(), *pids]) - base
+            step()
+            together = shared_mb([process.pid, os.getpid(), *pids]) - base
+            taken = step()[0]
             for pid in pids:
                 os.waitpid(pid, 0)
             jobs = {"follow=True": job_ms(Node(address, secret=SECRET, follow=True)), "one copy": job_ms(node)}
             quiet, busy, writes = idle_ms(node, process)
             process.communicate()
-    limit = 1.5 * one + 20 * chosen.workers
-    missed, held = sum(each["missed"] for each in told), median([each["held"] for each in told])
-    print(f"{chosen.workers} workers with {held:,.0f} of {chosen.keys:,} keys of {VALUE_BYTES} bytes")
-    print(f"{'reads without an answer while all filled up':<50}{missed / READ / len(pids):>10.2%}")
-    print(f"{'the replica alone':<50}{one:>10,.0f} MB")
-    print(f"{'all together':<50}{together:>10,.0f} MB   (goal: at most {limit:,.0f})")
-    print(f"{'a worker':<50}{(together - one) / chosen.workers:>10,.1f} MB")
+    content = chosen.keys * VALUE_BYTES / 1e6
+    print(f"{chosen.workers} workers that have each read {content:,.0f} MB of values")
+    print(f"{'all processes, with an empty cache':<50}{base:>10,.0f} MB")
+    print(f"{'growth by the replica':<50}{one:>10,.0f} MB")
+    print(f"{'growth by the replica and all reads':<50}{together:>10,.0f} MB")
+    print(f"{'copies of the values':<50}{together / content:>10,.2f}      (goal: at most 2.5)")
     print(f"{f'CPU of an idle follower in {IDLE_S} s':<50}{quiet:>10,.1f} ms")
     print(f"{f'the same under {writes:,} writes of other keys':<50}{busy:>10,.1f} ms")
     for name, ms in jobs.items():

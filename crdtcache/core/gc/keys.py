@@ -17,7 +17,9 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_right
+from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading, stamp_ms
@@ -54,11 +56,13 @@ class _Round:
     high: int
     named: dict[int, None] = field(default_factory=dict)
     done: dict[int, int] = field(default_factory=dict)  # origin -> the stamp of its last batch
-    keys: list[Key] | None = None  # of the values here that are still to be checked, the most used last
+    keys: Iterator[Key] | None = None  # of the values here that are still to be checked, the most used first
+    checking: list[Key] = field(default_factory=list)  # the next of those; an interrupted step finds them again
     own: list[int] = field(default_factory=list)  # the names of those in the span, the most used first
     speak_ns: int = 0  # when `own` is written
     blocked: bool = False  # it does not spare a member that is absent
-    waiting: list[Key] = field(default_factory=list)  # the keys that forgetting has not come to, the earliest last
+    waiting: Iterator[Key] = field(default_factory=lambda: iter(()))  # the keys that forgetting has not come to
+    passed: int = 0  # how many keys it has come to
     listed: int = 0  # how many keys there were
     group: int = 0  # the next group of the digest to be tidied, after the forgetting
     kept: int = 0  # the bytes of the ghosts that it has passed over
@@ -233,12 +237,12 @@ class Rounds:
         """Check the next values here. After the last one, write the names that no other member has written."""
         table, tuning, now = self._map.table, self._map.tuning, reading.mono_ns
         if current.keys is None:
-            current.keys = table.recent()
-            current.keys.reverse()
-        if current.keys:
-            some = current.keys[: -2 * tuning.step_entries - 1 : -1]
+            current.keys = table.snapshot(by_use=True, latest_first=True)
+        some = current.checking
+        some.extend(islice(current.keys, 2 * tuning.step_entries - len(some)))
+        if some:
             current.own += names_of([key for key in some if self._is_at_stake(current, key)], current.version[0])
-            del current.keys[-2 * tuning.step_entries :]
+            some.clear()
             self._look_ns = 0
             return
         new = [name for name in current.own if name not in current.named]
@@ -287,21 +291,20 @@ class Rounds:
                 current.blocked = True
         self._unanswered = unanswered
         if not waits and not current.blocked:
-            current.waiting, lwwmap.horizon.forgetting = lwwmap.table.all_keys(), True
-            current.waiting.reverse()
-            current.listed = len(current.waiting)
+            current.waiting, lwwmap.horizon.forgetting = lwwmap.table.snapshot(), True
+            current.listed = len(lwwmap.table.entries)
 
     def _forget(self, current: _Round, reading: Reading) -> None:
         """Check the next keys, in the order of their arrival.
 
-        Decision: a list of all keys, which takes less time than one resize of their dict. Refused: the groups of the
-        digest, which need no list. In their random order, each entry misses the CPU's caches several times.
+        Decision: a snapshot of all keys, which takes less time than one resize of their dict. Refused: the groups of
+        the digest, which need no copy. In their random order, each entry misses the CPU's caches several times.
         """
         lwwmap, count = self._map, 2 * self._map.tuning.step_entries
-        keys, span = current.waiting[: -count - 1 : -1], (current.low, current.high)
-        del current.waiting[-count:]
+        keys, span = list(islice(current.waiting, count)), (current.low, current.high)
+        current.passed += count
         current.kept += forget_unnamed(lwwmap, keys, span, current.named, current.version[0], reading)
-        if not current.waiting:
+        if current.passed >= current.listed:
             end = min(current.group + 1 + 4 * count * GROUPS // (current.listed + 1), GROUPS)
             lwwmap.table.digest.tidy(range(current.group, end))
             current.group = end

@@ -9,7 +9,9 @@ tombstone under a key of its own. So it is logged, sent, compared and collected 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
+from itertools import islice
 
 from crdtcache.core.entry import DEAD, STATE, Entry, Key
 from crdtcache.core.map.context import Context
@@ -18,6 +20,7 @@ from crdtcache.core.table.table import Table
 
 __all__ = ["Clears"]
 
+_LISTED = 4_096  # keys that are taken from a snapshot at once
 _MOST_SCANS = 4  # for more clears at once, it is cheaper to complete the index first
 
 
@@ -32,6 +35,7 @@ class Clears:
         self.fresh: dict[str, None] = {}  # namespaces that were cleared; a lookup may still find their keys
         self.pending: list[Key] = []  # keys that `clearing.clear_step` has not checked yet
         self._all = False  # every key is pending, whatever `pending` lists
+        self._unlisted: Iterator[Key] | None = None  # further pending keys, which come before those of `pending`
 
     def mark_of(self, key: Key) -> tuple[int, int]:
         """The version of the latest clear that concerns `key`. Entries at or below it are removed."""
@@ -107,7 +111,12 @@ class Clears:
     def upcoming(self, count: int) -> list[Key]:
         """The last `count` keys of `pending`."""
         if self._all:
-            self.pending, self._all = self._table.all_keys(), False
+            self.pending, self._unlisted, self._all = [], self._table.snapshot(latest_first=True), False
+        if self._unlisted is not None and len(self.pending) <= count:
+            more = list(islice(self._unlisted, _LISTED + count))
+            self.pending[:0] = reversed(more)
+            if len(more) < _LISTED + count:
+                self._unlisted = None
         return self.pending[-count:]
 
     def rebuild(self) -> None:

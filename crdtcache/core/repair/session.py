@@ -56,6 +56,7 @@ EXPECTED: dict[Phase, tuple[type[wire.InSession], ...]] = {
 }
 """The messages that each phase expects. Others belong to an earlier session and are ignored."""
 
+_MOST_IN_DICT = 160_000  # keys; to resize a dict of a million takes 80 ms under the lock
 _FIRST = 64  # 1/_FIRST of a map is sent to a joiner first: the entries that were used last
 _FILLING = 4  # the factor on windows in flight during a bootstrap, in which new writes to the joiner may wait
 _SCANNED = 4_096  # the entries that are scanned for one window
@@ -210,32 +211,42 @@ class Session:
                 self.comparison.limited = self.comparison.limited or next(found, None) is not None
                 break
         yield from self._dead()
-        first: dict[Key, None] = {}
+        first: list[dict[Key, None]] = [{}]
         if ROOT in self.comparison.streams:
             yield from self._by_use(first)
         batch, scanned = [], 0
         for node in self.comparison.streams:
             for keys in self._map.table.digest.keys_below(node):
-                batch += filterfalse(first.__contains__, keys)
+                unsent: Iterable[Key] = keys
+                for sent in first:
+                    unsent = filterfalse(sent.__contains__, unsent)
+                batch += unsent
                 scanned += len(keys)
                 if (batch and len(batch) >= most // 2) or scanned >= _SCANNED:  # a full cache has sent all by use
                     yield batch
                     batch, scanned = [], 0
         if batch:
             yield batch
+        while len(first) > 1:  # to free them all at once would be a long critical section
+            first.pop()
+            yield []
 
     def _may_be_collected(self, key: Key) -> bool:
         """Whether `key` has a tombstone here and nothing at the peer. It changes no digest there, so it goes last."""
         entry = self._map.table.entries.get(key)
         return entry is not None and entry[STATE] == DEAD and self.comparison.found[key] is None
 
-    def _by_use(self, sent: dict[Key, None]) -> Iterator[list[Key]]:
+    def _by_use(self, sent: list[dict[Key, None]]) -> Iterator[list[Key]]:
         """The values that a joiner gets first, the most recently used first. Their keys are added to `sent`."""
         table, most = self._map.table, self._map.tuning.window_entries
-        keys = table.recent(None if needs_order(table.budget, self._their_max_bytes) else len(table.entries) // _FIRST)
-        for start in range(0, len(keys), most):
-            batch = keys[start : start + most]
-            sent.update(dict.fromkeys(batch))
+        if needs_order(table.budget, self._their_max_bytes):
+            keys = table.snapshot(by_use=True, latest_first=True)
+        else:
+            keys = iter(table.recent(len(table.entries) // _FIRST))
+        while batch := list(islice(keys, most)):
+            if len(sent[-1]) >= _MOST_IN_DICT:
+                sent.append({})
+            sent[-1].update(dict.fromkeys(batch))
             used, unused = list(filter(table.is_used, batch)), list(filterfalse(table.is_used, batch))
             if used:
                 self.windows.used = True

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
 
 from crdtcache.core.entry import (
@@ -148,9 +148,13 @@ class Table(ABC):
         """Whether the stamp of any entry is above the `reach` of its origin."""
         return any(entry[STAMP] > reach(entry[ORIGIN]) for entry in self.entries.values())
 
-    def all_keys(self) -> list[Key]:
-        """The keys of all entries, in the order of their arrival."""
-        return list(self.entries)
+    def snapshot(self, *, by_use: bool = False, latest_first: bool = False) -> Iterator[Key]:
+        """The present keys of all entries, in the order of their arrival; or `by_use`, those of `recent`.
+
+        The table may change while they are taken. The native table then does most of the work, in the caller's steps.
+        """
+        keys = self.recent() if by_use else list(self.entries)
+        return iter(keys) if by_use == latest_first else reversed(keys)
 
     def hide_cleared(self, name: str, mark: tuple[int, int], belongs: Callable[[Key], bool], /) -> list[Key]:
         """Hide the keys that a clear of the namespace `name` at `mark` removes, and return them.

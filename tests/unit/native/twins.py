@@ -179,7 +179,9 @@ class Twins:
                 lambda table, view=view: [(key, getattr(table, view).get(key)) for key in [*getattr(table, view)]]
             )
         self.same(lambda table: [table.has_stamp_above(reach) for reach in (lambda _: MOST, lambda origin: origin)])
-        self.same(lambda table: (dict(table.former), table.all_keys(), table.keys(), table.recent(), table.recent(3)))
+        self.same(lambda table: (dict(table.former), table.keys(), table.recent(), table.recent(3)))
+        orders = [{"by_use": by_use, "latest_first": latest} for by_use in (False, True) for latest in (False, True)]
+        self.same(lambda table: [(list(table.snapshot(**each)), next(table.snapshot(**each), 0)) for each in orders])
 
     def compare_digests(self):
         if self.has_digest:
