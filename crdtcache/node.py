@@ -78,7 +78,7 @@ from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
 from crdtcache.loading.steps import add_tags, await_, block
 from crdtcache.loading.write_through import Target, invalidate_tags, invalidating, writing
 from crdtcache.process.clocks import TimeSource
-from crdtcache.process.loops import aside, in_thread, refuse_loop
+from crdtcache.process.loops import aside, event_loop, in_thread, refuse_loop
 from crdtcache.process.reloads import close_in_supervisor
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.runtime.waiting import as_version
@@ -253,6 +253,8 @@ class Node(MutableMapping[K, V]):
         self._readers = Readers()
         self._pace = Pace()
         self._usual_loader = self._make_loader(DEFAULT, DEFAULT, Exception, single_flight=True)
+        if self._front is not None:
+            self._front.renews = self._usual_loader.renews and settings.loader is not None
 
     def web_app(self, token: str) -> Any:
         """The web pages of this node as an ASGI app, for `app.mount("/cache", cache.web_app(token))` in a service.
@@ -344,6 +346,9 @@ class Node(MutableMapping[K, V]):
         value: object = Node.get(self, key, MISSING)  # type: ignore[arg-type]
         if value is MISSING:
             return self.__missing__(key)
+        loader = self._usual_loader
+        if loader.renews and (load := self._parts.settings.loader) and loader.is_due(key) and event_loop() is None:
+            value = loader.load(key, plainly(source(MISSING, load, key)), value)
         return value  # type: ignore[return-value]
 
     @overload

@@ -117,6 +117,20 @@ def test_brackets_renew_a_stale_value_outside_an_event_loop(node, clock):
     assert users[1] == "new"  # the loader fails
 
 
+def test_the_brackets_of_a_node_renew_a_stale_value_too(clock):
+    answers = ["new", "old"]
+    node = Node(listen=None, clock=clock, ttl=10, stale_ttl=60, loader=lambda _: answers.pop())
+    assert (node["k"], node["k"]) == ("old", "old")
+    clock.tick(11)
+
+    async def in_a_loop():
+        return node["k"]
+
+    assert (trio.run(in_a_loop), node.get("k"), node["k"]) == ("old", "old", "new")
+    clock.tick(11)
+    assert node["k"] == "new"  # the loader fails
+
+
 def test_a_default_buries_no_write_that_came_meanwhile(clock):
     class Meanwhile:
         tag = 200
