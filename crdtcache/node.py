@@ -188,8 +188,8 @@ class Node(MutableMapping[K, V]):
     __slots__ = (
         "__dict__",
         "__weakref__",
+        "_fast_path",
         "_flights",
-        "_front",
         "_lifecycle",
         "_loads",
         "_names",
@@ -248,13 +248,13 @@ class Node(MutableMapping[K, V]):
         self._parts = parts = Assembly(self, settings)
         self._state, self._reader, self._writer, self._waiting = parts.state, parts.reader, parts.writer, parts.waiting
         self._lifecycle, self._loads, self._flights = parts.lifecycle, parts.loads, parts.flights
-        self._front = parts.state.front
+        self._fast_path = parts.state.fast_path
         self._names = Names()
         self._readers = Readers()
         self._pace = Pace()
         self._usual_loader = self._make_loader(DEFAULT, DEFAULT, Exception, single_flight=True)
-        if self._front is not None:
-            self._front.renews = self._usual_loader.renews and settings.loader is not None
+        if self._fast_path is not None:
+            self._fast_path.renews = self._usual_loader.renews and settings.loader is not None
 
     def web_app(self, token: str) -> Any:
         """The web pages of this node as an ASGI app, for `app.mount("/cache", cache.web_app(token))` in a service.
@@ -1696,7 +1696,7 @@ def _confirms(confirm: object) -> bool:
     return confirm is not None
 
 
-shortcuts.install(Node, "_front")
+shortcuts.install(Node, "_fast_path")
 
 
 def parts_of(node: Node[Any, Any]) -> Assembly:

@@ -28,7 +28,7 @@ _KEPT: Final = 1_024  # keys whose counts outlast that
 
 
 class Countdown(Protocol):
-    """The native front, or else the state of the node. The lookup that brings `until_sample` to 0 is noted."""
+    """The fast path in C, or else the state of the node. The lookup that brings `until_sample` to 0 is noted."""
 
     until_sample: int
 

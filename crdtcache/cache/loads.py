@@ -68,7 +68,7 @@ class Loads:
         self.has_regional = False  # whether a function or namespace of this node is regional
         self.faults: dict[str, str] = {}
         self.refused: deque[tuple[object, int, str]] = deque(maxlen=100)
-        self.native = state.front  # the fast path in C, where the extension runs
+        self.fast_path = state.fast_path
         self._state = state
         self._noted: dict[str, None] = {}  # cases that are logged once
 
@@ -163,9 +163,9 @@ class Loads:
     def begin_if_unknown(self, key: Any) -> tuple[int, Moment] | None:
         """If `key` `is_unknown`, begin its load: returns the results of `began` and `moment`."""
         state, replica = self._state, self._state.replica
-        if replica is not None and self.native is not None and state.overflow is None:
+        if replica is not None and self.fast_path is not None and state.overflow is None:
             wall_ms = state.wall_ms()
-            if as_of := replica.batches.began(self.forms.as_key(key), wall_ms, self.native.least_as_of):
+            if as_of := replica.batches.began(self.forms.as_key(key), wall_ms, self.fast_path.least_as_of):
                 return as_of, (wall_ms, replica.operations.written[0])
         return (self.began(key), self.moment()) if self.is_unknown(key) else None
 

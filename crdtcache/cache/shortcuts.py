@@ -1,11 +1,11 @@
-"""The fast path of `get`, `[]`, `in`, `set` and `[]=` in C (`crdtcache/native/front.h`), where the extension runs.
+"""The fast path of `get`, `[]`, `in`, `set` and `[]=` in C (`native/fast_path.h`), where the extension runs.
 
-Each of these methods first tries the node's native `Front`. That either does the whole call, or declines before
+Each of these methods first tries the node's native `FastPath`. That either does the whole call, or declines before
 anything has changed, and then the Python method runs. It calls back for single unusual parts, such as a long key.
 
-A lookup only reads the table. A write needs a permit (`terms` in the code), stamps and stores an entry, and records it
+A lookup only reads the table. A write needs a permit, stamps and stores an entry, and records it
 in a batch. It takes no lock, because it runs no Python code meanwhile, and only while the node's lock is free. Whoever
-takes the lock next first flushes the batch (`settle`, see `core.batches`), which revokes the permit. A permit is
+takes the lock next first flushes the batch (see `core.batches`), which revokes the permit. A permit is
 requested only during a run of writes. The result of a cached function is written in the same way (`put_loaded`).
 
 Decision: the batch is flushed later, in Python. Refused: C code that keeps the log, the context and the journal. It
@@ -40,7 +40,7 @@ _KEEP_HOUSE: Final = 3_072  # without a driver, at the end of the batch that has
 
 
 def install(cls: type, slot: str) -> None:
-    """Put shortcuts in front of the methods of `cls`. Its objects have their `State.front` in this slot."""
+    """Put shortcuts in front of the methods of `cls`. Its objects have their `State.fast_path` in this slot."""
     if extension is None:
         return
     own = vars(cls)
@@ -51,20 +51,20 @@ def install(cls: type, slot: str) -> None:
 
 
 class Shortcuts:
-    """Makes the native front of one node, and answers its calls. Needs the extension."""
+    """Makes the fast path of one node, and answers its calls. Needs the extension."""
 
     def __init__(self, state: State, forms: Forms, reader: Reader, *, has_system_clock: bool) -> None:
         self._state, self._forms = state, forms
         self._batches: Batches | None = None  # those that gave the last permit
         self._kept_house = 0  # at this number of writes
-        self._front = compiled.Front(
+        self._fast_path = compiled.FastPath(
             lock=state.lock,
             format=values.native,
             same_process=memoryview(same_process),  # type: ignore[arg-type]
             missing=MISSING,
             default_ttl=DEFAULT,
             version=Version,
-            look=self._look,
+            read_clock=self._read_clock,
             open=reader.open,
             as_key=forms.as_key,
             span_of=_span_ms,
@@ -78,9 +78,9 @@ class Shortcuts:
             has_system_clock=has_system_clock,
             patience=PATIENCE,
         )
-        state.use_front(self._front, self._settle)
+        state.use_fast_path(self._fast_path, self._flush)
 
-    def _look(self) -> tuple[int, int, int]:
+    def _read_clock(self) -> tuple[int, int, int]:
         """The corrected time, its correction, and the end of a follower's lease."""
         state = self._state
         now_ms, line = state.wall_ms(), state.line
@@ -93,22 +93,22 @@ class Shortcuts:
             self._kept_house = state.writes
             state.keep_house()
         with state.lock:
-            replica, heard = state.replica, state.subscriptions.beginnings("set")
-            if replica is None or heard is None or state.saved is not None or state.postponed:
+            replica, subscribed = state.replica, state.subscriptions.beginnings("set")
+            if replica is None or subscribed is None or state.saved is not None or state.postponed:
                 return
-            terms = replica.batches.terms(evicts=state.subscriptions.beginnings("evicted") == ())
+            permit = replica.batches.permit(evicts=state.subscriptions.beginnings("evicted") == ())
             self._batches = replica.batches
-            self._front.allow(terms, heard + self._forms.regional_prefixes, state.driver, rng.random)
+            self._fast_path.allow(permit, subscribed + self._forms.regional_prefixes, state.driver, rng.random)
         if state.postponed:  # perhaps by a finalizer just now. The change revokes the permit again.
             state.postponed.catch_up()
 
-    def _settle(self) -> None:
+    def _flush(self) -> None:
         """Flush the batch. The lock calls this at the beginning of a critical section, if there is a batch."""
         assert self._batches is not None
-        batch = Batch(*self._front.batch())
-        self._batches.settle(batch)
+        batch = Batch(*self._fast_path.batch())
+        self._batches.flush(batch)
         self._state.writes += len(batch.keys)
-        self._front.end_batch()
+        self._fast_path.end_batch()
 
     def _make_room(self) -> None:
         """A write has exceeded a limit, and the permit does not cover the next eviction."""

@@ -94,13 +94,13 @@ class State:
     """
 
     __slots__ = (
-        "_settle",
+        "_flush",
         "backend",
         "clock",
         "countdown",
         "disabled",
         "driver",
-        "front",
+        "fast_path",
         "hits",
         "interrupts",
         "is_heard",
@@ -127,9 +127,9 @@ class State:
         self.clock: Final = clock
         self.wall_ms: Final = getattr(clock, "wall_ms", None) or (lambda: clock.reading().wall_ms)
         #: With the extension: does the plain lookups and writes (`cache.shortcuts`).
-        self.front: compiled.Front | None = None
-        self._settle: Callable[[], None]
-        self.lock: Final = new_lock(lambda: self._settle())  # noqa: PLW0108 - `use_front` sets it
+        self.fast_path: compiled.FastPath | None = None
+        self._flush: Callable[[], None]
+        self.lock: Final = new_lock(lambda: self._flush())  # noqa: PLW0108 - `use_fast_path` sets it
         #: Whether this call interrupts a change of the same thread.
         self.interrupts: Final[Callable[[], bool]] = self.lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001
         self.postponed: Final = Postponed(self.interrupts)
@@ -158,24 +158,24 @@ class State:
 
     def lookups(self) -> tuple[int, int]:
         """The numbers of hits and of misses."""
-        front = self.front
-        return (self.hits, self.misses) if front is None else (self.hits + front.hits, self.misses + front.misses)
+        fast = self.fast_path
+        return (self.hits, self.misses) if fast is None else (self.hits + fast.hits, self.misses + fast.misses)
 
     def written(self) -> Version:
         """The version of the last own write."""
         with self.lock:
             return self.backend.written
 
-    def use_front(self, front: compiled.Front, settle: Callable[[], None]) -> None:
-        """Let `front` read and write the table. `settle` accounts for its writes."""
-        self.front, self._settle, self.countdown = front, settle, cast("Countdown", front)
+    def use_fast_path(self, fast_path: compiled.FastPath, flush: Callable[[], None]) -> None:
+        """Let `fast_path` read and write the table. `flush` accounts for its writes."""
+        self.fast_path, self._flush, self.countdown = fast_path, flush, cast("Countdown", fast_path)
         self._show_table()
 
     def _show_table(self) -> None:
-        """The front has no table while the cache is disabled, and until the first use, which Python must notice."""
-        if self.front is not None:
+        """The fast path has no table while the cache is disabled, and until the first use, which Python must notice."""
+        if self.fast_path is not None:
             is_off = self.disabled or self.driver.__class__ is Waiter
-            self.front.use_table(None if is_off else self.table, self.line is not None)
+            self.fast_path.use_table(None if is_off else self.table, self.line is not None)
 
     def use_table(self, table: Table) -> None:
         """Let lookups read `table`."""

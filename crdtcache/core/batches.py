@@ -1,8 +1,8 @@
 """Plain own writes that go straight into the table, and are accounted for later, many at once.
 
-The native front (`crdtcache.cache.shortcuts`) knows no rule. It gets `Terms`, a permit: numbers that say which writes
-and evictions need nothing but a change of the table. They are valid until the replica is next called. Before that call,
-`settle` flushes the batch: it does all else that `Operations.write` would have done for each write. So no other code
+The fast path in C (`crdtcache.cache.shortcuts`) knows no rule. It gets a `Permit`: numbers that say which writes
+and evictions need nothing but a change of the table. It is valid until the replica is next called. Before that call,
+`flush` does all else for the batch that `Operations.write` would have done for each write. So no other code
 ever sees the difference.
 """
 
@@ -17,14 +17,14 @@ from crdtcache.core.components import Exchange
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, ORIGIN, STAMP, STATE, Entry, Key
 from crdtcache.core.replica_state import ReplicaState, recovering
 
-__all__ = ["Batch", "Batches", "Terms"]
+__all__ = ["Batch", "Batches", "Permit"]
 
 _ANY: Final = (1 << 64) - 1  # no stamp is greater
 _MOST_EVICTIONS: Final = 1_024
 _UNREAD: Final = Reading(0, 0)
 
 
-class Terms(NamedTuple):
+class Permit(NamedTuple):
     """What may be done to the table without this replica."""
 
     #: The origin of each write.
@@ -74,21 +74,21 @@ class Batch(NamedTuple):
 
 
 class Batches:
-    """Issues `Terms` for one replica, and accounts for the writes that were made under them."""
+    """Issues the permits of one replica, and accounts for the writes that were made under them."""
 
     def __init__(self, state: ReplicaState, parts: Exchange) -> None:
         self._state, self._map, self._memory = state, state.map, parts.memory
-        self._forgets = False  # as in the last terms
+        self._forgets = False  # as in the last permit
         self._is_interrupted = False
 
     @recovering
-    def terms(self, *, evicts: bool) -> Terms:
-        """The terms from now on."""
+    def permit(self, *, evicts: bool) -> Permit:
+        """The permit from now on."""
         lwwmap, journal, budget = self._map, self._map.journal, self._map.table.budget
         alone = self._forgets = self._memory.is_alone()
         spills, most, sizes = journal.spill is not None, budget.max_bytes or _ANY >> 1, budget.sizes
         others_go_first = lwwmap.lapses.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most  # `MemoryLimits`
-        return Terms(
+        return Permit(
             origin=lwwmap.origin,
             last=lwwmap.clock.last,
             step=STEP,
@@ -110,8 +110,8 @@ class Batches:
     def began(self, key: Key, wall_ms: int, least_as_of: int) -> int:
         """`LoadOrder.began` for a key without an entry, if nothing was cleared or forgotten lately; else 0.
 
-        It needs no lock, so the terms stay valid. If it overlooks a change, that change beats the load.
-        `least_as_of`: that of the terms, raised by the entries that the pending batch has forgotten.
+        It needs no lock, so the permit stays valid. If it overlooks a change, that change beats the load.
+        `least_as_of`: that of the permit, raised by the entries that the pending batch has forgotten.
         """
         lwwmap = self._map
         as_of = (wall_ms - lwwmap.tuning.max_drift_ms) << COUNTER_BITS | (STEP - 1)
@@ -125,10 +125,10 @@ class Batches:
 
     @recovering
     def keep(self, reading: Reading) -> None:
-        """Enforce the memory limits where the terms did not allow an eviction."""
+        """Enforce the memory limits where the permit did not allow an eviction."""
         self._memory.keep(reading)
 
-    def settle(self, batch: Batch) -> None:
+    def flush(self, batch: Batch) -> None:
         """Account for `batch`. If a signal handler interrupts this, call it again with the same batch."""
         lwwmap, journal = self._map, self._map.journal
         again, self._is_interrupted = self._is_interrupted, True

@@ -42,9 +42,9 @@ def native_call(
 
     For a coroutine function, call the result through `awaiting`.
     """
-    front = loader.cache.native
+    fast_path = loader.cache.fast_path
     rule, parameters = loader.rule, key_of.signature.parameters.values()
-    if front is None or rule.home is not None or not key_of.has_usual_keys or len(parameters) > _MOST_PARAMETERS:
+    if fast_path is None or rule.home is not None or not key_of.has_usual_keys or len(parameters) > _MOST_PARAMETERS:
         return None
 
     def missed(key: Any, found: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -58,7 +58,7 @@ def native_call(
         stale_ms=rule.stale_ms,
         share=rule.refresh_ahead or 1.0,
         mapping=loader.cache.mapping,
-        front=front,
+        fast_path=fast_path,
         missing=MISSING,
         transactions=entered,
         runs=inside,

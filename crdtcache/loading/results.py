@@ -176,9 +176,9 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
 
 def store_natively(cache: Loads, rule: Rule, load: Load) -> bool:
     """`store` in C (`cache.shortcuts`), for a load without marks. False if that has declined, and changed nothing."""
-    if cache.native is None or not rule.is_uniform or rule.lag_ms or load.flight is None:
+    if cache.fast_path is None or not rule.is_uniform or rule.lag_ms or load.flight is None:
         return False
-    stored = cache.native.put_loaded(load.key, load.value, rule.ttl, load.as_of, rule.stale_ms)
+    stored = cache.fast_path.put_loaded(load.key, load.value, rule.ttl, load.as_of, rule.stale_ms)
     if stored is MISSING:
         return False
     load.flight.read = functools.partial(cache.reader.open, stored, load.key)

@@ -83,10 +83,10 @@ class MirrorReader:
 class Lock:
     depth: int
     def __new__(
-        cls, acquire: Callable[..., bool], release: Callable[[], None], settle: Callable[[], None], /
+        cls, acquire: Callable[..., bool], release: Callable[[], None], flush: Callable[[], None], /
     ) -> Self: ...
 
-class Front:
+class FastPath:
     renews: bool
     until_sample: int
     @property
@@ -98,14 +98,14 @@ class Front:
     def __init__(self, **parts: object) -> None: ...
     def use_table(self, table: object, is_follower: bool, /) -> None: ...
     def allow(
-        self, terms: tuple[object, ...], heard: tuple[str, ...], driver: object, random: Callable[[], float], /
+        self, permit: tuple[object, ...], subscribed: tuple[str, ...], driver: object, random: Callable[[], float], /
     ) -> None: ...
     def put_loaded(self, key: object, value: object, ttl: object, as_of: int, extra_ms: int, /) -> Any: ...
     def batch(self) -> tuple[list[Any], ...]: ...
     def end_batch(self) -> None: ...
 
 class Shortcut:
-    def __init__(self, method: str, function: object, front_slot: object, /) -> None: ...
+    def __init__(self, method: str, function: object, slot: object, /) -> None: ...
 
 class CachedCall:
     hits: int

@@ -2,13 +2,13 @@
  *
  * A call whose arguments do not make a usual key goes to the Python function that this object stands for.
  */
-#include "front.h"
+#include "fast_path.h"
 
 #define MOST_PARAMETERS 16
 #define LONGEST_TEXT 512 /* of a key that a template makes */
 #define LONGEST_FIELD 200
 
-enum { FUNCTION, MISSED, IS_DUE, MAPPING, FRONT, ABSENT, TRANSACTIONS, RUNS, NAMES_OF, DEFAULTS, UUID_TYPE,
+enum { FUNCTION, MISSED, IS_DUE, MAPPING, FAST_PATH, ABSENT, TRANSACTIONS, RUNS, NAMES_OF, DEFAULTS, UUID_TYPE,
        GET_NAME, LITERALS, PARAMETERS, SEPARATORS, ATTRIBUTES, PARTS };
 
 typedef struct {
@@ -160,8 +160,8 @@ static int is_empty(PyObject *variable)
 /* Whether the value of `key` should be renewed; -1 with an exception. */
 static int is_due(const CachedCall *cached, PyObject *key)
 {
-    Front *front = (Front *)cached->parts[FRONT];
-    if (cached->parts[IS_DUE] == Py_None || front_is_fresh(front, key, cached->stale_ms, cached->share))
+    FastPath *fast = (FastPath *)cached->parts[FAST_PATH];
+    if (cached->parts[IS_DUE] == Py_None || fast_is_fresh(fast, key, cached->stale_ms, cached->share))
         return 0;
     PyObject *answer = PyErr_Occurred() ? NULL : PyObject_CallOneArg(cached->parts[IS_DUE], key);
     int due = answer != NULL ? PyObject_IsTrue(answer) : -1;
@@ -211,13 +211,13 @@ static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t 
 
 static PyObject *cached_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
-    static char *names[] = {"function", "missed", "is_due", "mapping", "front", "missing", "transactions", "runs",
+    static char *names[] = {"function", "missed", "is_due", "mapping", "fast_path", "missing", "transactions", "runs",
                             "names", "defaults", "uuid", "positional", "stale_ms", "share", NULL};
     PyObject *given[GET_NAME];
     CachedCall *cached = (CachedCall *)type->tp_alloc(type, 0);
     bool is_made = cached != NULL && PyArg_ParseTupleAndKeywords(
         arguments, keywords, "OOOOO!OO!O!O!O!OnLd:CachedCall", names, &given[FUNCTION], &given[MISSED], &given[IS_DUE],
-        &given[MAPPING], &FrontType, &given[FRONT], &given[ABSENT], &PyContextVar_Type, &given[TRANSACTIONS],
+        &given[MAPPING], &FastPathType, &given[FAST_PATH], &given[ABSENT], &PyContextVar_Type, &given[TRANSACTIONS],
         &PyContextVar_Type, &given[RUNS], &PyTuple_Type, &given[NAMES_OF], &PyTuple_Type, &given[DEFAULTS],
         &given[UUID_TYPE], &cached->positional, &cached->stale_ms, &cached->share);
     for (int i = 0; is_made && i < GET_NAME; i++)

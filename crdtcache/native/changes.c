@@ -62,22 +62,22 @@ static void write_fields(Record *record, const Entry *entry)
 }
 
 /* As `table_store`, but no value becomes old. `*grown` is set to the bytes by which the table has grown. */
-int table_put(Table *table, PyObject *key, Record *held, const Entry *entry, bool used, int64_t *grown)
+int table_put(Table *table, PyObject *key, Record *current, const Entry *entry, bool used, int64_t *grown)
 {
-    if (entry->state > UINT8_MAX || (held == NULL && !is_key(key))) {
+    if (entry->state > UINT8_MAX || (current == NULL && !is_key(key))) {
         PyErr_SetString(PyExc_TypeError, "the table cannot hold this key or state");
         return -1;
     }
     Difference difference;
     bool is_scheduled = entry->expires && entry->state != DEAD;
-    if (digest_compare(table, held != NULL ? held->key : key, held, entry, &difference) < 0
+    if (digest_compare(table, current != NULL ? current->key : key, current, entry, &difference) < 0
         || (is_scheduled && expiry_reserve(table) < 0))
         return -1;
     Annex *annex = NULL;
     bool is_touched = entry->touch != entry->stamp || entry->toucher != entry->origin;
-    if (is_touched && !(held != NULL && held->has_annex) && (annex = new_annex()) == NULL)
+    if (is_touched && !(current != NULL && current->has_annex) && (annex = new_annex()) == NULL)
         return -1;
-    Record *record = held != NULL ? held : records_add(table, key);
+    Record *record = current != NULL ? current : records_add(table, key);
     if (record == NULL) {
         PyMem_Free(annex);
         return -1;
@@ -85,13 +85,13 @@ int table_put(Table *table, PyObject *key, Record *held, const Entry *entry, boo
     if (annex != NULL)
         attach_annex(record, annex);
 
-    if (held != NULL)
-        mirror_drop(table, held);
-    bool was_live = held != NULL && held->state == LIVE;
+    if (current != NULL)
+        mirror_drop(table, current);
+    bool was_live = current != NULL && current->state == LIVE;
     int64_t of_key = weight(record->key), of_old = weight(record_value(record)), of_new = weight(entry->value);
     *grown = budget_count(table, entry->state, of_key + of_new, 1);
-    if (held != NULL)
-        *grown += budget_count(table, held->state, of_key + of_old, -1);
+    if (current != NULL)
+        *grown += budget_count(table, current->state, of_key + of_old, -1);
     if (record->group == UNUSED)
         table->unused_bytes += of_new - of_old;
     else if (record->group == PINS)
@@ -105,19 +105,19 @@ int table_put(Table *table, PyObject *key, Record *held, const Entry *entry, boo
         drop_former(table, record);
         order_hide(table, record, entry->state == GHOST);
     }
-    digest_follow(table, record, difference, held == NULL);
+    digest_follow(table, record, difference, current == NULL);
     return 0;
 }
 
-int table_store(Table *table, PyObject *key, Record *held, const Entry *entry, bool used)
+int table_store(Table *table, PyObject *key, Record *current, const Entry *entry, bool used)
 {
-    bool was_live = held != NULL && held->state == LIVE;
+    bool was_live = current != NULL && current->state == LIVE;
     int64_t grown;
-    if (table_put(table, key, held, entry, used, &grown) < 0)
+    if (table_put(table, key, current, entry, used, &grown) < 0)
         return -1;
     if (entry->state == LIVE && (!was_live || grown > table->index_bytes[LIVE]))
         order_grew(table, 1, grown);
-    if (held == NULL)
+    if (current == NULL)
         prefixes_change(table, key, true);
     return 0;
 }

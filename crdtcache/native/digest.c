@@ -131,8 +131,8 @@ static uint64_t contribution(const Table *table, const Content *content, const E
     return hash64(lease, sizeof lease, version);
 }
 
-/* What it does to the tree if `entry` replaces `held`. Either may be NULL. It changes nothing yet. */
-int digest_compare(const Table *table, PyObject *key, const Record *held, const Entry *entry, Difference *difference)
+/* What it does to the tree if `entry` replaces `current`. Either may be NULL. It changes nothing yet. */
+int digest_compare(const Table *table, PyObject *key, const Record *current, const Entry *entry, Difference *difference)
 {
     *difference = (Difference){0, 0};
     if (table->tree == NULL)
@@ -140,13 +140,13 @@ int digest_compare(const Table *table, PyObject *key, const Record *held, const 
     Content content;
     int status = read_content(key, &content);
     if (status == 0) {
-        difference->leaf = held != NULL ? held->leaf : hash64(content.bytes, content.size, table->seed) >> 48;
+        difference->leaf = current != NULL ? current->leaf : hash64(content.bytes, content.size, table->seed) >> 48;
         PREFETCH(&table->tree->sums[difference->leaf]);
         difference->delta = entry != NULL ? contribution(table, &content, entry) : 0;
     }
-    if (status == 0 && held != NULL) {
+    if (status == 0 && current != NULL) {
         Entry old;
-        record_read(held, &old);
+        record_read(current, &old);
         difference->delta -= contribution(table, &content, &old);
     }
     if (content.allocated != NULL)

@@ -114,7 +114,7 @@ static bool write_dict(Output *output, PyObject *dict, int depth)
     PyObject *key, *item;
     Py_ssize_t count = PyDict_GET_SIZE(dict), written = 0;
     bool fits = write_count(output, 0x80, 0xde, count);
-    for (Py_ssize_t place = 0; fits && PyDict_Next(dict, &place, &key, &item); written++) {
+    for (Py_ssize_t position = 0; fits && PyDict_Next(dict, &position, &key, &item); written++) {
         Py_INCREF(item);
         fits = write_part(output, key, depth) && write_part(output, item, depth);
         Py_DECREF(item);

@@ -79,7 +79,7 @@ void record_read(const Record *record, Entry *entry)
                      record_value(record)};
 }
 
-/* The entry that is held, as a new tuple. `record` is no longer valid afterwards. */
+/* The stored entry, as a new tuple. `record` is no longer valid afterwards. */
 PyObject *record_entry(const Record *record)
 {
     Entry entry;

@@ -13,8 +13,8 @@ static uint64_t slot_number(RingName name, uint64_t expires)
     return expires >> (name == NEAR_RING ? NEAR_BITS : FAR_BITS);
 }
 
-/* The place of the first slot whose number is at least `number`. */
-static size_t place_of(const Ring *ring, uint64_t number)
+/* The position of the first slot whose number is at least `number`. */
+static size_t position_of(const Ring *ring, uint64_t number)
 {
     size_t low = 0, high = ring->count;
     if (high && ring->slots[high - 1].number <= number) /* with one ttl, it is nearly always the last */
@@ -29,11 +29,11 @@ static size_t place_of(const Ring *ring, uint64_t number)
     return low;
 }
 
-static void remove_slots(Ring *ring, size_t place, size_t count)
+static void remove_slots(Ring *ring, size_t position, size_t count)
 {
     ring->count -= count;
     if (count)
-        memmove(&ring->slots[place], &ring->slots[place + count], (ring->count - place) * sizeof(Slot));
+        memmove(&ring->slots[position], &ring->slots[position + count], (ring->count - position) * sizeof(Slot));
 }
 
 /* Make room for one more slot in each ring, so that `expiry_set` cannot fail. */
@@ -57,17 +57,17 @@ int expiry_reserve(Table *table)
 List *expiry_list(Table *table, const Record *record)
 {
     Ring *ring = &table->rings[record->ring];
-    return &ring->slots[place_of(ring, slot_number(record->ring, record->expires))].records;
+    return &ring->slots[position_of(ring, slot_number(record->ring, record->expires))].records;
 }
 
 static void join_ring(Table *table, Record *record, RingName name)
 {
     Ring *ring = &table->rings[name];
     uint64_t number = slot_number(name, record->expires);
-    size_t place = place_of(ring, number);
-    Slot *slot = &ring->slots[place];
-    if (place == ring->count || slot->number != number) {
-        memmove(slot + 1, slot, (ring->count++ - place) * sizeof(Slot));
+    size_t position = position_of(ring, number);
+    Slot *slot = &ring->slots[position];
+    if (position == ring->count || slot->number != number) {
+        memmove(slot + 1, slot, (ring->count++ - position) * sizeof(Slot));
         *slot = (Slot){number, {NO_RECORD, NO_RECORD}};
     }
     list_append(table, &slot->records, BY_EXPIRY, record);
@@ -78,10 +78,10 @@ static void join_ring(Table *table, Record *record, RingName name)
 static void leave_ring(Table *table, Record *record)
 {
     Ring *ring = &table->rings[record->ring];
-    size_t place = place_of(ring, slot_number(record->ring, record->expires));
-    list_remove(table, &ring->slots[place].records, BY_EXPIRY, record);
-    if (ring->slots[place].records.first == NO_RECORD)
-        remove_slots(ring, place, 1);
+    size_t position = position_of(ring, slot_number(record->ring, record->expires));
+    list_remove(table, &ring->slots[position].records, BY_EXPIRY, record);
+    if (ring->slots[position].records.first == NO_RECORD)
+        remove_slots(ring, position, 1);
     record->ring = NO_RING;
     table->expiring--;
 }

@@ -1,37 +1,37 @@
 /* `get` and `in`. They take no lock. */
-#include "front.h"
+#include "fast_path.h"
 
 /* A change has several steps, and may hide a key between two of them. While one is under way, only a value that is in
  * use is certain, as in `Node.get`. For all else, the Python method waits for the lock. */
-static bool is_certain(const Front *front, const Record *record)
+static bool is_certain(const FastPath *fast, const Record *record)
 {
-    return LOCK_OF(front)->depth == 0 || (record != NULL && record->group == YOUNG);
+    return LOCK_OF(fast)->depth == 0 || (record != NULL && record->group == YOUNG);
 }
 
-/* N6: whether a follower may still trust what it holds. */
-static bool is_leased(Front *front, int64_t *now_ms)
+/* N6: whether a follower may still trust its cached entries. */
+static bool is_leased(FastPath *fast, int64_t *now_ms)
 {
-    return front_now(front, now_ms) && (uint64_t)*now_ms < front->lease_ms;
+    return fast_now(fast, now_ms) && (uint64_t)*now_ms < fast->lease_ms;
 }
 
 /* The stored value that `key` shows, or MISSING. */
-static PyObject *find_value(Front *front, PyObject *key, bool is_use)
+static PyObject *find_value(FastPath *fast, PyObject *key, bool is_use)
 {
     int64_t now_ms = 0;
-    if (front->is_follower && !is_leased(front, &now_ms))
+    if (fast->is_follower && !is_leased(fast, &now_ms))
         return NULL;
-    Table *table = table_of(front);
+    Table *table = table_of(fast);
     Record *record;
     if (table == NULL || !(PyUnicode_CheckExact(key) || is_key(key)) || table_find(table, key, &record) < 0
-        || !is_certain(front, record))
+        || !is_certain(fast, record))
         return NULL;
     Entry shared;
-    if (record == NULL && front->is_follower)
+    if (record == NULL && fast->is_follower)
         return mirror_find(table, key, now_ms, is_use, true, &shared) ? shared.value : NULL;
     if (record == NULL || record->group == HIDDEN) {
-        bool is_miss = !front->is_follower && is_plain_key(key, front->longest_key)
+        bool is_miss = !fast->is_follower && is_plain_key(key, fast->longest_key)
                        && (PyDict_GET_SIZE(table->sums) == 0 || PyDict_Contains(table->sums, key) == 0);
-        return is_miss ? Py_NewRef(front->objects[MISSING]) : NULL;
+        return is_miss ? Py_NewRef(fast->objects[MISSING]) : NULL;
     }
     if (record->state != LIVE)
         return NULL;
@@ -39,24 +39,24 @@ static PyObject *find_value(Front *front, PyObject *key, bool is_use)
         table_use(table, record);
     uint64_t expires = record->expires;
     PyObject *value = Py_NewRef(record_value(record));
-    if (expires && !now_ms && !front_now(front, &now_ms))
+    if (expires && !now_ms && !fast_now(fast, &now_ms))
         Py_CLEAR(value);
     else if (expires && now_ms > 0 && expires <= (uint64_t)now_ms)
-        Py_SETREF(value, Py_NewRef(front->objects[MISSING]));
+        Py_SETREF(value, Py_NewRef(fast->objects[MISSING]));
     return value;
 }
 
 /* The numbers of the value that `key` shows, even if it has expired. False if there is none, or that is not certain. */
-static bool find_version(Front *front, PyObject *key, bool is_use, Entry *entry)
+static bool find_version(FastPath *fast, PyObject *key, bool is_use, Entry *entry)
 {
     int64_t now_ms = 0;
-    if (front->is_follower && !is_leased(front, &now_ms))
+    if (fast->is_follower && !is_leased(fast, &now_ms))
         return false;
-    Table *table = table_of(front);
+    Table *table = table_of(fast);
     Record *record;
-    if (table == NULL || table_find(table, key, &record) < 0 || !is_certain(front, record))
+    if (table == NULL || table_find(table, key, &record) < 0 || !is_certain(fast, record))
         return false;
-    if (record == NULL && front->is_follower)
+    if (record == NULL && fast->is_follower)
         return is_key(key) && mirror_find(table, key, now_ms, is_use, false, entry);
     if (record == NULL || record->group == HIDDEN || record->state != LIVE)
         return false;
@@ -67,55 +67,55 @@ static bool find_version(Front *front, PyObject *key, bool is_use, Entry *entry)
 }
 
 /* `Loads.is_fresh`, if that is certainly true. */
-bool front_is_fresh(Front *front, PyObject *key, int64_t stale_ms, double share)
+bool fast_is_fresh(FastPath *fast, PyObject *key, int64_t stale_ms, double share)
 {
     int64_t now_ms;
     Entry entry;
-    if (!front_now(front, &now_ms) || !find_version(front, key, false, &entry))
+    if (!fast_now(fast, &now_ms) || !find_version(fast, key, false, &entry))
         return false;
     int64_t written_ms = entry.stamp >> COUNTER_BITS, fresh_ms = (int64_t)entry.expires - written_ms - stale_ms;
     return !entry.expires || ((uint64_t)now_ms < entry.expires && (fresh_ms <= 0 || now_ms - written_ms < fresh_ms * share));
 }
 
 /* Whether `key` shows an entry of exactly this version. That counts as a use. */
-static bool shows_version(void *front, PyObject *key, uint64_t stamp, uint64_t origin)
+static bool shows_version(void *fast, PyObject *key, uint64_t stamp, uint64_t origin)
 {
     Entry entry;
-    return find_version(front, key, true, &entry) && entry.stamp == stamp && entry.origin == origin;
+    return find_version(fast, key, true, &entry) && entry.stamp == stamp && entry.origin == origin;
 }
 
 static unsigned char format_of(PyObject *packed) { return PyBytes_AS_STRING(packed)[0]; }
 
 /* A fresh copy of what `packed` holds; MISSING if Python finds that it is invalid or unreadable. */
-static PyObject *open_value(Front *front, PyObject *packed, PyObject *key)
+static PyObject *open_value(FastPath *fast, PyObject *packed, PyObject *key)
 {
-    Format *format = FORMAT_OF(front);
-    PyObject *value = format_of(packed) == front->tagged ? format_decode_tagged(format, packed, shows_version, front)
+    Format *format = FORMAT_OF(fast);
+    PyObject *value = format_of(packed) == fast->tagged ? format_decode_tagged(format, packed, shows_version, fast)
                                                          : format_decode(format, packed);
     if (value != NULL || PyErr_Occurred())
         return value;
-    return PyObject_CallFunctionObjArgs(front->objects[OPEN], packed, key, NULL);
+    return PyObject_CallFunctionObjArgs(fast->objects[OPEN], packed, key, NULL);
 }
 
-PyObject *front_get(Front *front, PyObject *key)
+PyObject *fast_get(FastPath *fast, PyObject *key)
 {
-    PyObject *value = front->until_sample > 1 ? find_value(front, key, true) : NULL; /* Python takes the sample */
-    if (value != NULL && Py_IS_TYPE(value, FORMAT_OF(front)->packed))
-        Py_SETREF(value, open_value(front, value, key));
+    PyObject *value = fast->until_sample > 1 ? find_value(fast, key, true) : NULL; /* Python takes the sample */
+    if (value != NULL && Py_IS_TYPE(value, FORMAT_OF(fast)->packed))
+        Py_SETREF(value, open_value(fast, value, key));
     if (value != NULL) {
-        ++*(value == front->objects[MISSING] ? &front->misses : &front->hits);
-        front->until_sample--;
+        ++*(value == fast->objects[MISSING] ? &fast->misses : &fast->hits);
+        fast->until_sample--;
     }
     return value;
 }
 
-PyObject *front_contains(Front *front, PyObject *key)
+PyObject *fast_contains(FastPath *fast, PyObject *key)
 {
-    Format *format = FORMAT_OF(front);
-    PyObject *value = find_value(front, key, false);
+    Format *format = FORMAT_OF(fast);
+    PyObject *value = find_value(fast, key, false);
     if (value != NULL && Py_IS_TYPE(value, format->packed) && format_of(value) != PLAIN_FORMAT)
-        Py_SETREF(value, open_value(front, value, key));
+        Py_SETREF(value, open_value(fast, value, key));
     if (value != NULL)
-        Py_SETREF(value, PyBool_FromLong(value != front->objects[MISSING]));
+        Py_SETREF(value, PyBool_FromLong(value != fast->objects[MISSING]));
     return value;
 }

@@ -1,6 +1,6 @@
 /* The file of a mirror is a header, a hash index, and a ring of immutable copies. It has one writer, and no lock.
  *
- * A place counts bytes from the beginning, and never wraps. A copy is valid while its place is at least `floor`. The
+ * A position counts bytes from the beginning, and never wraps. A copy is valid while its position is at least `floor`. The
  * writer raises `floor`, then writes the copy, then publishes it in a slot; so it may be killed anywhere. A reader loads
  * the slot, reads the copy, and then checks `floor`, as with a seqlock. The fences are those that ARM needs, too.
  */
@@ -20,7 +20,7 @@
 #define WAYS 8                    /* slots in a bucket, which is one cache line */
 #define CHUNK ((uint64_t)1 << 18) /* memory goes back to the system in such pieces */
 #define CHUNKS_FREED 4            /* for one copy, besides its own size */
-#define PLACE_MASK (((uint64_t)1 << 52) - 1) /* a slot is a place in units of 8 bytes, below 12 bits of the hash */
+#define POSITION_MASK (((uint64_t)1 << 52) - 1) /* a slot is a position in units of 8 bytes, below 12 bits of the hash */
 #define LEAST_WINDOW (16 * CHUNK)
 #define MOST_USED 4096 /* keys that a reader notes between two keepalives */
 #define LONGEST_KEY 4096
@@ -52,7 +52,7 @@ typedef struct {
 
 static uint64_t ring_offset(uint64_t buckets) { return (sizeof(Header) + buckets * WAYS * 8 + CHUNK - 1) / CHUNK * CHUNK; }
 
-static uint64_t place_of(uint64_t slot) { return (slot & PLACE_MASK) * 8; }
+static uint64_t position_of(uint64_t slot) { return (slot & POSITION_MASK) * 8; }
 
 /* Where a key belongs. */
 typedef struct { Word *bucket; uint64_t tag; size_t size; unsigned char bytes[LONGEST_KEY]; } Address;
@@ -67,7 +67,7 @@ static bool locate(const Mirror *mirror, PyObject *key, Address *address)
     address->size = end - address->bytes;
     uint64_t hash = digest_hash(address->bytes, address->size, mirror->seed);
     address->bucket = &mirror->header->slots[((hash & UINT32_MAX) * mirror->buckets >> 32) * WAYS];
-    address->tag = hash & ~PLACE_MASK;
+    address->tag = hash & ~POSITION_MASK;
     return true;
 }
 
@@ -156,20 +156,20 @@ static int describe(PyObject *value, struct iovec *content, uint64_t *number, Py
     return PyLong_CheckExact(value) && !overflow ? INTEGER : -1;
 }
 
-/* Write the parts of a copy. Returns its place, or 0. The ring takes no more memory than `window`. */
+/* Write the parts of a copy. Returns its position, or 0. The ring takes no more memory than `window`. */
 static uint64_t append(Mirror *mirror, const struct iovec parts[3], uint64_t window)
 {
-    uint64_t size = parts[0].iov_len + parts[1].iov_len + parts[2].iov_len, place = mirror->head;
-    if (place % mirror->capacity + size > mirror->capacity)
-        place += mirror->capacity - place % mirror->capacity;
-    if (size > window || size > INT32_MAX / 2 || place / 8 > PLACE_MASK)
+    uint64_t size = parts[0].iov_len + parts[1].iov_len + parts[2].iov_len, position = mirror->head;
+    if (position % mirror->capacity + size > mirror->capacity)
+        position += mirror->capacity - position % mirror->capacity;
+    if (size > window || size > INT32_MAX / 2 || position / 8 > POSITION_MASK)
         return 0;
-    mirror->head = (place + size + 7) / 8 * 8;
+    mirror->head = (position + size + 7) / 8 * 8;
     raise_floor(mirror, mirror->head > window ? mirror->head - window : 0);
     free_chunks(mirror, CHUNKS_FREED + size / CHUNK);
     /* Not through a mapping: without memory this call fails, where a store would raise SIGBUS. */
-    ssize_t written = pwritev(mirror->descriptor, parts, 3, ring_offset(mirror->buckets) + place % mirror->capacity);
-    return written == (ssize_t)size ? place : 0;
+    ssize_t written = pwritev(mirror->descriptor, parts, 3, ring_offset(mirror->buckets) + position % mirror->capacity);
+    return written == (ssize_t)size ? position : 0;
 }
 
 void mirror_put(Table *table, Record *record)
@@ -180,9 +180,9 @@ void mirror_put(Table *table, Record *record)
         return;
     Word *chosen = address.bucket; /* the slot of the oldest copy */
     for (Word *slot = address.bucket; slot < address.bucket + WAYS; slot++) {
-        if ((*slot & ~PLACE_MASK) == address.tag && place_of(*slot) >= mirror->header->floor && record->is_mirrored)
+        if ((*slot & ~POSITION_MASK) == address.tag && position_of(*slot) >= mirror->header->floor && record->is_mirrored)
             return;
-        if (place_of(*slot) < place_of(*chosen))
+        if (position_of(*slot) < position_of(*chosen))
             chosen = slot;
     }
     Entry entry;
@@ -194,11 +194,11 @@ void mirror_put(Table *table, Record *record)
     Copy copy = {entry.stamp, entry.origin, entry.touch, entry.toucher, entry.expires, entry.as_of,
                  (uint32_t)value.iov_len, (uint16_t)address.size, (uint16_t)kind};
     struct iovec parts[] = {{&copy, sizeof copy}, {address.bytes, address.size}, value};
-    uint64_t place = kind >= 0 ? append(mirror, parts, window) : 0;
+    uint64_t position = kind >= 0 ? append(mirror, parts, window) : 0;
     Py_XDECREF(owner);
-    if (place != 0) {
+    if (position != 0) {
         record->is_mirrored = true;
-        atomic_store(chosen, address.tag | place / 8);
+        atomic_store(chosen, address.tag | position / 8);
     }
 }
 
@@ -214,7 +214,7 @@ void mirror_drop(Table *table, Record *record)
         return;
     }
     for (Word *slot = address.bucket; slot < address.bucket + WAYS; slot++)
-        if ((*slot & ~PLACE_MASK) == address.tag)
+        if ((*slot & ~POSITION_MASK) == address.tag)
             atomic_store(slot, 0);
 }
 
@@ -303,12 +303,12 @@ static PyObject *value_of(const Mirror *mirror, int kind, PyObject *content)
     return value;
 }
 
-/* Read the copy at `place`, if it has this key. Until the last check, the writer may be overwriting what is read. */
-static bool read_copy(const Mirror *mirror, const Address *address, uint64_t place, Copy *copy, PyObject **content)
+/* Read the copy at `position`, if it has this key. Until the last check, the writer may be overwriting what is read. */
+static bool read_copy(const Mirror *mirror, const Address *address, uint64_t position, Copy *copy, PyObject **content)
 {
-    uint64_t room = mirror->capacity - place % mirror->capacity;
-    const char *bytes = (const char *)mirror->header + ring_offset(mirror->buckets) + place % mirror->capacity;
-    if (room < sizeof *copy || place < atomic_load(&mirror->header->floor))
+    uint64_t room = mirror->capacity - position % mirror->capacity;
+    const char *bytes = (const char *)mirror->header + ring_offset(mirror->buckets) + position % mirror->capacity;
+    if (room < sizeof *copy || position < atomic_load(&mirror->header->floor))
         return false;
     memcpy(copy, bytes, sizeof *copy);
     atomic_thread_fence(memory_order_acquire); /* and the compiler may not read the sizes again */
@@ -323,7 +323,7 @@ static bool read_copy(const Mirror *mirror, const Address *address, uint64_t pla
         memcpy(target, bytes + sizeof *copy + copy->key_size, size);
     }
     atomic_thread_fence(memory_order_acquire);
-    bool is_valid = place >= atomic_load_explicit(&mirror->header->floor, memory_order_relaxed);
+    bool is_valid = position >= atomic_load_explicit(&mirror->header->floor, memory_order_relaxed);
     if (!is_valid && content != NULL)
         Py_CLEAR(*content);
     return is_valid;
@@ -341,8 +341,8 @@ bool mirror_find(Table *table, PyObject *key, int64_t now_ms, bool is_use, bool 
     bool is_found = false;
     for (int i = 0; i < WAYS && !is_found; i++) {
         uint64_t slot = atomic_load_explicit(&address.bucket[i], memory_order_acquire);
-        if ((slot & ~PLACE_MASK) == address.tag)
-            is_found = read_copy(mirror, &address, place_of(slot), &copy, wants_value ? &value : NULL);
+        if ((slot & ~POSITION_MASK) == address.tag)
+            is_found = read_copy(mirror, &address, position_of(slot), &copy, wants_value ? &value : NULL);
         if (!is_found && PyErr_Occurred())
             return false;
     }

@@ -1,5 +1,5 @@
 /* The module `crdtcache.native._compiled`: it collects the types of the other files. */
-#include "front.h"
+#include "fast_path.h"
 
 #ifdef __linux__
 #include <sys/eventfd.h>
@@ -54,7 +54,7 @@ PyMODINIT_FUNC PyInit__compiled(void)
     if (module == NULL)
         return NULL;
     if (add_fingerprint(module) < 0 || table_add_types(module) < 0 || PyModule_AddType(module, &FormatType) < 0
-        || PyModule_AddType(module, &LockType) < 0 || PyModule_AddType(module, &FrontType) < 0
+        || PyModule_AddType(module, &LockType) < 0 || PyModule_AddType(module, &FastPathType) < 0
         || PyModule_AddType(module, &ShortcutType) < 0 || PyModule_AddType(module, &CachedCallType) < 0)
         Py_CLEAR(module);
 #ifdef __linux__

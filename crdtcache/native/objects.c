@@ -155,7 +155,7 @@ static bool are_all_given(PyObject *given, PyObject *fields)
 {
     PyObject *name;
     bool are_all = PySet_GET_SIZE(given) == PyDict_GET_SIZE(fields);
-    for (Py_ssize_t place = 0; are_all && PyDict_Next(fields, &place, &name, NULL);)
+    for (Py_ssize_t position = 0; are_all && PyDict_Next(fields, &position, &name, NULL);)
         are_all = PyUnicode_CheckExact(name) && PySet_Contains(given, name) == 1;
     return are_all;
 }

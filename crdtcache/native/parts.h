@@ -89,12 +89,12 @@ uint64_t digest_hash(const void *bytes, size_t size, uint64_t seed);
 unsigned char *digest_write_key(unsigned char *end, PyObject *key);
 int digest_open(Table *table);
 void digest_reset(Table *table);
-int digest_compare(const Table *table, PyObject *key, const Record *held, const Entry *entry, Difference *difference);
+int digest_compare(const Table *table, PyObject *key, const Record *current, const Entry *entry, Difference *difference);
 void digest_follow(Table *table, Record *record, Difference difference, int arrivals);
 List *digest_list(Table *table, const Record *record);
 
 /* changes.c */
-int table_put(Table *table, PyObject *key, Record *held, const Entry *entry, bool used, int64_t *grown);
+int table_put(Table *table, PyObject *key, Record *current, const Entry *entry, bool used, int64_t *grown);
 int table_show(Table *table, Record *record, PyObject *entry);
 bool table_hide(Table *table, Record *record);
 void table_hide_all(Table *table);
@@ -103,9 +103,6 @@ int table_rebuild(Table *table, bool forget);
 /* prefixes.c */
 void prefixes_change(Table *table, PyObject *key, bool is_new); /* `Prefixes.change`; it runs no Python code */
 PyObject *prefixes_hide_cleared(Table *table, PyObject *arguments);
-
-/* columns.c */
-PyObject *columns_add(Table *table, PyObject *pairs);
 
 /* views.c: an object that shows one part of a table. */
 typedef struct {

@@ -53,7 +53,7 @@ static int shrink(PyObject *level, PyObject *number, PyObject *keys)
     bool is_sparse = size != NULL && PyLong_AsSsize_t(size) > SPARSE_BYTES * count;
     Py_XDECREF(size);
     PyObject *copy = is_sparse ? PyDict_New() : NULL;
-    for (Py_ssize_t place = 0; copy != NULL && PyDict_Next(keys, &place, &key, NULL);)
+    for (Py_ssize_t position = 0; copy != NULL && PyDict_Next(keys, &position, &key, NULL);)
         if (PyDict_SetItem(copy, key, Py_None) < 0)
             Py_CLEAR(copy);
     int status = copy != NULL ? PyDict_SetItem(level, number, copy) : PyErr_Occurred() ? -1 : 0;
@@ -86,7 +86,7 @@ void prefixes_change(Table *table, PyObject *key, bool is_new)
     int was_collecting = PyGC_Disable(); /* it would run finalizers in the middle of a change */
     PyObject *text = text_of(key), *depth, *level;
     bool is_whole = text != NULL;
-    for (Py_ssize_t place = 0; is_whole && text != Py_None && PyDict_Next(table->levels, &place, &depth, &level);) {
+    for (Py_ssize_t position = 0; is_whole && text != Py_None && PyDict_Next(table->levels, &position, &depth, &level);) {
         long bucket = bucket_of(text, PyLong_AsLong(depth));
         PyObject *number = bucket >= 0 ? PyLong_FromLong(bucket) : NULL;
         int64_t grown = number != NULL ? KEY_BYTES * change_bucket(level, number, key, is_new) : 0;
@@ -148,7 +148,7 @@ PyObject *prefixes_hide_cleared(Table *table, PyObject *arguments)
         number = record->links[BY_ARRIVAL].later;
         status = hide_if_cleared(table, record, &clear);
     }
-    for (Py_ssize_t place = 0; status == 0 && keys != Py_None && PyDict_Next(keys, &place, &key, NULL);) {
+    for (Py_ssize_t position = 0; status == 0 && keys != Py_None && PyDict_Next(keys, &position, &key, NULL);) {
         Record *record = NULL;
         if (is_key(key) && (status = table_find(table, key, &record)) == 0 && record != NULL)
             status = hide_if_cleared(table, record, &clear);

@@ -46,8 +46,8 @@ static int hash_key(PyObject *key, uint32_t *mixed)
 
 static Number *bucket_of(const Table *table, uint32_t hash)
 {
-    size_t place = hash & table->bucket_mask;
-    return &table->buckets[place < table->bucket_count ? place : place & table->bucket_mask >> 1];
+    size_t position = hash & table->bucket_mask;
+    return &table->buckets[position < table->bucket_count ? position : position & table->bucket_mask >> 1];
 }
 
 static bool is_same_text(PyObject *one, PyObject *other)
@@ -73,9 +73,9 @@ int table_find(Table *table, PyObject *key, Record **found)
             equal = PyUnicode_CheckExact(record->key) && is_same_text(key, record->key);
         } else if (!equal) {
             uint64_t changes = table->changes;
-            PyObject *held = Py_NewRef(record->key);
-            equal = PyObject_RichCompareBool(held, key, Py_EQ);
-            Py_DECREF(held);
+            PyObject *current = Py_NewRef(record->key);
+            equal = PyObject_RichCompareBool(current, key, Py_EQ);
+            Py_DECREF(current);
             if (equal < 0)
                 return -1;
             if (table->changes != changes) { /* by `__eq__`, or by another thread meanwhile: begin again */

@@ -1,53 +1,53 @@
-/* The type `Shortcut`: a method that tries the `Front` of its object first, and then the Python function.
+/* The type `Shortcut`: a method that tries the `FastPath` of its object first, and then the Python function.
  *
  * It passes for that function: its class shows the function itself, and all its attributes are the function's.
  */
-#include "front.h"
+#include "fast_path.h"
 
 typedef struct {
     PyObject_HEAD
     vectorcallfunc call;
-    PyObject *function, *front_slot, *name, *weak_references;
-    PyObject *(*attempt)(Front *front, PyObject *const *arguments, PyObject *last, PyObject *name);
+    PyObject *function, *slot, *name, *weak_references;
+    PyObject *(*attempt)(FastPath *fast, PyObject *const *arguments, PyObject *last, PyObject *name);
     Py_ssize_t required; /* arguments, with self. One more may follow, by position or by `name`, if `has_option`. */
     bool has_option;
 } Shortcut;
 
-static PyObject *try_get(Front *front, PyObject *const *arguments, PyObject *otherwise, PyObject *name)
+static PyObject *try_get(FastPath *fast, PyObject *const *arguments, PyObject *otherwise, PyObject *name)
 {
-    PyObject *value = front_get(front, arguments[1]);
-    if (value == front->objects[MISSING])
+    PyObject *value = fast_get(fast, arguments[1]);
+    if (value == fast->objects[MISSING])
         Py_SETREF(value, Py_NewRef(otherwise != NULL ? otherwise : Py_None));
     return value;
 }
 
-static PyObject *try_get_item(Front *front, PyObject *const *arguments, PyObject *unused, PyObject *missing)
+static PyObject *try_get_item(FastPath *fast, PyObject *const *arguments, PyObject *unused, PyObject *missing)
 {
-    PyObject *value = front->renews ? NULL : front_get(front, arguments[1]);
-    if (value == front->objects[MISSING])
+    PyObject *value = fast->renews ? NULL : fast_get(fast, arguments[1]);
+    if (value == fast->objects[MISSING])
         Py_SETREF(value, PyObject_VectorcallMethod(missing, arguments, 2, NULL));
     return value;
 }
 
-static PyObject *try_contains(Front *front, PyObject *const *arguments, PyObject *unused, PyObject *name)
+static PyObject *try_contains(FastPath *fast, PyObject *const *arguments, PyObject *unused, PyObject *name)
 {
-    return front_contains(front, arguments[1]);
+    return fast_contains(fast, arguments[1]);
 }
 
-static PyObject *try_set(Front *front, PyObject *const *arguments, PyObject *ttl, PyObject *name)
+static PyObject *try_set(FastPath *fast, PyObject *const *arguments, PyObject *ttl, PyObject *name)
 {
-    return front_set(front, arguments[1], arguments[2], ttl != NULL ? ttl : front->objects[DEFAULT_TTL], true);
+    return fast_set(fast, arguments[1], arguments[2], ttl != NULL ? ttl : fast->objects[DEFAULT_TTL], true);
 }
 
 /* It declines if a subclass or a mock has replaced the method `set`. */
-static PyObject *try_set_item(Front *front, PyObject *const *arguments, PyObject *unused, PyObject *set)
+static PyObject *try_set_item(FastPath *fast, PyObject *const *arguments, PyObject *unused, PyObject *set)
 {
     PyObject *method = PyObject_GetAttr(arguments[0], set);
     bool is_ours = method != NULL && PyMethod_Check(method) && PyMethod_GET_SELF(method) == arguments[0]
                    && Py_IS_TYPE(PyMethod_GET_FUNCTION(method), &ShortcutType)
                    && ((Shortcut *)PyMethod_GET_FUNCTION(method))->attempt == try_set;
     Py_XDECREF(method);
-    return is_ours ? front_set(front, arguments[1], arguments[2], front->objects[DEFAULT_TTL], false) : NULL;
+    return is_ours ? fast_set(fast, arguments[1], arguments[2], fast->objects[DEFAULT_TTL], false) : NULL;
 }
 
 static PyObject *shortcut_call(PyObject *self, PyObject *const *arguments, size_t flags, PyObject *names)
@@ -57,13 +57,13 @@ static PyObject *shortcut_call(PyObject *self, PyObject *const *arguments, size_
     Py_ssize_t options = given + named - shortcut->required;
     if (given >= shortcut->required && options <= shortcut->has_option
         && (!named || PyTuple_GET_ITEM(names, 0) == shortcut->name)) {
-        PyObject *front = Py_TYPE(shortcut->front_slot)->tp_descr_get(shortcut->front_slot, arguments[0], NULL);
+        PyObject *fast = Py_TYPE(shortcut->slot)->tp_descr_get(shortcut->slot, arguments[0], NULL);
         PyObject *result = NULL, *option = options ? arguments[shortcut->required] : NULL;
-        if (front == NULL)
+        if (fast == NULL)
             PyErr_Clear(); /* the object is of another class, or not initialized */
-        else if (Py_IS_TYPE(front, &FrontType))
-            result = shortcut->attempt((Front *)front, arguments, option, shortcut->name);
-        Py_XDECREF(front);
+        else if (Py_IS_TYPE(fast, &FastPathType))
+            result = shortcut->attempt((FastPath *)fast, arguments, option, shortcut->name);
+        Py_XDECREF(fast);
         if (result != NULL || PyErr_Occurred())
             return result;
     }
@@ -80,8 +80,8 @@ static PyObject *shortcut_new(PyTypeObject *type, PyObject *arguments, PyObject 
         {"__setitem__", "set", {.attempt = try_set_item, .required = 3}},
     };
     const char *method;
-    PyObject *function, *front_slot;
-    if (!PyArg_ParseTuple(arguments, "sOO!:Shortcut", &method, &function, &PyMemberDescr_Type, &front_slot))
+    PyObject *function, *slot;
+    if (!PyArg_ParseTuple(arguments, "sOO!:Shortcut", &method, &function, &PyMemberDescr_Type, &slot))
         return NULL;
     for (size_t i = 0; i < Py_ARRAY_LENGTH(kinds); i++) {
         if (strcmp(method, kinds[i].method) != 0)
@@ -91,7 +91,7 @@ static PyObject *shortcut_new(PyTypeObject *type, PyObject *arguments, PyObject 
             return NULL;
         shortcut->call = shortcut_call;
         shortcut->function = Py_NewRef(function);
-        shortcut->front_slot = Py_NewRef(front_slot);
+        shortcut->slot = Py_NewRef(slot);
         shortcut->attempt = kinds[i].fields.attempt;
         shortcut->required = kinds[i].fields.required;
         shortcut->has_option = kinds[i].fields.has_option;
@@ -107,7 +107,7 @@ static void shortcut_free(Shortcut *shortcut)
 {
     PyObject_ClearWeakRefs((PyObject *)shortcut);
     Py_DECREF(shortcut->function);
-    Py_DECREF(shortcut->front_slot);
+    Py_DECREF(shortcut->slot);
     Py_XDECREF(shortcut->name);
     Py_TYPE(shortcut)->tp_free(shortcut);
 }
@@ -125,7 +125,7 @@ static PyObject *get_attribute(PyObject *self, PyObject *name)
 PyTypeObject ShortcutType = {
     PyVarObject_HEAD_INIT(NULL, 0)
     .tp_name = "crdtcache.native.Shortcut",
-    .tp_doc = "Shortcut(method, function, front_slot): `front_slot` is the descriptor of the slot that has the Front.",
+    .tp_doc = "Shortcut(method, function, slot): `slot` is the descriptor of the slot that has the FastPath.",
     .tp_basicsize = sizeof(Shortcut),
     .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_VECTORCALL | Py_TPFLAGS_METHOD_DESCRIPTOR,
     .tp_new = shortcut_new,

@@ -68,12 +68,12 @@ static PyObject *replace(Table *table, PyObject *const *arguments, Py_ssize_t co
     bool forgets = arguments[1] == Py_None;
     int used = count == 4 ? PyObject_IsTrue(arguments[3]) : true;
     Entry entry;
-    Record *held;
-    if (used < 0 || (!forgets && entry_parse(arguments[1], &entry) < 0) || table_find(table, key, &held) < 0)
+    Record *current;
+    if (used < 0 || (!forgets && entry_parse(arguments[1], &entry) < 0) || table_find(table, key, &current) < 0)
         return NULL;
-    if (forgets && held == NULL)
+    if (forgets && current == NULL)
         Py_RETURN_NONE;
-    return none_unless_failed(forgets ? table_forget(table, held) : table_store(table, key, held, &entry, used));
+    return none_unless_failed(forgets ? table_forget(table, current) : table_store(table, key, current, &entry, used));
 }
 
 static PyObject *index_keys(Table *table, PyObject *keys)
@@ -123,6 +123,35 @@ static PyObject *hide(Table *table, PyObject *key)
 {
     Record *record;
     return table_find(table, key, &record) < 0 ? NULL : PyBool_FromLong(record != NULL && table_hide(table, record));
+}
+
+/* Read (key, entry), and find the record of the key. */
+static int find_pair(Table *table, PyObject *pair, Entry *entry, Record **current)
+{
+    if (!PyTuple_CheckExact(pair) || PyTuple_GET_SIZE(pair) != 2) {
+        PyErr_SetString(PyExc_TypeError, "expected a tuple (key, entry)");
+        return -1;
+    }
+    return entry_parse(PyTuple_GET_ITEM(pair, 1), entry) < 0 ? -1 : table_find(table, PyTuple_GET_ITEM(pair, 0), current);
+}
+
+/* `Table.add`, without the index of prefixes. */
+static PyObject *add_entries(Table *table, PyObject *given)
+{
+    PyObject *pairs = PySequence_Tuple(given); /* a copy, which no `__eq__` can change */
+    int status = pairs != NULL ? 0 : -1;
+    int64_t added = 0, value_bytes = 0, grown;
+    while (status == 0 && added < PyTuple_GET_SIZE(pairs)) {
+        PyObject *pair = PyTuple_GET_ITEM(pairs, added++);
+        Record *current;
+        Entry entry;
+        status = find_pair(table, pair, &entry, &current);
+        if (status == 0 && (status = table_put(table, PyTuple_GET_ITEM(pair, 0), current, &entry, false, &grown)) == 0)
+            value_bytes += weight(entry.value);
+    }
+    order_grew(table, added, value_bytes);
+    Py_XDECREF(pairs);
+    return status == 0 ? Py_NewRef(Py_None) : NULL;
 }
 
 static PyObject *hide_all(Table *table, PyObject *unused)
@@ -247,7 +276,7 @@ static PyObject *schedule(Table *table, PyObject *key)
 
 static PyMethodDef table_methods[] = {
     {"replace", METHOD(replace), METH_FASTCALL},
-    {"_add", METHOD(columns_add), METH_O},
+    {"_add", METHOD(add_entries), METH_O},
     {"_rebuild", METHOD(rebuild), METH_O},
     {"shown", METHOD(shown), METH_O},
     {"promote", METHOD(promote), METH_O},

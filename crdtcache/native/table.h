@@ -127,9 +127,9 @@ void record_read(const Record *record, Entry *entry);
 /* Count a use of a record that is not `HIDDEN`: what `young[key]` does for a young one, and `promote` for others. */
 void table_use(Table *table, Record *record);
 
-/* `Table.replace`: hold `entry` for `key`. `held` is what `table_find` gave. 0, or -1 with an exception and no change.
+/* `Table.replace`: store `entry` for `key`. `current` is what `table_find` gave. 0, or -1 with an exception and no change.
  * `used`: this process has written the entry. */
-int table_store(Table *table, PyObject *key, Record *held, const Entry *entry, bool used);
+int table_store(Table *table, PyObject *key, Record *current, const Entry *entry, bool used);
 
 /* `Table.replace` by None. 0, or -1 with an exception and no change. */
 int table_forget(Table *table, Record *record);

@@ -1,57 +1,57 @@
-/* `set` on the terms that Python has given: it stamps a write, stores it, and notes it in the batch. */
-#include "front.h"
+/* `set` under the permit that Python has given: it stamps a write, stores it, and notes it in the batch. */
+#include "fast_path.h"
 
-#define WORTH_TERMS 4 /* fewer writes do not pay for the calls that begin and settle a batch */
+#define WORTH_PERMIT 4 /* fewer writes do not pay for the calls that begin and flush a batch */
 #define LONGEST_SPAN_S ((int64_t)1 << 32) /* 136 years */
 #define LONGEST_WIDE_TEXT 8192 /* characters */
 
-static bool has_terms(const Front *front)
+static bool has_permit(const FastPath *fast)
 {
-    return front->terms_turn == LOCK_OF(front)->turns && LOCK_OF(front)->depth == 0 && front->batch != NULL
-           && front->batch->count < BATCH && table_of(front) != NULL;
+    return fast->permit_epoch == LOCK_OF(fast)->epoch && LOCK_OF(fast)->depth == 0 && fast->batch != NULL
+           && fast->batch->count < BATCH && table_of(fast) != NULL;
 }
 
-/* Ask Python for terms. If the last ones were of little use, it is not asked for the next `patience` writes. */
-static bool get_terms(Front *front)
+/* Ask Python for a permit. If the last one was of little use, it is not asked for the next `patience` writes. */
+static bool request_permit(FastPath *fast)
 {
-    if (has_terms(front))
+    if (has_permit(fast))
         return true;
-    if (front->served < WORTH_TERMS)
-        front->pause = front->patience;
-    front->served = WORTH_TERMS;
-    if (front->pause > 0 && front->pause--)
+    if (fast->served < WORTH_PERMIT)
+        fast->pause = fast->patience;
+    fast->served = WORTH_PERMIT;
+    if (fast->pause > 0 && fast->pause--)
         return false;
-    front->served = 0;
-    return LOCK_OF(front)->depth == 0 && succeeded(PyObject_CallNoArgs(front->objects[BEGIN])) && has_terms(front);
+    fast->served = 0;
+    return LOCK_OF(fast)->depth == 0 && succeeded(PyObject_CallNoArgs(fast->objects[BEGIN])) && has_permit(fast);
 }
 
 /* The time to live in ms, or 0 for ever. Negative to decline, and with an exception. */
-static int64_t span_of(Front *front, PyObject *ttl)
+static int64_t span_of(FastPath *fast, PyObject *ttl)
 {
-    if (ttl == front->objects[DEFAULT_TTL]) {
-        if (!front->jitter || !front->default_span)
-            return front->default_span;
-        PyObject *random = Py_NewRef(front->objects[RANDOM]);
+    if (ttl == fast->objects[DEFAULT_TTL]) {
+        if (!fast->jitter || !fast->default_span)
+            return fast->default_span;
+        PyObject *random = Py_NewRef(fast->objects[RANDOM]);
         Py_SETREF(random, PyObject_CallNoArgs(random));
         double share = random != NULL && PyFloat_CheckExact(random) ? PyFloat_AS_DOUBLE(random) : -1;
         Py_XDECREF(random);
-        int64_t span = front->default_span;
-        return 0 <= share && share < 1 ? span - (int64_t)(span * front->jitter * share) : -1;
+        int64_t span = fast->default_span;
+        return 0 <= share && share < 1 ? span - (int64_t)(span * fast->jitter * share) : -1;
     }
     int overflow;
     double seconds = PyFloat_CheckExact(ttl) ? PyFloat_AS_DOUBLE(ttl)
                      : PyLong_CheckExact(ttl) ? PyLong_AsLongLongAndOverflow(ttl, &overflow) : 0;
     if (ttl == Py_None || (0 < seconds && seconds < LONGEST_SPAN_S && seconds == (int64_t)seconds))
         return (int64_t)seconds * 1000;
-    if (ttl == front->objects[LAST_TTL])
-        return front->last_span;
-    PyObject *told = PyObject_CallOneArg(front->objects[SPAN_OF], ttl);
-    int64_t span = told != NULL ? PyLong_AsLongLong(told) : -1;
-    Py_XDECREF(told);
+    if (ttl == fast->objects[LAST_TTL])
+        return fast->last_span;
+    PyObject *answer = PyObject_CallOneArg(fast->objects[SPAN_OF], ttl);
+    int64_t span = answer != NULL ? PyLong_AsLongLong(answer) : -1;
+    Py_XDECREF(answer);
     if (span <= 0 || span >= 1000 * LONGEST_SPAN_S)
         return -1;
-    front->last_span = span;
-    Py_XSETREF(front->objects[LAST_TTL], Py_NewRef(ttl));
+    fast->last_span = span;
+    Py_XSETREF(fast->objects[LAST_TTL], Py_NewRef(ttl));
     return span;
 }
 
@@ -65,47 +65,47 @@ static bool is_plain_text(PyObject *text)
 }
 
 /* It calls no `encode=`. The write may still be declined, and a codec must see each value only once. */
-static PyObject *stored_form(Front *front, PyObject *value)
+static PyObject *stored_form(FastPath *fast, PyObject *value)
 {
     if (!(PyUnicode_CheckExact(value) || PyBytes_CheckExact(value) || PyLong_CheckExact(value) || value == Py_None
           || PyBool_Check(value) || PyFloat_CheckExact(value)))
-        return format_encode(FORMAT_OF(front), value, front->largest_value, NULL);
+        return format_encode(FORMAT_OF(fast), value, fast->largest_value, NULL);
     int overflow = 0;
     if (PyLong_CheckExact(value))
         PyLong_AsLongLongAndOverflow(value, &overflow);
     bool is_scalar = PyUnicode_CheckExact(value) ? is_plain_text(value) : !overflow;
-    return is_scalar && weight(value) <= front->largest_value ? Py_NewRef(value) : NULL;
+    return is_scalar && weight(value) <= fast->largest_value ? Py_NewRef(value) : NULL;
 }
 
 /* Whether Python wants to make each change of `key` itself. True with an exception, too. */
-static bool is_special(const Front *front, PyObject *key)
+static bool is_special(const FastPath *fast, PyObject *key)
 {
-    PyObject *special = front->objects[SPECIAL], *watched = front->objects[WATCHED], *heard = front->objects[HEARD];
+    PyObject *special = fast->objects[SPECIAL], *watched = fast->objects[WATCHED], *subscribed = fast->objects[SUBSCRIBED];
     if (PyTuple_CheckExact(key) && PyTuple_GET_SIZE(key) == 3 && PyBytes_CheckExact(PyTuple_GET_ITEM(key, 0)))
         return true; /* perhaps a regional key, which has a guard */
-    for (Py_ssize_t i = 0; PyUnicode_CheckExact(key) && i < PyTuple_GET_SIZE(heard); i++)
-        if (PyUnicode_Tailmatch(key, PyTuple_GET_ITEM(heard, i), 0, PY_SSIZE_T_MAX, -1))
+    for (Py_ssize_t i = 0; PyUnicode_CheckExact(key) && i < PyTuple_GET_SIZE(subscribed); i++)
+        if (PyUnicode_Tailmatch(key, PyTuple_GET_ITEM(subscribed, i), 0, PY_SSIZE_T_MAX, -1))
             return true;
     return (PyDict_GET_SIZE(special) && PyDict_Contains(special, key))
            || (PyDict_GET_SIZE(watched) && PyDict_Contains(watched, key));
 }
 
 /* Prepare the next note of the batch. It counts once `displaced_count` has grown. */
-static Displaced *displaced_of(Front *front, const Record *record, bool was_evicted)
+static Displaced *displaced_of(FastPath *fast, const Record *record, bool was_evicted)
 {
-    Displaced *displaced = &front->batch->displaced[front->batch->displaced_count];
+    Displaced *displaced = &fast->batch->displaced[fast->batch->displaced_count];
     record_read(record, &displaced->entry);
-    displaced->entry.value = Py_NewRef(was_evicted && front->terms.keeps_values ? displaced->entry.value : Py_None);
+    displaced->entry.value = Py_NewRef(was_evicted && fast->permit.keeps_values ? displaced->entry.value : Py_None);
     displaced->key = Py_NewRef(record->key);
     displaced->was_evicted = was_evicted;
     return displaced;
 }
 
 /* Keep the note, if there is one, only if the change has succeeded. Returns whether it has. */
-static bool conclude(Front *front, Displaced *displaced, int status)
+static bool conclude(FastPath *fast, Displaced *displaced, int status)
 {
     if (displaced != NULL && status == 0) {
-        front->batch->displaced_count++;
+        fast->batch->displaced_count++;
     } else if (displaced != NULL) {
         Py_DECREF(displaced->key);
         Py_DECREF(displaced->entry.value);
@@ -120,73 +120,73 @@ static bool may_be_number(PyObject *value)
     return PyLong_CheckExact(value);
 }
 
-/* Evict the oldest value if the terms cover it. A ghost is left without a value, so Python evicts all numbers. */
-static bool evict(Front *front, Table *table)
+/* Evict the oldest value if the permit covers it. A ghost is left without a value, so Python evicts all numbers. */
+static bool evict(FastPath *fast, Table *table)
 {
-    Terms *terms = &front->terms;
-    bool may_evict = terms->evictions > 0 && table->bytes_of[GHOST] < terms->most_ghost_bytes
-                     && (terms->frees_bytes || table->bytes <= table->max_bytes);
+    Permit *permit = &fast->permit;
+    bool may_evict = permit->evictions > 0 && table->bytes_of[GHOST] < permit->most_ghost_bytes
+                     && (permit->frees_bytes || table->bytes <= table->max_bytes);
     Record *victim = may_evict && budget_evicts(table) ? order_oldest(table) : NULL;
-    if (victim == NULL || victim->state != LIVE || victim->has_annex || weight(victim->value) > terms->largest_victim
-        || (!terms->forgets && may_be_number(victim->value)) || is_special(front, victim->key))
+    if (victim == NULL || victim->state != LIVE || victim->has_annex || weight(victim->value) > permit->largest_victim
+        || (!permit->forgets && may_be_number(victim->value)) || is_special(fast, victim->key))
         return false;
-    bool is_covered = terms->oldest_victim <= victim->stamp && victim->stamp <= terms->newest_victim;
-    if (victim->origin == terms->origin ? !is_covered : terms->forgets)
+    bool is_covered = permit->oldest_victim <= victim->stamp && victim->stamp <= permit->newest_victim;
+    if (victim->origin == permit->origin ? !is_covered : permit->forgets)
         return false;
-    terms->evictions--;
-    if (terms->forgets)
-        terms->least_as_of = Py_MAX(terms->least_as_of, victim->as_of);
-    Displaced *displaced = displaced_of(front, victim, true);
+    permit->evictions--;
+    if (permit->forgets)
+        permit->least_as_of = Py_MAX(permit->least_as_of, victim->as_of);
+    Displaced *displaced = displaced_of(fast, victim, true);
     Entry ghost = displaced->entry;
     ghost.state = GHOST;
     ghost.value = Py_None;
-    int status = terms->forgets ? table_forget(table, victim) : table_store(table, victim->key, victim, &ghost, true);
-    return conclude(front, displaced, status);
+    int status = permit->forgets ? table_forget(table, victim) : table_store(table, victim->key, victim, &ghost, true);
+    return conclude(fast, displaced, status);
 }
 
 /* Store and note one write, which is a loaded value if it has an `as_of`.
- * No Python code runs between the last check of the terms and the end. */
-static bool store(Front *front, PyObject *key, Entry *entry, int64_t now_ms)
+ * No Python code runs between the last check of the permit and the end. */
+static bool store(FastPath *fast, PyObject *key, Entry *entry, int64_t now_ms)
 {
-    Record *held;
-    if (!has_terms(front) || is_special(front, key) || table_find(table_of(front), key, &held) < 0 || !has_terms(front))
+    Record *current;
+    if (!has_permit(fast) || is_special(fast, key) || table_find(table_of(fast), key, &current) < 0 || !has_permit(fast))
         return false;
-    Table *table = table_of(front);
-    Terms *terms = &front->terms;
-    uint64_t stamp = Py_MAX((terms->last | (terms->step - 1)) + 1, (uint64_t)now_ms << terms->shift);
-    if (stamp <= terms->last)
+    Table *table = table_of(fast);
+    Permit *permit = &fast->permit;
+    uint64_t stamp = Py_MAX((permit->last | (permit->step - 1)) + 1, (uint64_t)now_ms << permit->shift);
+    if (stamp <= permit->last)
         return false;
     uint64_t as_of = entry->as_of;
-    if (as_of && (held != NULL || as_of < terms->least_as_of || as_of >= stamp || stamp - as_of > terms->longest_load))
+    if (as_of && (current != NULL || as_of < permit->least_as_of || as_of >= stamp || stamp - as_of > permit->longest_load))
         return false;
     entry->stamp = entry->touch = stamp;
     entry->as_of = as_of ? as_of : stamp;
-    entry->origin = entry->toucher = terms->origin;
-    bool is_noted = held != NULL && (held->origin != terms->origin || held->state != LIVE);
-    Displaced *displaced = is_noted ? displaced_of(front, held, false) : NULL;
-    if (!conclude(front, displaced, table_store(table, key, held, entry, true)))
+    entry->origin = entry->toucher = permit->origin;
+    bool is_noted = current != NULL && (current->origin != permit->origin || current->state != LIVE);
+    Displaced *displaced = is_noted ? displaced_of(fast, current, false) : NULL;
+    if (!conclude(fast, displaced, table_store(table, key, current, entry, true)))
         return false;
-    Batch *batch = front->batch;
+    Batch *batch = fast->batch;
     batch->keys[batch->count] = Py_NewRef(key);
     batch->as_ofs[batch->count] = as_of;
-    batch->stamps[batch->count++] = terms->last = stamp;
-    LOCK_OF(front)->is_in_debt = true;
-    front->served++;
+    batch->stamps[batch->count++] = permit->last = stamp;
+    LOCK_OF(fast)->needs_flush = true;
+    fast->served++;
     return true;
 }
 
 /* What follows a write: make room, and wake the driver. False with an exception. */
-static bool follow_write(Front *front)
+static bool follow_write(FastPath *fast)
 {
-    Table *table = (Table *)front->objects[TABLE];
-    while (budget_over(table) && evict(front, table))
+    Table *table = (Table *)fast->objects[TABLE];
+    while (budget_over(table) && evict(fast, table))
         continue;
-    if (PyErr_Occurred() || (budget_over(table) && !succeeded(PyObject_CallNoArgs(front->objects[MAKE_ROOM]))))
+    if (PyErr_Occurred() || (budget_over(table) && !succeeded(PyObject_CallNoArgs(fast->objects[MAKE_ROOM]))))
         return false;
-    if (front->objects[DRIVER] == Py_None)
+    if (fast->objects[DRIVER] == Py_None)
         return true;
-    PyObject *driver = Py_NewRef(front->objects[DRIVER]);
-    PyObject *asleep = PyObject_GetAttr(driver, front->objects[ASLEEP_NAME]);
+    PyObject *driver = Py_NewRef(fast->objects[DRIVER]);
+    PyObject *asleep = PyObject_GetAttr(driver, fast->objects[ASLEEP_NAME]);
     bool is_done = asleep != NULL && (asleep == Py_False || succeeded(PyObject_CallMethod(driver, "wake", NULL)));
     Py_XDECREF(asleep);
     Py_DECREF(driver);
@@ -194,25 +194,25 @@ static bool follow_write(Front *front)
 }
 
 /* Write `value`, and fill in `entry`. `extra_ms` is added to a time to live that ends. Returns the stored form. */
-static PyObject *write_value(Front *front, PyObject *key, PyObject *value, PyObject *ttl, int64_t extra_ms, Entry *entry)
+static PyObject *write_value(FastPath *fast, PyObject *key, PyObject *value, PyObject *ttl, int64_t extra_ms, Entry *entry)
 {
     int64_t span, now_ms;
-    if (!get_terms(front) || (span = span_of(front, ttl)) < 0)
+    if (!request_permit(fast) || (span = span_of(fast, ttl)) < 0)
         return NULL;
-    key = is_plain_key(key, front->longest_key) ? Py_NewRef(key) : PyObject_CallOneArg(front->objects[AS_KEY], key);
-    PyObject *stored = entry->value = key != NULL && is_key(key) ? stored_form(front, value) : NULL;
-    bool is_stored = stored != NULL && front_now(front, &now_ms) && 0 < now_ms && now_ms < 1000 * LONGEST_SPAN_S;
+    key = is_plain_key(key, fast->longest_key) ? Py_NewRef(key) : PyObject_CallOneArg(fast->objects[AS_KEY], key);
+    PyObject *stored = entry->value = key != NULL && is_key(key) ? stored_form(fast, value) : NULL;
+    bool is_stored = stored != NULL && fast_now(fast, &now_ms) && 0 < now_ms && now_ms < 1000 * LONGEST_SPAN_S;
     entry->state = LIVE;
     entry->expires = is_stored && span ? now_ms + span + extra_ms : 0;
-    is_stored = is_stored && store(front, key, entry, now_ms);
+    is_stored = is_stored && store(fast, key, entry, now_ms);
     Py_XDECREF(key);
-    if (!is_stored || !follow_write(front))
+    if (!is_stored || !follow_write(fast))
         Py_CLEAR(stored);
     return stored;
 }
 
 /* put_loaded(key, value, ttl, as_of, extra_ms): the stored form of the value, or MISSING to decline. */
-PyObject *front_put_loaded(Front *front, PyObject *arguments)
+PyObject *fast_put_loaded(FastPath *fast, PyObject *arguments)
 {
     PyObject *key, *value, *ttl, *stored = NULL;
     unsigned long long as_of;
@@ -220,46 +220,46 @@ PyObject *front_put_loaded(Front *front, PyObject *arguments)
     if (!PyArg_ParseTuple(arguments, "OOOKL:put_loaded", &key, &value, &ttl, &as_of, &extra_ms))
         return NULL;
     Entry entry = {.as_of = as_of};
-    bool needs_jitter = front->jitter && ttl != front->objects[DEFAULT_TTL]; /* a `set` with a ttl has none */
+    bool needs_jitter = fast->jitter && ttl != fast->objects[DEFAULT_TTL]; /* a `set` with a ttl has none */
     if (as_of && !needs_jitter && 0 <= extra_ms && extra_ms < 1000 * LONGEST_SPAN_S)
-        stored = write_value(front, key, value, ttl, extra_ms, &entry);
-    return stored != NULL || PyErr_Occurred() ? stored : Py_NewRef(front->objects[MISSING]);
+        stored = write_value(fast, key, value, ttl, extra_ms, &entry);
+    return stored != NULL || PyErr_Occurred() ? stored : Py_NewRef(fast->objects[MISSING]);
 }
 
-PyObject *front_set(Front *front, PyObject *key, PyObject *value, PyObject *ttl, bool wants_version)
+PyObject *fast_set(FastPath *fast, PyObject *key, PyObject *value, PyObject *ttl, bool wants_version)
 {
     Entry entry = {0};
-    if (!succeeded(write_value(front, key, value, ttl, 0, &entry)))
+    if (!succeeded(write_value(fast, key, value, ttl, 0, &entry)))
         return NULL;
     if (!wants_version)
         Py_RETURN_NONE;
     PyObject *fields = Py_BuildValue("((KK))", (unsigned long long)entry.stamp, (unsigned long long)entry.origin);
-    PyObject *version = fields ? PyTuple_Type.tp_new((PyTypeObject *)front->objects[VERSION], fields, NULL) : NULL;
+    PyObject *version = fields ? PyTuple_Type.tp_new((PyTypeObject *)fast->objects[VERSION], fields, NULL) : NULL;
     Py_XDECREF(fields);
     return version;
 }
 
-/* Take terms. They hold from the end of this turn of the lock until the next one begins. */
-PyObject *front_allow(Front *front, PyObject *arguments)
+/* Take a permit. It is valid from the end of this critical section until the next one begins. */
+PyObject *fast_allow(FastPath *fast, PyObject *arguments)
 {
-    Terms terms;
+    Permit permit;
     PyObject *given[LAST_TTL];
-    if (!PyArg_ParseTuple(arguments, "(KKKiO!O!iKKLLpppKK)O!OO:allow", &terms.origin, &terms.last, &terms.step,
-                          &terms.shift, &PyDict_Type, &given[SPECIAL], &PyDict_Type, &given[WATCHED], &terms.evictions,
-                          &terms.oldest_victim, &terms.newest_victim, &terms.largest_victim, &terms.most_ghost_bytes,
-                          &terms.forgets, &terms.frees_bytes, &terms.keeps_values, &terms.least_as_of,
-                          &terms.longest_load, &PyTuple_Type, &given[HEARD], &given[DRIVER], &given[RANDOM]))
+    if (!PyArg_ParseTuple(arguments, "(KKKiO!O!iKKLLpppKK)O!OO:allow", &permit.origin, &permit.last, &permit.step,
+                          &permit.shift, &PyDict_Type, &given[SPECIAL], &PyDict_Type, &given[WATCHED], &permit.evictions,
+                          &permit.oldest_victim, &permit.newest_victim, &permit.largest_victim, &permit.most_ghost_bytes,
+                          &permit.forgets, &permit.frees_bytes, &permit.keeps_values, &permit.least_as_of,
+                          &permit.longest_load, &PyTuple_Type, &given[SUBSCRIBED], &given[DRIVER], &given[RANDOM]))
         return NULL;
-    if (LOCK_OF(front)->depth == 0 || LOCK_OF(front)->is_in_debt)
-        return PyErr_Format(PyExc_RuntimeError, "terms are given under the lock, after the last batch is settled");
-    if (front->batch == NULL && (front->batch = PyMem_Malloc(sizeof(Batch))) == NULL)
+    if (LOCK_OF(fast)->depth == 0 || LOCK_OF(fast)->needs_flush)
+        return PyErr_Format(PyExc_RuntimeError, "a permit is given under the lock, after the last flush");
+    if (fast->batch == NULL && (fast->batch = PyMem_Malloc(sizeof(Batch))) == NULL)
         return PyErr_NoMemory();
-    front->batch->count = front->batch->displaced_count = 0;
-    terms.evictions = Py_MIN(terms.evictions, BATCH);
-    front->terms = terms;
+    fast->batch->count = fast->batch->displaced_count = 0;
+    permit.evictions = Py_MIN(permit.evictions, BATCH);
+    fast->permit = permit;
     for (int i = SPECIAL; i <= RANDOM; i++)
-        Py_XSETREF(front->objects[i], Py_NewRef(given[i]));
-    front->terms_turn = LOCK_OF(front)->turns + 1;
+        Py_XSETREF(fast->objects[i], Py_NewRef(given[i]));
+    fast->permit_epoch = LOCK_OF(fast)->epoch + 1;
     Py_RETURN_NONE;
 }
 
@@ -271,10 +271,10 @@ static bool append(PyObject *list, PyObject *item)
 }
 
 /* The lists of `crdtcache.core.batches.Batch`. The lock is held, so the batch does not change meanwhile. */
-PyObject *front_batch(Front *front, PyObject *unused)
+PyObject *fast_batch(FastPath *fast, PyObject *unused)
 {
     enum { STAMPS, KEYS, REPLACED_KEYS, REPLACED, EVICTED_KEYS, EVICTED, LOADS };
-    const Batch *batch = front->batch;
+    const Batch *batch = fast->batch;
     PyObject *lists = Py_BuildValue("([][][][][][][])");
     bool is_made = lists != NULL;
     for (int i = 0; is_made && batch != NULL && i < batch->count; i++) {
@@ -294,12 +294,12 @@ PyObject *front_batch(Front *front, PyObject *unused)
     return lists;
 }
 
-PyObject *front_end_batch(Front *front, PyObject *unused)
+PyObject *fast_end_batch(FastPath *fast, PyObject *unused)
 {
-    for (Batch *batch = front->batch; batch != NULL && batch->count > 0;)
+    for (Batch *batch = fast->batch; batch != NULL && batch->count > 0;)
         Py_DECREF(batch->keys[--batch->count]);
-    for (Batch *batch = front->batch; batch != NULL && batch->displaced_count > 0;)
-        conclude(front, &batch->displaced[--batch->displaced_count], -1);
-    LOCK_OF(front)->is_in_debt = false;
+    for (Batch *batch = fast->batch; batch != NULL && batch->displaced_count > 0;)
+        conclude(fast, &batch->displaced[--batch->displaced_count], -1);
+    LOCK_OF(fast)->needs_flush = false;
     Py_RETURN_NONE;
 }

@@ -1,4 +1,4 @@
-"""The writes of a pipeline or of MSET, straight into the native table, on the terms of `core.batches`.
+"""The writes of a pipeline or of MSET, straight into the native table, under a permit of `core.batches`.
 
 The native `set` of a node cannot serve here: it works only while the lock is free, and commands run under the lock.
 """
@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import Final
 
-from crdtcache.core.batches import Batch, Terms
+from crdtcache.core.batches import Batch, Permit
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE, ORIGIN, STATE, Key, Value
 from crdtcache.core.replica import Replica
@@ -17,7 +17,7 @@ from crdtcache.core.table.reference import PythonTable
 
 __all__ = ["write_all"]
 
-_FEWEST: Final = 16  # writes that pay for terms and a batch
+_FEWEST: Final = 16  # writes that pay for a permit and a batch
 _MOST: Final = 256  # before room is made
 
 
@@ -25,22 +25,22 @@ def write_all(replica: Replica, writes: Mapping[Key, tuple[Value, int]], reading
     """Write each value with its expiry, in order. False if they need `Operations.write`; then none is made."""
     if len(writes) < _FEWEST or replica.operations.listening or isinstance(replica.table, PythonTable):
         return False
-    terms = replica.batches.terms(evicts=False)
-    if any(keys and not keys.keys().isdisjoint(writes) for keys in (terms.counters, terms.watched)):
+    permit = replica.batches.permit(evicts=False)
+    if any(keys and not keys.keys().isdisjoint(writes) for keys in (permit.counters, permit.watched)):
         return False
     rest = iter(writes.items())
     while some := list(islice(rest, _MOST)):
-        _write(replica, terms._replace(last=replica.map.clock.last), some, reading.wall_ms)
+        _write(replica, permit._replace(last=replica.map.clock.last), some, reading.wall_ms)
         replica.batches.keep(reading)
     return True
 
 
-def _write(replica: Replica, terms: Terms, writes: list[tuple[Key, tuple[Value, int]]], wall_ms: int) -> None:
-    get, replace, origin = replica.table.entries.get, replica.table.replace, terms.origin
-    first = max((terms.last | (terms.step - 1)) + 1, wall_ms << terms.shift)
+def _write(replica: Replica, permit: Permit, writes: list[tuple[Key, tuple[Value, int]]], wall_ms: int) -> None:
+    get, replace, origin = replica.table.entries.get, replica.table.replace, permit.origin
+    first = max((permit.last | (permit.step - 1)) + 1, wall_ms << permit.shift)
     keys = [key for key, _ in writes]
     olds = list(map(get, keys))
-    stamps = list(range(first, first + terms.step * len(keys), terms.step))
+    stamps = list(range(first, first + permit.step * len(keys), permit.step))
     try:
         for (key, (value, expires)), stamp, old in zip(writes, stamps, olds, strict=True):
             replace(key, (stamp, origin, stamp, origin, expires, stamp, LIVE, value), old)
@@ -51,4 +51,4 @@ def _write(replica: Replica, terms: Terms, writes: list[tuple[Key, tuple[Value, 
     finally:
         noted = {key: old for key, old in zip(keys, olds, strict=True) if old and (old[ORIGIN] != origin or old[STATE])}
         if keys:
-            replica.batches.settle(Batch(stamps, keys, [*noted], [*noted.values()], [], []))
+            replica.batches.flush(Batch(stamps, keys, [*noted], [*noted.values()], [], []))

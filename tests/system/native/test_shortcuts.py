@@ -49,7 +49,7 @@ def test_a_failed_allocation_anywhere_loses_no_write():
     subprocess.run([sys.executable, "-m", "tests.unit.native.test_shortcuts"], cwd=TOP, check=True)
 
 
-def test_a_fork_has_the_unsettled_writes_and_another_origin():
+def test_a_fork_has_the_unflushed_writes_and_another_origin():
     node = Node()
     parent = node.set("before", 1)
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of other tests' threads
@@ -69,11 +69,11 @@ def test_a_follower_hits_in_c_while_its_lease_lasts():
         address, cluster = replica.status()["address"], replica.cluster
         with Node(address, cluster=cluster, follow=True, control=False) as follower:
             state = parts_of(follower).state
-            eventually(lambda: follower.get("k") == "old" and state.front.hits)
+            eventually(lambda: follower.get("k") == "old" and state.fast_path.hits)
             with state.lock:  # as after a freeze. The lock keeps the lease from being renewed.
-                state.line.follower.lease_ms, hits = 1, state.front.hits
+                state.line.follower.lease_ms, hits = 1, state.fast_path.hits
                 follower.get("k")
-                assert state.front.hits == hits
+                assert state.fast_path.hits == hits
             for number in range(10):
                 replica["k"] = number
             eventually(lambda: follower.get("k") == 9)

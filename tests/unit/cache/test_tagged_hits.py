@@ -21,7 +21,7 @@ def parsed(monkeypatch):
 @pytest.mark.parametrize("tags", [["a"], ["a", "b", "c"]])
 def test_an_envelope_is_parsed_again_only_when_a_tag_has_changed(parsed, tags):
     cache = Node()
-    cache._front = None  # the C code needs no memo
+    cache._fast_path = None  # the C code needs no memo
     cache.set("key", [1], tags=tags)
     cache["key"].append(2)
     assert (cache["key"], cache["key"], len(parsed)) == ([1], [1], 1)
@@ -42,7 +42,7 @@ def test_a_deleted_tag_hides_a_remembered_value():
 @pytest.mark.replica_only("a follower tells its upstream of used keys each second, and then parses again")
 def test_a_scan_over_more_keys_than_fit_still_hits_and_takes_bounded_memory(parsed):
     cache, keys = Node(max_bytes=4_000_000), range(800)
-    cache._front = None
+    cache._fast_path = None
     for key in keys:
         cache.set(key, "text", tags=["all", f"team:{key % 5}", f"user:{key}"])
     tracemalloc.start()

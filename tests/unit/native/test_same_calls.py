@@ -62,7 +62,7 @@ class Twin:
     def __init__(self, clock, settings, *, native):
         self.node = Node(listen=None, clock=clock, **settings)
         if not native:
-            self.node._front = None
+            self.node._fast_path = None
         self.state = parts_of(self.node).state
         self.map = self.state.replica.map
         self.events, self.spilled, self.runs = [], [], 0
@@ -73,7 +73,7 @@ class Twin:
         for function in self.functions:
             function._loader.pace = SimpleNamespace(took_s=0, note=bool, outages=function._loader.pace.outages)
         if not native:
-            self.node._loads.native = SimpleNamespace(least_as_of=0, put_loaded=lambda *_: MISSING)
+            self.node._loads.fast_path = SimpleNamespace(least_as_of=0, put_loaded=lambda *_: MISSING)
             self._began, self.state.replica.batches.began = self.state.replica.batches.began, self.began
 
     def load(self, number, value, meanwhile):
@@ -204,8 +204,8 @@ def run(seed, patch, calls=1_500, loads=0.0):
     patch.setattr(shortcuts, "PATIENCE", 0)
     patch.setattr(forks.rng, "random", lambda: number % 10 / 10)  # for the jitter
     fast, plain = (Twin(clock, SETTINGS[seed % len(SETTINGS)], native=native) for native in (True, False))
-    settle = fast.state.replica.batches.settle
-    fast.state.replica.batches.settle = lambda batch: (batches.append(len(batch.keys)), settle(batch))
+    flush = fast.state.replica.batches.flush
+    fast.state.replica.batches.flush = lambda batch: (batches.append(len(batch.keys)), flush(batch))
     for number in range(calls):
         if rng.random() < 0.05:
             clock.tick(rng.choice([0.001, 0.3, 1]))
@@ -213,7 +213,7 @@ def run(seed, patch, calls=1_500, loads=0.0):
         assert fast.answer(call) == plain.answer(call), (number, call.__code__, arguments)
         if rng.random() < 0.01 or number == calls - 1:
             assert fast.knowledge() == plain.knowledge(), number
-    front = fast.state.front
+    front = fast.state.fast_path
     return sum(batches) / fast.state.writes, (front.hits + front.misses) / sum(fast.state.lookups())
 
 
@@ -233,8 +233,8 @@ def test_uncontended_misses_are_stored_in_c():
     node, batches = Node(listen=None), []
     replica, square = parts_of(node).state.replica, node.cached(ttl="1h")(lambda number: [number**2])
     square._loader.pace = SimpleNamespace(took_s=0, note=bool, outages=square._loader.pace.outages)
-    settle = replica.batches.settle
-    replica.batches.settle = lambda batch: (batches.append(len(batch.loads)), settle(batch))
+    flush = replica.batches.flush
+    replica.batches.flush = lambda batch: (batches.append(len(batch.loads)), flush(batch))
     assert [square(number) for number in range(200)] == [square.peek(number) for number in range(200)]
     assert len(node) == 200
     assert sum(batches) > 100
@@ -247,8 +247,8 @@ def test_writes_stay_in_c_after_a_namespace_was_used_and_when_the_memory_is_full
     node.delete("gone")
     before(node.namespace("user"))
     replica = parts_of(node).state.replica
-    settle = replica.batches.settle
-    replica.batches.settle = lambda batch: (batches.append(len(batch.keys)), settle(batch))
+    flush = replica.batches.flush
+    replica.batches.flush = lambda batch: (batches.append(len(batch.keys)), flush(batch))
     for number in range(3_000):
         node.set(f"user:{number}", "x" * 1_000)
     assert 1_000 < len(node.namespace("user")) == len(node) < 2_000

@@ -178,7 +178,7 @@ class TestAnOrdinaryObject:
         node["k"] = 4
         assert (node["k"], node["other"]) == (8, "no other")
 
-    def test_a_node_with_unsettled_writes_is_collected(self):
+    def test_a_node_with_unflushed_writes_is_collected(self):
         node = Node(maxsize=2)
         for key in range(5):
             node[key] = "text"
@@ -202,7 +202,7 @@ class TestAnOrdinaryObject:
                 node.set((key, "é"), (value,))
             node.clear()
             gc.collect()
-            return [sys.getrefcount(each) for each in (key, value, ttl, node, parts_of(node).state.front)]
+            return [sys.getrefcount(each) for each in (key, value, ttl, node, parts_of(node).state.fast_path)]
 
         assert counts() == counts()
 
@@ -261,13 +261,13 @@ class TestWritesGetEverywhere:
         node["c"] = 1
         assert logged(node) == ["a", "c", "b"]
 
-    def test_a_change_by_a_finalizer_while_terms_are_made_precedes_the_next_writes(self, monkeypatch):
+    def test_a_change_by_a_finalizer_while_a_permit_is_made_precedes_the_next_writes(self, monkeypatch):
         node = Node()
         node["session"] = "old"
         batches, deletes = parts_of(node).state.replica.batches, ["session"]
-        terms = batches.terms
+        permit = batches.permit
         monkeypatch.setattr(
-            batches, "terms", lambda **asked: (deletes and node.delete(deletes.pop()), terms(**asked))[1]
+            batches, "permit", lambda **asked: (deletes and node.delete(deletes.pop()), permit(**asked))[1]
         )
         node.stats()
         node["other"] = 1

@@ -1,0 +1,101 @@
+/* The plain lookups and writes of a node, without a Python frame. `crdtcache.cache.shortcuts` explains the design.
+ *
+ * A function here that returns NULL without an exception declines: nothing has changed, and the Python method runs.
+ */
+#ifndef CRDTCACHE_FAST_PATH_H
+#define CRDTCACHE_FAST_PATH_H
+
+#include "parts.h"
+#include "format.h"
+#include <structmember.h>
+
+typedef struct {
+    PyObject_HEAD
+    PyObject *acquire, *release, *flush;
+    int depth;
+    bool needs_flush; /* a batch of writes waits for `flush` */
+    uint64_t epoch;  /* grows when the lock is taken, and when it becomes free */
+} Lock;
+
+#define BATCH 1024
+
+typedef struct { PyObject *key; Entry entry; bool was_evicted; } Displaced;
+
+/* The writes that are in the table, and that Python has not seen yet. */
+typedef struct {
+    int count, displaced_count;
+    PyObject *keys[BATCH];
+    uint64_t stamps[BATCH], as_ofs[BATCH];
+    Displaced displaced[2 * BATCH]; /* evicted entries, and replaced ones other than own values */
+} Batch;
+
+/* The numbers of `crdtcache.core.batches.Terms`. */
+typedef struct {
+    unsigned long long origin, last, step, oldest_victim, newest_victim, least_as_of, longest_load;
+    long long largest_victim, most_ghost_bytes;
+    int shift, evictions, forgets, frees_bytes, keeps_values;
+} Permit;
+
+/* The first ones are the arguments of `FastPath`, and are described where Python passes them. */
+enum { LOCK, FORMAT, SAME_PROCESS, MISSING, DEFAULT_TTL, VERSION, READ_CLOCK, OPEN, AS_KEY, SPAN_OF, BEGIN, MAKE_ROOM,
+       GIVEN, TIME_GLOBALS = GIVEN, TIME_NAME, ASLEEP_NAME, TABLE, SPECIAL, WATCHED, SUBSCRIBED, DRIVER, RANDOM,
+       LAST_TTL, OBJECTS };
+
+typedef struct {
+    PyObject_HEAD
+    PyObject *objects[OBJECTS];
+    long long longest_key, largest_value, default_span, last_span;
+    double jitter;
+    unsigned char tagged; /* the first byte of a value with tags */
+    int has_system_clock, patience;
+    /* fast_path.c */
+    int64_t seen_ms, offset_ms; /* the system's clock at the last `READ_CLOCK`, and its correction */
+    unsigned long long lease_ms;
+    uint64_t seen_epoch;
+    /* lookups.c */
+    int is_follower;
+    char renews; /* `[]` may have to renew a stale value, so Python does it */
+    long long until_sample; /* `crdtcache.cache.hot_keys.Countdown` */
+    unsigned long long hits, misses;
+    /* writes.c */
+    Permit permit;
+    uint64_t permit_epoch; /* the permit is valid while the lock has this epoch */
+    int served, pause;
+    Batch *batch;
+} FastPath;
+
+#define LOCK_OF(fast) ((Lock *)(fast)->objects[LOCK])
+#define FORMAT_OF(fast) ((Format *)(fast)->objects[FORMAT])
+
+extern PyTypeObject LockType, FastPathType, ShortcutType, CachedCallType;
+
+static inline bool succeeded(PyObject *result)
+{
+    Py_XDECREF(result);
+    return result != NULL;
+}
+
+/* The table; NULL if it is switched off, and in a child process that has not noticed its fork yet. */
+static inline Table *table_of(const FastPath *fast)
+{
+    bool is_same_process = *(volatile char *)PyMemoryView_GET_BUFFER(fast->objects[SAME_PROCESS])->buf;
+    return is_same_process ? (Table *)fast->objects[TABLE] : NULL;
+}
+
+/* fast_path.c */
+bool fast_now(FastPath *fast, int64_t *now_ms); /* may run Python code; false with an exception */
+bool is_plain_key(PyObject *key, long long longest);
+
+/* lookups.c */
+PyObject *fast_get(FastPath *fast, PyObject *key); /* MISSING for a miss */
+bool fast_is_fresh(FastPath *fast, PyObject *key, int64_t stale_ms, double share); /* false if it is not certain */
+PyObject *fast_contains(FastPath *fast, PyObject *key);
+
+/* writes.c */
+PyObject *fast_set(FastPath *fast, PyObject *key, PyObject *value, PyObject *ttl, bool wants_version);
+PyObject *fast_put_loaded(FastPath *fast, PyObject *arguments);
+PyObject *fast_allow(FastPath *fast, PyObject *arguments);
+PyObject *fast_batch(FastPath *fast, PyObject *unused);
+PyObject *fast_end_batch(FastPath *fast, PyObject *unused);
+
+#endif
