@@ -97,6 +97,19 @@ class Adapter:
         node.delete(key)
         return False
 
+    def _set_batch(self, items: Mapping[str, Any], ttl: float | None) -> bool:
+        """Store all values, so that they leave in the same frames. False, with none stored, if one cannot be kept."""
+        if _is_over(ttl):
+            return False
+        before = in_use.set(self._pickles)
+        try:
+            self._first_use.node().set_many([(key, self._prepared(key, value)) for key, value in items.items()], ttl)
+        except (ValueTooLarge, Uncacheable):
+            return False
+        finally:
+            in_use.reset(before)
+        return True
+
     def _add(self, key: str, value: Any, ttl: float | None, *, guards: bool = True) -> bool:
         """Store `value` unless the key exists.
 

@@ -173,7 +173,11 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         return failed
 
     def _set_all(self, data: Mapping[str, Any], ttl: float | None, version: int | None) -> list[str]:
-        return [key for key in data if not self._set(self.make_and_validate_key(key, version), data[key], ttl)]
+        """Store all values as one batch, or one by one if some cannot be kept. Returns the keys of those."""
+        own = {key: self.make_and_validate_key(key, version) for key in data}
+        if len(own) > 1 and self._set_batch({own[key]: value for key, value in data.items()}, ttl):
+            return []
+        return [key for key in data if not self._set(own[key], data[key], ttl)]
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Store `value` unless the key exists; whether it was stored. One of the processes of a region gets True.

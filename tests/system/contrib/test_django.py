@@ -18,6 +18,19 @@ def test_djangos_aliases_share_a_node_by_location_and_options():
     )
 
 
+def test_djangos_set_many_is_one_batch():
+    script(
+        DJANGO
+        + """
+    from unittest import mock
+    with mock.patch.object(type(cache.node), "set", side_effect=AssertionError):
+        assert cache.set_many({"a": 1, "b": [2]}, 60) == []
+    assert cache.get_many("ab") == {"a": 1, "b": [2]} and 0 < cache.node.ttl(":1:b") <= 60
+    assert cache.set_many({"a": 1, "b": 2}, 0) == [] and cache.get_many("ab") == {}
+    """
+    )
+
+
 def test_a_counter_that_two_django_workers_begin_at_the_same_time_misses_no_call():
     script(
         DJANGO
