@@ -72,6 +72,12 @@ class Feed:
         self.parts_lead = 0  # by how many bytes chunks and sessions are ahead of the slices that wait
         self.rowed = 0  # the last own write for which a second member of another region got a row
 
+    def end_overtaking(self, origin: int, upto: int | None = None) -> None:
+        """Forget how far versions and deletes have overtaken, if slices `upto` a stamp have caught up. None: always."""
+        for cursors in (self.ahead, self.deletes):
+            if upto is None or upto >= cursors.get(origin, 0):
+                cursors.pop(origin, None)
+
 
 class Gossip:
     """The context messages so far, by which `outbox` makes the next one short."""
@@ -206,8 +212,8 @@ class Link(ControlLink):
     @property
     def goes_on(self) -> bool:
         """Whether there may be more to send without new writes: for a session, a pull or a push."""
-        pulled = len(self.feed.cursors) > (self.feed.carries in DIRECT)
-        return self.session is not None or pulled or self.values.has_pushes
+        feed, values = self.feed, self.values  # `has_pushes` is inlined, because each write passes here
+        return bool(self.session or len(feed.cursors) > (feed.carries in DIRECT) or values.pushes or values.outgoing)
 
     @property
     def waits(self) -> bool:

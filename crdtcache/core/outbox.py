@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from heapq import nlargest
 from itertools import islice
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 from crdtcache.core.clock import MS, Reading
 from crdtcache.core.entry import GHOST, ORIGIN, STATE, VALUE, Key
@@ -45,13 +45,8 @@ _IDLE_TURNS = 32  # messages, on any links, that together carry all idle rows
 _OLD_MEMBERS = 4  # members named again in each message, so that peers wait for them, or learn of them again
 
 
-class _Encoded(NamedTuple):
-    """A slice as it is sent."""
-
-    data: bytes
-    hi: int
-    items: int
-    announced: list[tuple[Key, tuple[int, int]]]  # the large values that its origin wrote; only for another region
+# A slice as it is sent: its bytes, its end, its number of items, and for another region the large values of its origin.
+_Encoded = tuple[bytes, int, int, list[tuple[Key, tuple[int, int]]]]
 
 
 class Outbox:
@@ -72,7 +67,7 @@ class Outbox:
         self._counts = state.counts
         self._turn = 0  # selects the idle rows and old members that are sent next
         self._basis: tuple[object, ...] = ()  # all that the last slice was made from
-        self._slice = _Encoded(b"", 0, 0, [])
+        self._slice: _Encoded = b"", 0, 0, []
 
     def poll(self, target: Link, reading: Reading) -> bytes | None:
         """The next frame for a link that can take one. None if there is nothing to send."""
@@ -88,7 +83,7 @@ class Outbox:
             self._all(target, messages, room, reading)
         elif target.feed.cursors.get(self._map.origin, last) < last:
             self._slices_of(self._map.origin, last, target, messages, _HEAD_BYTES, room)
-        marks = is_far and (bool(messages) or target.window.full)
+        marks = is_far and (messages or target.window.full)
         if not messages:
             if reading.mono_ns - target.sent_ns < self._keepalive_ns:
                 return None
@@ -214,9 +209,8 @@ class Outbox:
             lo = feed.cursors[origin]
             overtaken = feed.ahead.get(origin, 0) if link.window.size else None
             made = self._encode(link.hello.home, origin, lo, room - size, flags, overtaken)
-            for cursors in (feed.ahead, feed.deletes) if overtaken is not None else ():
-                if made is None or made.hi >= min(head, cursors.get(origin, 0)):
-                    cursors.pop(origin, None)
+            if overtaken is not None:
+                feed.end_overtaking(origin, made[1] if made is not None and made[1] < head else None)
             if made is None:
                 messages.append(link.too_old_for(origin, self._map.log.floor(origin)))
                 del feed.cursors[origin]
@@ -234,8 +228,7 @@ class Outbox:
             size += len(data)
             feed.cursors[origin] = hi
             start, end = feed.runs.get(origin, (lo, lo))
-            unbroken = lo == end or self._map.log.back(origin, lo) <= end < lo
-            feed.runs[origin] = start if unbroken else lo, hi
+            feed.runs[origin] = start if lo == end or self._map.log.back(origin, lo) <= end < lo else lo, hi
             if hi >= head:
                 feed.asks.pop(origin, None)
                 if not stays:
@@ -253,19 +246,15 @@ class Outbox:
         # An old copy would deliver it to a joiner that has already adopted the row that covers its removal.
         changes = lwwmap.journal.replaced, context.last.get(lwwmap.origin, 0)
         basis = origin, lo, context.frontier[origin], flags, changes, overtaken, home
-        if self._basis == basis and len(self._slice.data) <= budget + 1_024:
+        if self._basis == basis and len(self._slice[0]) <= budget + 1_024:
             return self._slice
-        part = (
-            make_slice(lwwmap, origin, lo, budget)
-            if overtaken is None
-            else make_slice(lwwmap, origin, lo, budget, overtaken)
-        )
+        part = make_slice(lwwmap, origin, lo, budget, overtaken)
         if part is None:
             return None
         flagged = part._replace(gateway=flags[0], ack=flags[1]) if True in flags else part
         data, items = encode(flagged, home), len(part.items)
         announced = [] if overtaken is None else _announced(ItemColumns.of(part.items), origin)
-        self._basis, self._slice = basis, _Encoded(data, part.hi, items, announced)
+        self._basis, self._slice = basis, (data, part.hi, items, announced)
         self._counts["slices_made"] += 1
         self._counts["entries_sent"] += items
         if origin == lwwmap.origin and part.hi > lwwmap.sent:
