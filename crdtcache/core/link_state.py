@@ -69,8 +69,8 @@ class Feed:
         self.ahead_ns = 0  # no more overtaking versions are sent before this time
         self.deletes: dict[int, int] = {}  # origin -> up to which stamp deletes alone have overtaken its cursor
         self.delete_credit = 0  # bytes that overtaking deletes may take
-        self.parts_lead = 0  # by how many bytes chunks and sessions are ahead of the slices that wait
-        self.rowed = 0  # the last own write for which a second member of another region got a row
+        self.chunks_lead = 0  # by how many bytes chunks and sessions are ahead of the slices that wait
+        self.last_announced = 0  # the last own write for which a second member of another region got a row
 
     def end_overtaking(self, origin: int, upto: int | None = None) -> None:
         """Forget how far versions and deletes have overtaken, if slices `upto` a stamp have caught up. None: always."""

@@ -65,7 +65,7 @@ class Outbox:
         self._correction = state.correction
         self._members = state.members
         self._counts = state.counts
-        self._turn = 0  # selects the idle rows and old members that are sent next
+        self._rotation = 0  # selects the idle rows and old members that are sent next
         self._basis: tuple[object, ...] = ()  # all that the last slice was made from
         self._slice: _Encoded = b"", 0, 0, []
 
@@ -129,7 +129,7 @@ class Outbox:
         if is_open and target.session is not None and size < room // 2:
             self._session(target, messages, size, room, reading)
         if is_open and not messages and (values.requests or values.has_pushes):  # chunks delay nothing else
-            self._part(target, messages)
+            self._chunk(target, messages)
 
     def _between_regions(self, link: Link, messages: list[bytes], size: int, room: int, reading: Reading) -> int:
         """Add the versions that overtake a backlog (X4), and then as many slices as the window allows."""
@@ -139,25 +139,25 @@ class Outbox:
             before, size = size, self._overtake(link, messages, size, reading)
             if size > before or link.window.closed:
                 return size
-        if has_backlog and feed.parts_lead <= 0:  # a backlog may never end, so it gets only half of the bytes
+        if has_backlog and feed.chunks_lead <= 0:  # a backlog may never end, so it gets only half of the bytes
             count = len(messages)
             if link.session is not None and link.needs_session:
                 self._session(link, messages, size, room, reading)
             if len(messages) == count and (values.requests or values.has_pushes):
-                self._part(link, messages)
-            feed.parts_lead = sum(map(len, messages[count:]))
-            if feed.parts_lead:
-                return size + feed.parts_lead
+                self._chunk(link, messages)
+            feed.chunks_lead = sum(map(len, messages[count:]))
+            if feed.chunks_lead:
+                return size + feed.chunks_lead
         before = self._better(link, messages, size, room)
         size = self._slices(link, messages, before, room)
-        feed.parts_lead = max(0, feed.parts_lead - (size - before))
+        feed.chunks_lead = max(0, feed.chunks_lead - (size - before))
         versions_ahead.earn(link, size - before)
         last = self._map.context.last
         is_behind = any(cursor < last.get(origin, 0) for origin, cursor in feed.cursors.items())
         feed.behind_ns = (feed.behind_ns or now) if is_behind else 0
         return size
 
-    def _part(self, link: Link, messages: list[bytes]) -> None:
+    def _chunk(self, link: Link, messages: list[bytes]) -> None:
         values, most = link.values, self._map.tuning.inline_bytes
         values.pushed_last = values.has_pushes and not (values.requests and values.pushed_last)
         length = min(most, link.window.size // 3 or most)
@@ -302,10 +302,10 @@ class Outbox:
                 elif row.now != sent and (row.last or row.origin in here):
                     idle.append(row)
             named = [member for member in used if member.number <= link.gossip.met]
-            others = _in_turn(named, self._turn * _OLD_MEMBERS, _OLD_MEMBERS)
+            others = _in_turn(named, self._rotation * _OLD_MEMBERS, _OLD_MEMBERS)
             most = max(_IDLE_ROWS, len(idle) // _IDLE_TURNS)
-            rows = news + _in_turn(idle, self._turn * most, most)
-            self._turn += 1
+            rows = news + _in_turn(idle, self._rotation * most, most)
+            self._rotation += 1
         fresh = _fitting(fresh, LARGEST_FRAME - 8_192 - _ROW_BYTES * len(rows))
         said.update((row.origin, row.now) for row in rows if row.last)
         link.gossip.met = max([link.gossip.met, *(member.number for member in fresh)])

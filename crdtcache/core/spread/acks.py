@@ -34,7 +34,7 @@ class AckBook:
         self._state, self._map, self._members = state, state.map, state.members
         self._links, self._ready, self._forwarding = state.links, state.ready, forwarding
         # The own origin, or that of a follower -> member -> how far it has accounted for those writes, and shows them.
-        self._receipts: dict[int, dict[int, int]] = {}
+        self._acks: dict[int, dict[int, int]] = {}
         # Origin -> the last slice that requested rows and was forwarded: its end, and the link on which it came.
         self._asked: dict[int, tuple[int, int]] = {}
         self._passed: dict[tuple[int, int], int] = {}  # the last acks for others: (member, origin) -> how far
@@ -45,7 +45,7 @@ class AckBook:
 
     def renamed(self) -> None:
         """The replica has become another member."""
-        self._receipts.clear()
+        self._acks.clear()
 
     # ---- the writer -----------------------------------------------------------------------------------------------
 
@@ -75,9 +75,9 @@ class AckBook:
         context = self._map.context
         if origin not in context.frontier:
             return
-        self._receipts[origin] = self._receipts.pop(origin, {})
-        if len(self._receipts) > _MOST_ASKING:
-            del self._receipts[next(each for each in self._receipts if each != self._map.origin)]
+        self._acks[origin] = self._acks.pop(origin, {})
+        if len(self._acks) > _MOST_ASKING:
+            del self._acks[next(each for each in self._acks if each != self._map.origin)]
         since = context.frontier[origin]
         context.advance(origin, min(since + 1, since | (STEP - 1)))
         self._forwarding.took(origin, since, Role.WRITER, ask=True)
@@ -89,7 +89,7 @@ class AckBook:
         `shown`: their followers must show it, too (N7).
         """
         stamp, origin = version
-        acked = self._receipts.get(origin, {}).items()
+        acked = self._acks.get(origin, {}).items()
         has = [k for k in self._links.values() if k.rows.get(origin, 0) >= stamp and not (shown and k.peer.followed)]
         linked = [link.hello.origin for link in has if not link.values.is_taking(origin, stamp)]
         return list(dict.fromkeys([*linked, *(member for member, upto in acked if upto >= stamp)]))
@@ -97,7 +97,7 @@ class AckBook:
     def known_of(self, origin: int) -> dict[int, int]:
         """The writes that a member has accounted for, as far as it has reported: origin -> stamp."""
         link, own = self._state.link_to(origin), self._map.origin
-        return link.rows if link is not None else {own: self._receipts.get(own, {}).get(origin, 0)}
+        return link.rows if link is not None else {own: self._acks.get(own, {}).get(origin, 0)}
 
     # ---- the other members ----------------------------------------------------------------------------------------
 
@@ -186,12 +186,12 @@ class AckBook:
         It is forwarded once. Otherwise members that take each other for the asker would send it round for ever.
         """
         member, origin, upto = receipt
-        if origin == self._map.origin or origin in self._receipts:
+        if origin == self._map.origin or origin in self._acks:
             if member in self._members.known:
-                acked = self._receipts.setdefault(origin, {})
+                acked = self._acks.setdefault(origin, {})
                 acked[member] = max(upto, acked.get(member, 0))
                 if len(acked) > len(self._members.known):
-                    self._receipts[origin] = {each: upto for each, upto in acked.items() if each in self._members.known}
+                    self._acks[origin] = {each: upto for each, upto in acked.items() if each in self._members.known}
             return
         link = self._forwarding.link_of.get(origin) or self._links.get(self._asked.get(origin, (0, 0))[1])
         news = upto > self._passed.get((member, origin), 0)

@@ -54,7 +54,7 @@ class Forwarding:
     def renamed(self) -> None:
         """The replica has become another member, without links."""
         self._spread.origin = self._map.origin
-        self._look(0)
+        self._compute_view(0)
 
     def changed(self, reading: Reading) -> None:
         """A link has come or gone, a member has become ready, or its standing has changed."""
@@ -62,7 +62,7 @@ class Forwarding:
         known = len(self._members.known)
         few = known < self._tuning.full_mesh and len(full_members(self._members.known.values())) == known
         if known <= _AT_ONCE or (self._members.mesh is None and not few):
-            self._look(reading.mono_ns)
+            self._compute_view(reading.mono_ns)
         elif self.due_ns == NEVER:
             # The longer it takes, the longer it waits. So no peer keeps this node busy by inventing members or regions.
             useful = len(self._members.mesh or ())  # at most 75, unless there are many regions
@@ -72,16 +72,16 @@ class Forwarding:
     def look(self, reading: Reading) -> None:
         """Compute the view if that is due."""
         if self.due_ns <= reading.mono_ns:
-            self._look(reading.mono_ns)
+            self._compute_view(reading.mono_ns)
 
-    def _look(self, now_ns: int) -> None:
+    def _compute_view(self, now_ns: int) -> None:
         self.due_ns = NEVER
         self.link_of = {link.hello.origin: link for link in self._links.values()}
         alive = self._members.alive(now_ns)
         self._directory.linked_anew(self._mesh(alive, now_ns), now_ns)
         # A member that should have a link but has none can receive nothing. Members without a useful link get writes
         # from others.
-        self._spread.see(_places(m for m in alive if m.link is not None or not self._members.worth(m.row.origin)))
+        self._spread.see(_receivers(m for m in alive if m.link is not None or not self._members.worth(m.row.origin)))
         self._spread.joiners = {member: None for member, link in self.link_of.items() if not link.is_ready}
         self._deliveries.clear()
         self.detours.review(now_ns)
@@ -121,11 +121,11 @@ class Forwarding:
         full = full_members(alive)
         if len(alive) == len(full) < most:
             return None
-        self._spread.see(_places(alive))
+        self._spread.see(_receivers(alive))
         mesh = self._spread.neighbours()
         away = self._members.alive(now_ns, self._tuning.redial_patience_ms)
         if len(away) > len(alive):
-            self._spread.see(_places(away))
+            self._spread.see(_receivers(away))
             mesh |= self._spread.neighbours()
         if len(full) < most:
             mesh |= dict.fromkeys([member.row.origin for member in full])
@@ -148,9 +148,9 @@ class Forwarding:
 
     def _is_row_due(self, link: Link, last: int) -> bool:
         """Rows to another region are at least `graft_delay` apart. One for each write could fill a thin link."""
-        if link.window.size and (last - link.feed.rowed >> COUNTER_BITS) * MS < self._wait_ns:
+        if link.window.size and (last - link.feed.last_announced >> COUNTER_BITS) * MS < self._wait_ns:
             return False
-        since, link.feed.rowed = link.feed.rowed, last
+        since, link.feed.last_announced = link.feed.last_announced, last
         return not (link.window.size and self._deferral.can_wait(self._map.origin, since))  # H2: a keepalive will do
 
     def turn(self, origin: int) -> int:
@@ -235,5 +235,5 @@ class Forwarding:
             self._ready[link.number] = None
 
 
-def _places(members: Iterable[Member]) -> list[Receiver]:
+def _receivers(members: Iterable[Member]) -> list[Receiver]:
     return [Receiver(member.row.origin, member.row.region, member.row.partial) for member in members]

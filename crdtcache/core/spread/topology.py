@@ -86,12 +86,12 @@ class Topology:
 
     def see(self, members: Iterable[Receiver]) -> None:
         """Compute the regions again, because the view has changed."""
-        places = [Receiver(self.origin, self.region), *(place for place in members if place.origin != self.origin)]
+        receivers = [Receiver(self.origin, self.region), *(each for each in members if each.origin != self.origin)]
         regions: dict[str, list[int]] = {}
-        for place in places:
-            regions.setdefault(place.region, []).append(place.origin)
+        for each in receivers:
+            regions.setdefault(each.region, []).append(each.origin)
         self._regions = {region: tuple(sorted(origins)) for region, origins in sorted(regions.items())}
-        self._region_of = {place.origin: place.region for place in places}
+        self._region_of = {each.origin: each.region for each in receivers}
 
     def order(self, region: str, group: int) -> tuple[int, ...]:
         """The members of `region` in the order of `group`. The first is its gateway."""

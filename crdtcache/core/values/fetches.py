@@ -92,12 +92,12 @@ class Fetches:
         for key in filter(self._map.large.is_awaited, keys):
             self._begin(key, link.number, now_ns)
 
-    def bring(self, key: Key, now_ns: int, teller: int = 0, within_ms: int | None = None) -> bool:
+    def bring(self, key: Key, now_ns: int, announcer: int = 0, within_ms: int | None = None) -> bool:
         """The value of a ghost is wanted. Returns whether a member is being asked for it.
 
         A value that is nearer than any member, such as one on disk, is to be looked up before this call.
-        `teller`: the link to a member that is known to have it. `within_ms`: a caller waits, and for another region at
-        most so long. Members of other regions with a longer round trip are not asked.
+        `announcer`: the link to a member that is known to have it. `within_ms`: a caller waits, and for another region
+        at most so long. Members of other regions with a longer round trip are not asked.
         """
         entry = self._map.table.entries.get(key)
         if entry is None or entry[STATE] != GHOST or not self._links or is_foreign(key, self.region):
@@ -108,9 +108,9 @@ class Fetches:
         transfer = self._transfers.get(key)
         if transfer is None or transfer.version != entry[:2]:
             denial = self._absent.get(key)
-            if denial is not None and not teller and denial.answers(entry[:2], within_ms, now_ns):
+            if denial is not None and not announcer and denial.answers(entry[:2], within_ms, now_ns):
                 return False
-            self._begin(key, teller, now_ns, within_ms)
+            self._begin(key, announcer, now_ns, within_ms)
         elif transfer.within_ms is not None:
             transfer.within_ms = max(transfer.within_ms, NEVER if within_ms is None else within_ms)
         elif within_ms is not None:
@@ -125,15 +125,15 @@ class Fetches:
             return False
         return transfer.far_ns is None or now_ns - transfer.far_ns < within_ms * MS
 
-    def _begin(self, key: Key, teller: int, now_ns: int, within_ms: int | None = None) -> None:
+    def _begin(self, key: Key, announcer: int, now_ns: int, within_ms: int | None = None) -> None:
         entry = self._map.table.entries[key]
         if key in self._transfers:
             self._end(key, now_ns)
         value = entry[VALUE]
-        transfer = self._transfers[key] = Transfer(entry[:2], value if value.__class__ is tuple else None, teller)
+        transfer = self._transfers[key] = Transfer(entry[:2], value if value.__class__ is tuple else None, announcer)
         transfer.within_ms = within_ms
         writer = self._members.known.get(entry[ORIGIN])
-        if teller and writer is not None and writer.row.region != self.region:
+        if announcer and writer is not None and writer.row.region != self.region:
             transfer.far_ns = now_ns  # also through a gateway of this region
         self._choose(key, transfer, now_ns)
 
@@ -153,7 +153,12 @@ class Fetches:
 
         def distance(link: Link) -> tuple[bool, bool, int, int]:
             remote = link.hello.region != self.region
-            return link.number != transfer.teller, remote, self._members.round_trip_ms(link.hello.origin), link.number
+            return (
+                link.number != transfer.announcer,
+                remote,
+                self._members.round_trip_ms(link.hello.origin),
+                link.number,
+            )
 
         link = min(left, key=distance)
         transfer.source, transfer.heard_ns = link.number, now_ns
@@ -161,11 +166,11 @@ class Fetches:
         if is_far and transfer.far_ns is None:
             transfer.far_ns = now_ns
         able = [each for each in sorted(left, key=distance) if not each.values.pace.owes_many]
-        if is_far and len(able) > 1 and transfer.within_ms is not None and not (transfer.teller or transfer.got):
+        if is_far and len(able) > 1 and transfer.within_ms is not None and not (transfer.announcer or transfer.got):
             self._poll(key, transfer, able)
         else:
             link.values.fetches[key] = None
-            if not transfer.teller and not transfer.upto and not link.values.pace.owes_many:
+            if not transfer.announcer and not transfer.upto and not link.values.pace.owes_many:
                 self._request(key, transfer, link, now_ns)  # a caller waits: before the chunks of other values
             self._ask(link, now_ns)
         self.due_ns = min(self.due_ns, self._next_ns(transfer))
@@ -174,7 +179,7 @@ class Fetches:
         """Whether the peer may have the value, and can answer before the callers stop waiting."""
         if is_foreign(key, link.hello.home):
             return False
-        if link.hello.region == self.region or transfer.within_ms is None or transfer.teller:
+        if link.hello.region == self.region or transfer.within_ms is None or transfer.announcer:
             return True
         return self._members.round_trip_ms(link.hello.origin) < transfer.within_ms
 
@@ -198,7 +203,7 @@ class Fetches:
         Unless these are all members, its writer included, one of them may soon get it from another. Then the denial is
         only good for the rest of a batch.
         """
-        if transfer.slow or transfer.teller:
+        if transfer.slow or transfer.announcer:
             return
         members, writer = self._members, transfer.version[1]
         asked_all = home_of(key) is not None or self._links.keys() <= transfer.refused.keys()
@@ -215,7 +220,7 @@ class Fetches:
         if transfer.source is None:
             return transfer.due_ns
         link = self._links[transfer.source]
-        if transfer.teller:
+        if transfer.announcer:
             pace = link.values.pace
             return pace.heard_ns + self._map.tuning.session_idle_ms * MS if pace.owed else NEVER
         last = bool(transfer.got) or transfer.patient or len(self._links) <= len(transfer.refused) + 1
@@ -229,10 +234,10 @@ class Fetches:
         transfer.due_ns = now_ns + (self._map.tuning.busy_ms << min(transfer.rounds, _SLOWEST)) * MS
         transfer.rounds += 1
         self.due_ns = min(self.due_ns, transfer.due_ns)
-        self._follow(key, transfer, ends=True)
+        self._serve_waiters(key, transfer, ends=True)
         if not transfer.got:
             self._restart(key, transfer)
-        if not transfer.teller and not self._map.large.is_awaited(key):
+        if not transfer.announcer and not self._map.large.is_awaited(key):
             self._end(key, now_ns)  # the caller may load it
             return
         if transfer.rounds < _ROUNDS or self._may_return(transfer.version[1]):
@@ -353,7 +358,7 @@ class Fetches:
             transfer.add(part.offset, part.data)
             if length < asked[0] and part.offset + length < part.size:
                 transfer.missing.append((part.offset + length, asked[0] - length))
-            self._follow(key, transfer)
+            self._serve_waiters(key, transfer)
             if transfer.got == part.size:
                 self._finish(key, transfer, link, reading)
             else:
@@ -412,7 +417,7 @@ class Fetches:
         for link in self._links.values():
             transfer.take_back(link)
             link.values.fetches.pop(key, None)
-        self._follow(key, transfer, ends=True)
+        self._serve_waiters(key, transfer, ends=True)
         if self._begun.pop(key, None) is not None:  # it has made room for others
             for link in self._links.values():
                 self._ask(link, now_ns)
@@ -436,11 +441,11 @@ class Fetches:
             or transfer.part(fetch.offset, 1)
             # No circle of members waits for each other: each waits for its announcer, or has a chunk already.
             or transfer.source in (None, link.number)
-            or not (transfer.source == transfer.teller or transfer.got)
+            or not (transfer.source == transfer.announcer or transfer.got)
         ):
             self._answer_soon(link, fetch)
         elif transfer.got or transfer.far_ns is None or not link.hello.regional:  # up to 0.3.0, no peer knows PUSH
-            transfer.followers.append((link.number, fetch))
+            transfer.waiters.append((link.number, fetch))
         else:
             link.values.requested -= 1
             transfer.deferred[link.number] = None
@@ -453,14 +458,14 @@ class Fetches:
         link.values.requests.append((fetch, entry if here else None))  # it may be evicted before the link is free
         self._ready[link.number] = None
 
-    def _follow(self, key: Key, transfer: Transfer, *, ends: bool = False) -> None:
+    def _serve_waiters(self, key: Key, transfer: Transfer, *, ends: bool = False) -> None:
         """Answer the requests for chunks that are here now, in their order; all of them if the transfer ends."""
         while transfer.deferred:
             if (link := self._links.get(transfer.deferred.popitem()[0])) is not None:
                 link.say(encode(Push(key, *transfer.version, 0, 0, ABSENT, b"")))
                 self._ready[link.number] = None
-        while transfer.followers and (ends or transfer.part(transfer.followers[0][1].offset, 1)):
-            number, fetch = transfer.followers.popleft()
+        while transfer.waiters and (ends or transfer.part(transfer.waiters[0][1].offset, 1)):
+            number, fetch = transfer.waiters.popleft()
             link = self._links.get(number)
             if link is not None:
                 self._answer_soon(link, fetch)

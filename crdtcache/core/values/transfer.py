@@ -15,12 +15,12 @@ __all__ = ["Transfer"]
 class Transfer:
     """One value that is fetched."""
 
-    def __init__(self, version: tuple[int, int], announced: tuple[int, int] | None, teller: int) -> None:
+    def __init__(self, version: tuple[int, int], announced: tuple[int, int] | None, announcer: int) -> None:
         self.version = version
         self.size: int | None  # of the whole value, in bytes
         self.size, self.proof = announced or (None, 0)
         self.kind = 0
-        self.teller = teller  # the link on which the write came; 0: a caller wants the value
+        self.announcer = announcer  # the link on which the write came; 0: a caller wants the value
         self.within_ms: int | None = None  # the longest that a caller waits for another region; None: no caller waits
         self.polled: dict[int, int] = {}  # link -> bytes, of the first chunks that were requested from all at once
         self.far_ns: int | None = None  # since when the value is awaited from another region
@@ -39,7 +39,7 @@ class Transfer:
         self._whole = 0  # all bytes before this offset are here
         self._ahead: dict[int, int] = {}  # offset -> length, of chunks after it
         self.got = 0  # the bytes that are here
-        self.followers: deque[tuple[int, Fetch]] = deque()  # link and request, for chunks that are not here yet
+        self.waiters: deque[tuple[int, Fetch]] = deque()  # link and request, for chunks that are not here yet
         self.deferred: dict[int, None] = {}  # the links whose peers ask again when the first chunk is here
 
     def left(self, links: Collection[Link]) -> list[Link]:
