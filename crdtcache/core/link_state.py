@@ -11,8 +11,8 @@ from crdtcache.core.clock import MS
 from crdtcache.core.entry import Entry, Key
 from crdtcache.core.members.connection import ControlLink
 from crdtcache.core.repair.session import Session
+from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.topology import Delivery
-from crdtcache.core.spread.window import Window
 from crdtcache.core.values.pace import FetchPace
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Gone, Hello, Question, Row, TooOld

@@ -37,7 +37,7 @@ from crdtcache.core.map.keys import begins_with
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.names import Names, class_name, has_identity, identity, outer_names, plain_name
 from crdtcache.values.format import HALVES, encode_tree
-from crdtcache.values.hints import signature
+from crdtcache.values.type_hints import signature
 
 __all__ = [
     "Call",

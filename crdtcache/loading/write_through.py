@@ -33,8 +33,8 @@ from crdtcache.loading.readers import Readers, Terms
 from crdtcache.loading.results import Rule, forgiven, invalidate, remove
 from crdtcache.loading.saving import Saving
 from crdtcache.loading.transactions import at_end, current
-from crdtcache.values.hints import signature
 from crdtcache.values.registry import register_result
+from crdtcache.values.type_hints import signature
 
 __all__ = ["Target", "invalidate_tags", "invalidating", "writing"]
 

@@ -34,7 +34,7 @@ from crdtcache.network.client_port import ClientPorts
 from crdtcache.network.conditions import PASSING_S
 from crdtcache.network.control import Control
 from crdtcache.network.control_client import nodes
-from crdtcache.network.direct import DirectSender, Wakeup
+from crdtcache.network.direct_send import DirectSender, Wakeup
 from crdtcache.network.link import HEADER, SEND_BYTES, LinkLost, PeerConnection, Traffic
 from crdtcache.network.listen_and_dial import Listener
 from crdtcache.network.shutdown import STOP_S, hand_over, warn_if_last

@@ -34,10 +34,9 @@ from crdtcache.followers.connection import Connection
 from crdtcache.followers.driver import FollowerDriver
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.follower import Follower
-from crdtcache.followers.protocol.from_replica import unsent_writes
 from crdtcache.followers.protocol.messages import ADD, Identity
 from crdtcache.followers.protocol.queue import QueuedWrite
-from crdtcache.followers.protocol.role import Retirement, Role, RoleMachine
+from crdtcache.followers.protocol.role import Retirement, Role, RoleMachine, unsent_writes
 from crdtcache.followers.protocol.upstream import Service, Upstream
 from crdtcache.followers.server import Server
 from crdtcache.network.state import Phase

@@ -22,10 +22,10 @@ import msgpack
 
 from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
-from crdtcache.values.hints import Hints
 from crdtcache.values.libraries import is_mapped, reader_named, writer_for
 from crdtcache.values.records import Layout, codec_of, is_record, named_fields, similar_tuple
 from crdtcache.values.subclasses import adds, plain_writer, scalar_of
+from crdtcache.values.type_hints import Hints
 from crdtcache.values.value_types import ATOM_WRITERS, write_path
 
 __all__ = [

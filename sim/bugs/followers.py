@@ -11,8 +11,7 @@ from crdtcache.core.spread.gaps import Gaps
 from crdtcache.followers.protocol.attachment import Attachment
 from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.follower import Follower
-from crdtcache.followers.protocol.follower_state import FollowerState
-from crdtcache.followers.protocol.holders import Holders
+from crdtcache.followers.protocol.follower_state import FollowerState, Holders
 from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import LISTEN, USED
 from crdtcache.followers.protocol.queue import Queue

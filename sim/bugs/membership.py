@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core.members.detector import Detector
+from crdtcache.core.members.failure_detector import Detector
 from crdtcache.core.members.members import Claim, Member, Suspicion
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Heard, Probe

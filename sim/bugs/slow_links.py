@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.spread import versions_ahead
+from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.spread.topology import Delivery, Role
-from crdtcache.core.spread.window import Window
 from crdtcache.core.wire.messages import Mark
 from sim.bugs import Patch, bug
 

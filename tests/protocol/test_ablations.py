@@ -18,7 +18,7 @@ from crdtcache.core.clock import Clock, Guard
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
 from crdtcache.core.gc import tombstones
 from crdtcache.core.link_state import FrameTimes, Link
-from crdtcache.core.map import rewind as rewind_room
+from crdtcache.core.map import clock_rewind
 from crdtcache.core.map.context import Context
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
@@ -242,8 +242,8 @@ def jumps_believed(patch: Patch) -> None:
 
 
 def future_moved_to_now(patch: Patch) -> None:
-    earlier = rewind_room.earlier
-    patch.setattr(rewind_room, "earlier", lambda at, now, above: earlier(now, now, above))
+    earlier = clock_rewind.earlier
+    patch.setattr(clock_rewind, "earlier", lambda at, now, above: earlier(now, now, above))
 
 
 OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {

@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache.core.entry import DEAD, GHOST, LIVE, STATE
 from crdtcache.core.report import STATS
-from crdtcache.followers.protocol.from_replica import confirmed_until, unsent_writes
+from crdtcache.followers.protocol.role import confirmed_until, unsent_writes
 from crdtcache.followers.protocol.waits import Until
 from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, HOUR_MS

@@ -55,7 +55,7 @@ def restore(
     """Offer saved entries. Call it for all of them, in steps.
 
     `mark` and `stamp` are those of the checkpoint, or zero. The clock may have been set back since then. The entries
-    are accepted all the same, as a running replica would go on storing them. Peers then correct the clock (`rewind`).
+    are accepted all the same, as a running replica would go on storing them. Peers then correct the clock (T5).
     """
     if mark > lwwmap.context.clear_mark:
         lwwmap.raise_clear_mark(mark)

@@ -1,4 +1,4 @@
-"""M1 and M2: the members that this replica knows, and the claim about each one, which `detector` decides."""
+"""M1 and M2: the members that this replica knows, and the claim about each one, as `failure_detector` decides it."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from crdtcache.core.entry import GHOST, STATE, Key
 from crdtcache.core.link_state import Link
-from crdtcache.core.map.large import Early
+from crdtcache.core.map.large_values import Early
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.values.fetches import Fetches
 from crdtcache.core.wire.messages import Fetch

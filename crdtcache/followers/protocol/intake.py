@@ -12,8 +12,7 @@ from crdtcache.core.map.counter_value import fits
 from crdtcache.core.replica import Replica
 from crdtcache.errors import CounterError
 from crdtcache.followers.protocol import messages
-from crdtcache.followers.protocol.follower_state import FollowerState
-from crdtcache.followers.protocol.holders import Holders
+from crdtcache.followers.protocol.follower_state import FollowerState, Holders
 from crdtcache.followers.protocol.messages import Broken, check_numbers, checked_entry, checked_key
 
 __all__ = ["Intake"]

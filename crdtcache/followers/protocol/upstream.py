@@ -22,8 +22,7 @@ from crdtcache.errors import KeyTypeError
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.attachment import Attachment
 from crdtcache.followers.protocol.barrier import Barriers
-from crdtcache.followers.protocol.follower_state import Batch, FollowerState, Pending
-from crdtcache.followers.protocol.holders import Holders
+from crdtcache.followers.protocol.follower_state import Batch, FollowerState, Holders, Pending
 from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import Broken, Identity, check_numbers, checked_key, pack, portable
 from crdtcache.followers.protocol.waits import Done, Until, Wait

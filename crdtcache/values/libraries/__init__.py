@@ -20,13 +20,13 @@ __all__ = ["is_mapped", "reader_named", "writer_for"]
 
 _PREFIX: Final = "lib:"
 _MODULES: Final = {
-    "ipaddress": "fields",
+    "ipaddress": "pydantic_fields",
     "numpy": "arrays",
     "pandas": "pandas_frames",
     "polars": "arrow_frames",
     "pyarrow": "arrow_frames",
-    "pydantic": "fields",
-    "pydantic_core": "fields",
+    "pydantic": "pydantic_fields",
+    "pydantic_core": "pydantic_fields",
     "sqlalchemy": "rows",
     "starlette": "responses",
 }

@@ -6,8 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from crdtcache.core.entry import Version
-from crdtcache.followers.protocol.from_replica import unsent_writes
-from crdtcache.followers.protocol.role import Retirement, Role, RoleMachine
+from crdtcache.followers.protocol.role import Retirement, Role, RoleMachine, unsent_writes
 from sim.engine.adapter import SimNode
 from sim.engine.followers.process import Process
 from sim.engine.followers.serving import Made, UpstreamProcess

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from crdtcache.core.spread.window import Window
+from crdtcache.core.spread.flow_control import Window
 from crdtcache.server.http.metrics import exposition
 from tests.memory import MemoryCluster
 

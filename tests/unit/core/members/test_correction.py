@@ -8,8 +8,8 @@ import pytest
 
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import DEAD, STATE, VALUE, live_entry
+from crdtcache.core.map.clock_rewind import rewind
 from crdtcache.core.map.lwwmap import Verdict
-from crdtcache.core.map.rewind import rewind
 from crdtcache.core.members.correction import ClockLine, Correction
 from crdtcache.core.replica import Replica
 from crdtcache.tuning import Tuning

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.link_state import Link
-from crdtcache.core.members.detector import Detector
 from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.failure_detector import Detector
 from crdtcache.core.members.members import Claim, Member, Members, Standing
 from crdtcache.core.wire.frames import Limits, decode, frame
 from crdtcache.core.wire.messages import Claims, Heard, Hello, Message, Probe, Statement
