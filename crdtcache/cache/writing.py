@@ -86,8 +86,8 @@ class Writer:
             key = forms.as_key(key)
         if tags:
             return self._set_tagged(key, value, ttl, expires_at, (if_absent, if_present, keep_ttl), tags)
-        is_text = type(value) is str and forms.exact and len(value) <= forms.largest and value.isascii()
-        if is_text and not forms.regional_prefixes:
+        is_plain = ((type(value) is str and value.isascii()) or type(value) is bytes) and len(value) <= forms.largest
+        if is_plain and forms.exact and not forms.regional_prefixes:
             stored: Value = value  # type: ignore[assignment]
         else:
             stored = forms.pack(value, forms.largest, key)
