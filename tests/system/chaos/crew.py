@@ -97,7 +97,7 @@ class Worker:
         """SIGSTOP: the process stands still, its kernel goes on acknowledging."""
         self.child.process.send_signal(signal.SIGSTOP)
 
-    def pause_detector(self) -> None:
+    def resume(self) -> None:
         """SIGCONT."""
         self.child.process.send_signal(signal.SIGCONT)
 

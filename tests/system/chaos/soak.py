@@ -211,7 +211,7 @@ class Soak:
         self._frozen[name] = None
         self._nodes[name].freeze()
         await self._wait(0.5, 8)
-        self._nodes[name].pause_detector()
+        self._nodes[name].resume()
         del self._frozen[name]
 
     async def clock(self) -> None:

@@ -39,7 +39,7 @@ async def test_a_peer_that_stands_still_costs_a_cursor(crew, given_up, figure):
     during = await c.sees(int(seconds * rate))
     await a.wait("until", 1, peers=1 if given_up else 2)
     after = await a.ask("state")
-    b.pause_detector()
+    b.resume()
     thawed = time.monotonic()
     await trio.sleep(1)
     await a.ask("halt")

@@ -347,7 +347,8 @@ class _Worker:
         """What events have shown: times until visible, numbers behind `prefix`, and what came back."""
         trail = self._trail
         took, trail.took_ns = trail.took_ns, []
-        numbers = sorted(int(key[len(prefix) :]) for key in trail.shown if prefix and key.startswith(prefix))
+        shown = list(trail.shown)  # the thread of the handlers goes on adding to it
+        numbers = sorted(int(key[len(prefix) :]) for key in shown if prefix and key.startswith(prefix))
         return {"took_ns": took, "numbers": numbers, "backwards": trail.backwards}
 
     # ---- wait -----------------------------------------------------------------------------------------------------
