@@ -150,8 +150,9 @@ def _together(plan: Plan, one: _Life, other: _Life) -> Iterator[Span]:
     """The spans in which both run, and no fault is on them or between them."""
     pair = min(one.node, other.node), max(one.node, other.node)
     between = [f for f in plan.faults if f.kind not in ENDS and (pair in f.pairs or {*pair} & {*f.nodes})]
+    spans = [(f.start_ms, f.end_ms if f.end_ms <= plan.calm_ms else inf) for f in between]  # a later end never comes
     begin_ms, end_ms = max(one.begin_ms, other.begin_ms), min(one.end_ms, other.end_ms)
-    for first, last in [*merged([(fault.start_ms, fault.end_ms) for fault in between]), (inf, inf)]:
+    for first, last in [*merged(spans), (inf, inf)]:
         if one.node != other.node and begin_ms < min(first, end_ms):
             yield begin_ms, min(first, end_ms)
         begin_ms = max(begin_ms, last)

@@ -103,13 +103,28 @@ class Judge:
             return "the later write has expired"
         if read.process in given.followers and overlaps(given.faults, old.begin_ms, read.end_ms):
             return "a follower has lost its upstream"
+        if not wrong and any(self._is_final(each, old, read, calls) for each in later):
+            return ""
         if overlaps(given.long_absences, old.begin_ms, read.end_ms) and any(map(self._may_be_forgotten, later)):
             return "long absence"
         return ""
 
+    def _is_final(self, delete: Call, old: Call, read: Call, calls: list[Call]) -> bool:
+        """Whether a replica that runs to the end had seen `old` before its `delete`, and has a say in `read`."""
+        given, process = self._given, delete.process
+        if delete.kind != "delete" or given.safe_until.get(process) != inf or process in given.followers:
+            return False
+        has_seen = any(c.process == process and c.value == old.value and c.end_ms < delete.begin_ms for c in calls)
+        return has_seen and given.full_ms == inf and (read.kind == "final" or read.process == process)
+
     def _may_be_forgotten(self, write: Call) -> bool:
-        """Whether all traces of `write` may be gone after a long absence. A set that all could store leaves one."""
+        """Whether all traces of `write` may be gone after a long absence. A set that all could store leaves one.
+
+        That holds until the others have pruned the row of its writer.
+        """
         given = self._given
+        if any(last - first > self._tuning.forget_ms for first, last in given.long_absences):
+            return True
         is_plain = write.kind in _VALUES and write.process not in given.followers and given.full_ms == inf
         return not (is_plain and given.safe_until.get(write.process) == inf)
 
@@ -219,11 +234,10 @@ class Judge:
         given, users = self._given, set()
         all_fit = bool(writes) and writes[0].key in given.in_memory and all(map(given.is_safe, writes))
         for call in calls:
-            if call.value == EVICTED and (
-                call.process in users if call.kind == "use" else call.kind == "final" and all_fit
-            ):
+            is_use = call.kind == "use" and len(writes) == 1 and call.process not in given.followers
+            if call.value == EVICTED and ((is_use and call.process in users) or (call.kind == "final" and all_fit)):
                 yield "J9", call, "has evicted a value that it keeps using, or has room for", ""
-            elif call.kind == "use" and call.value and len(writes) == 1 and call.process not in given.followers:
+            elif is_use and call.value not in (None, EVICTED):
                 users.add(call.process)
 
     def _counter(self, calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:

@@ -16,7 +16,7 @@ from functools import lru_cache, partial
 from typing import Any, Protocol
 
 from crdtcache.core import replica as core
-from crdtcache.core.clock import Reading
+from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, GHOST, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Order, Version
 from crdtcache.core.map.keys import counter_of, space_key
 from crdtcache.core.map.source_lag import SourceLag
@@ -307,7 +307,9 @@ class SimNode:
             if wrong_ms > self.wrong_ms:
                 self.wrong_ms = wrong_ms
             if wrong_ms > self.clock_errors.tolerated_ms or self.clock_errors.is_wrong:
-                self.clock_errors.note(now / MS, wrong_ms)
+                # Without correction, stamps stay ahead after the clock is right again.
+                ahead_ms = stamp_ms(self.replica.map.clock.last) - reading.wall_ms - self.tuning.max_drift_ms
+                self.clock_errors.note(now / MS, max(wrong_ms, ahead_ms + self.clock_errors.tolerated_ms))
             if reading.wall_ms > self.most_ms:
                 self.most_ms = reading.wall_ms
         return reading

@@ -82,7 +82,7 @@ class ClockErrors:
         self.is_wrong = False
         self.spans: list[tuple[float, float]] = []  # in ms of true time; the last one is open while `is_wrong`
 
-    def note(self, now_ms: float, error_ms: int) -> None:
+    def note(self, now_ms: float, error_ms: float) -> None:
         """A process has read its corrected clock."""
         was_wrong, self.is_wrong = self.is_wrong, error_ms > self.tolerated_ms
         if self.is_wrong and not was_wrong:

@@ -84,8 +84,12 @@ def test_an_exception_holds_for_its_key_only():
 
 def test_a_long_absence_excuses_no_lost_set_unless_the_index_is_full():
     lost = [UNDONE[0], call(20, "b", "put", "new"), UNDONE[2]]
-    assert broken(lost, long_absences=[(0, inf)]) == ["J4"]
-    assert broken(lost, long_absences=[(0, inf)], full_ms=0) == []
+    assert broken(lost, long_absences=[(0, 80_000)]) == ["J4"]
+    assert broken(lost, long_absences=[(0, 80_000)], full_ms=0) == []
+
+
+def test_a_long_absence_excuses_no_value_that_the_deleting_process_had_read():
+    assert broken([*UNDONE, call(15, "b", "get", "stale")], long_absences=[(0, 80_000)]) == ["J4"]
 
 
 def test_a_full_index_excuses_a_miss_from_then_on_and_only_of_a_key_that_is_not_in_use():
