@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import (
-    Iterable,
-)
+from collections.abc import Iterable
 from datetime import datetime
 from typing import Any, Final, TypeVar, cast
 
@@ -13,11 +11,7 @@ from crdtcache.cache import tags as tagging
 from crdtcache.cache.long_keys import short_key
 from crdtcache.config.settings import Settings, digest_seed
 from crdtcache.config.units import DEFAULT, MAX_MS, Default, Seconds, milliseconds, moment_ms
-from crdtcache.core.entry import (
-    Key,
-    Packed,
-    Value,
-)
+from crdtcache.core.entry import Key, Packed, Value
 from crdtcache.core.map.keys import counter_of, space_of
 from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.errors import KeyTypeError

@@ -10,9 +10,11 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, cast
 
-__all__ = ["PROBE", "Ledger", "LedgerOp", "Loss", "Seen", "Witness", "honours", "stamp_ms"]
+from crdtcache import Event
+
+__all__ = ["PROBE", "Ledger", "LedgerOp", "Loss", "Witness", "honours", "stamp_ms"]
 
 _COUNTER_BITS = 16
 
@@ -130,19 +132,6 @@ def _raise(ops: dict[str, LedgerOp], key: str, op: LedgerOp) -> None:
         ops[key] = op
 
 
-class Seen(Protocol):
-    """The attributes of an event that the witness reads."""
-
-    kind: str
-    key: Any
-    remote: bool
-    version: Any
-
-    @property
-    def value(self) -> Any:
-        """The value that the event brought."""
-
-
 class Witness:
     """Collects the events of one node; `take()` returns the new ones as JSON fields.
 
@@ -163,7 +152,7 @@ class Witness:
         self._samples: list[list[object]] = []
         self._resurrections: list[str] = []
 
-    def __call__(self, event: Seen) -> None:
+    def __call__(self, event: Event) -> None:
         """The handler of "set", "deleted" and "overwritten"."""
         now = self._now_ns()
         if event.kind == "lost":  # there is no evidence of these events, for or against
@@ -177,7 +166,8 @@ class Witness:
         elif version < self.gone.get(key, ""):
             self._resurrections.append(f"{key} at {version}, deleted at {self.gone[key]}")
         if event.remote and event.kind == "set" and key.startswith(PROBE):
-            self._samples.append([key.split(":")[1], event.value / 1e9, (now - event.value) / 1e6])
+            written_ns = cast("int", event.value)
+            self._samples.append([key.split(":")[1], written_ns / 1e9, (now - written_ns) / 1e6])
         if not self._is_result(key):
             (self._saw if event.remote else self._wrote).append([key, event.kind, version])
 

@@ -12,12 +12,11 @@ import random
 import time
 from bisect import bisect_left
 from itertools import accumulate, pairwise
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import trio
 
-from crdtcache import Node
-from crdtcache.demo.evidence import Seen
+from crdtcache import Event, Node
 
 __all__ = [
     "BACKLOG_S",
@@ -173,11 +172,11 @@ class Overload:
             self._cache.delete(key)
         return time.monotonic()
 
-    def _observe(self, event: Seen) -> None:
+    def _observe(self, event: Event) -> None:
         if event.kind == "deleted" and event.key in LOGINS:
             self._logouts.append(time.monotonic())
             self._overtaken = len(IMAGES) - len(self._images)
-        elif event.kind == "set" and event.key in IMAGES and len(event.value) == _IMAGE_BYTES:
+        elif event.kind == "set" and event.key in IMAGES and len(cast("bytes", event.value)) == _IMAGE_BYTES:
             self._images.append(time.monotonic())
 
     async def arrivals(self, seconds: float) -> dict[str, Any]:

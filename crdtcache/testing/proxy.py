@@ -1,14 +1,14 @@
 """A wide area network on one machine, of the demo and of tests: a TCP relay that delays, throttles and cuts.
 
 Every node listens on a hidden loopback port and advertises a port of this relay, so no byte between two nodes
-goes another way. The greeting of each connection names the caller and its region, and is passed on unchanged. So the
+goes another way. The handshake of each connection names the caller and its region, and is passed on unchanged. So the
 nodes must have no secret: then it is not encrypted. (Refused: one port per pair of places. Members learn
 each other's address by gossip, and a member has one address only.)
 
 Per direction there is a first-in-first-out queue whose bytes fall due one delay after they came in. If the way from
 one place to another is throttled, all its connections share one bottleneck. A new connection waits for the three
 packets that TCP's handshake sends across. A cut drops what is in flight, resets established connections and resets new
-ones once their greeting says whose they are.
+ones once their handshake says whose they are.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _GONE = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 def named_in(handshake: bytes, field: str) -> str | None:
-    """The value of `field` in the HELLO at the beginning of a connection; None if `handshake` is no greeting."""
+    """The value of `field` in the HELLO at the beginning of a connection; None if `handshake` has none."""
     try:
         name = getattr(unpack(handshake[OPENING_BYTES + HEADER :]), field)
     except NotAPeer:
@@ -53,7 +53,7 @@ def reset(stream: trio.SocketStream) -> None:
 class Relay:
     """One listening port per node of `places` (its name -> where it is).
 
-    `field`: the field of a greeting that holds the place of the caller. `target`: returns the (host, port) at which a
+    `field`: the field of a HELLO that has the place of the caller. `target`: returns the (host, port) at which a
     node listens now, or None; its callers are then reset. `delay`: returns the seconds from one place to another, and
     is called for each chunk.
     """
@@ -124,7 +124,7 @@ class Relay:
             if source is None or source not in self._known:
                 return  # not one of ours
             if not self._cut(source, target):
-                # SYN, its answer, and the greeting that rides with the ACK.
+                # SYN, its answer, and the HELLO that rides with the ACK.
                 await trio.sleep(2 * self._delay(source, target) + self._delay(target, source))
             address = self._target(name)
             if address is None or self._cut(source, target):

@@ -5,12 +5,7 @@ from __future__ import annotations
 from itertools import islice
 
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
-from crdtcache.core.entry import (
-    EXPIRES,
-    ORIGIN,
-    STAMP,
-    TOUCH,
-)
+from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, TOUCH
 from crdtcache.core.map import expiry
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.shedding import forget_early

@@ -3,17 +3,7 @@
 from __future__ import annotations
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import (
-    COUNT,
-    DEAD,
-    EXPIRES,
-    LIVE,
-    LOADING,
-    ORIGIN,
-    STATE,
-    Entry,
-    Key,
-)
+from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, LOADING, ORIGIN, STATE, Entry, Key
 from crdtcache.core.map.keys import named
 from crdtcache.core.map.lwwmap import LWWMap
 

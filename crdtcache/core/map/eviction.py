@@ -9,19 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import (
-    AS_OF,
-    EXPIRES,
-    GHOST,
-    LIVE,
-    ORIGIN,
-    STAMP,
-    STATE,
-    TOUCH,
-    VALUE,
-    Entry,
-    Key,
-)
+from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.table.budget import weight
 

@@ -246,7 +246,7 @@ class RedisPort:
             self._busy[connection] = None
 
     def _run(self) -> None:
-        """Run commands that wait, tell others of what has changed, and send the replies."""
+        """Run commands that wait, notify others of changes, and send the replies."""
         server, served = self._server, self._served
         if server.space.follows:
             wanted = (each.client.keys_to_read(each.waiting[:_MOST_AT_ONCE]) for each in self._busy)

@@ -1,4 +1,4 @@
-"""The state that all Redis clients of one node share: the keys, the list of clients, and their wishes to be told."""
+"""The state that all Redis clients of one node share: the keys, the list of clients, and their subscriptions."""
 
 from __future__ import annotations
 

@@ -1,16 +1,16 @@
-"""Recipient-side caching: a client keeps what it has read, and is told when that changes on any node.
+"""Client-side caching: a client keeps what it has read, and is notified when that changes on any node.
 
     CLIENT TRACKING ON        tell me of the keys that I read
     GET user:42               "Ada"
                               later: invalidate user:42
 
 The default mode remembers which client has read which key, and forgets it with the first message. BCAST remembers only
-prefixes, and tells of every key that begins so, in one message for each prefix. Events have a shorter name for a key
+prefixes, and reports every key that begins so, in one message for each prefix. Events have a shorter name for a key
 above 1,024 bytes. So a change of such a key counts as one of all keys. As in Redis, a name stands for that key in every
 database.
 
-Decision: after the limit of remembered keys, the client of the oldest one is told that it has changed. So memory is
-bounded, and a client never keeps an old value.
+Decision: after the limit of remembered keys, the client of the oldest one is notified as if it had changed. So memory
+is bounded, and a client never keeps an old value.
 """
 
 from __future__ import annotations

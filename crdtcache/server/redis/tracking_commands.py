@@ -1,4 +1,4 @@
-"""Commands by which a client asks to be told of changes: CLIENT TRACKING, and subscriptions to keyspace events."""
+"""Commands by which a client asks for notifications: CLIENT TRACKING, and subscriptions to keyspace events."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def client_getredir(client: Client, _args: list[bytes]) -> bytes:
 
 @command("client|trackinginfo", 2, since="6.2.0")
 def client_trackinginfo(client: Client, _args: list[bytes]) -> bytes:
-    """Describes what this client is told."""
+    """Describes which notifications this client gets."""
     tracking = client.tracking
     flags = [b"off"] if tracking is None else [b"on"]
     if tracking is not None:
