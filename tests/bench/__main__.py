@@ -101,7 +101,7 @@ def kept(figures: Iterable[Figure], found: list[Figure]) -> Iterator[Figure]:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench", description="crdtcache beside its peers")
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"of {', '.join(SECTIONS)}; all by default")
-    parser.add_argument("--headline", action="store_true", help="only the main rows of docs/costs.md")
+    parser.add_argument("--headline", action="store_true", help="only the main rows, each with its goal")
     parser.add_argument("--quick", action="store_true", help="about a minute: less work, fewer rounds")
     parser.add_argument("--json", type=Path, default=Path("bench.json"), metavar="FILE", help="default: %(default)s")
     chosen = parser.parse_args()

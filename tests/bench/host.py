@@ -50,8 +50,8 @@ def shared_mb(pids: list[int]) -> float:
 def full(keys: int) -> None:
     """The replica. At the first line of its input it stores the keys, and at each further one it writes for a while."""
     rng = random.Random(1)
-    settings: dict[str, Any] = {"maxsize": None, "max_bytes": None, "secret": SECRET, "one_copy_per_host": True}
-    with Node(listen="127.0.0.1:0", **settings) as node:
+    limits = {"maxsize": keys + 1_000, "max_bytes": 2 * keys * VALUE_BYTES}
+    with Node(listen="127.0.0.1:0", secret=SECRET, one_copy_per_host=True, **limits) as node:
         print(node.status()["address"], flush=True)
         input()
         for number in range(keys):
@@ -159,9 +159,13 @@ def main() -> None:
                     worker(node, chosen.keys, answers, orders[-1][0], port)
             lines = os.fdopen(reading)
 
-            def step() -> list[dict[str, float]]:
-                """Let the workers take their next step, one after the other."""
-                return [os.write(pipe, b"x") and json.loads(lines.readline()) for _, pipe in orders]
+            def step() -> dict[str, float]:
+                """Let the first worker take its next step, and then all others. Returns the answer of the first."""
+                os.write(orders[0][1], b"x")
+                first = json.loads(lines.readline())
+                sent = [os.write(pipe, b"x") for _, pipe in orders[1:]]
+                assert all(lines.readline() for _ in sent)
+                return first
 
             assert all(lines.readline() for _ in pids)
             base = shared_mb([process.pid, os.getpid(), *pids])
@@ -170,7 +174,7 @@ def main() -> None:
             one = shared_mb([process.pid, os.getpid(), *pids]) - base
             step()
             together = shared_mb([process.pid, os.getpid(), *pids]) - base
-            taken = step()[0]
+            taken = step()
             for pid in pids:
                 os.waitpid(pid, 0)
             jobs = {"follow=True": job_ms(Node(address, secret=SECRET, follow=True)), "one copy": job_ms(node)}
