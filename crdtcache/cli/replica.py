@@ -48,6 +48,7 @@ __all__ = ["main"]
 _REVIEW_S: Final = 0.25
 _DRAIN_S: Final = 30.0  # after SIGTERM: systemd signals all processes at once, and workers finish their requests
 _REPLACE_S: Final = 2.0  # for so long no worker has had the settings of this replica
+_WAKE_S: Final = 10.0  # for the worker that has ended a rest to connect again, also on an overloaded host
 _RETIRE_S: Final = 100.0  # the budget of `Retirement`, which leaves a successor 30 s to start Python and be filled
 _UNSEEN_S: Final = 60.0  # a worker in another PID namespace counts as alive for so long after its connection
 _SEEDS_S: Final = 4.5  # for the deputy's answer; a node waits 5 s for the function in `peers=`
@@ -220,7 +221,7 @@ class ReplicaProcess:
             self._wanted_s = at_s
         if self._verdict is not Verdict.SERVE:
             return
-        if followers or self._workers or at_s - self._woken_s < _REPLACE_S:
+        if followers or self._workers or at_s - self._woken_s < _WAKE_S:
             if at_s > self._drained_s or (followers and at_s - self._wanted_s > _REPLACE_S):
                 self._verdict = Verdict.HAND_OVER
         elif self._drained_s < inf or not self._supervisors:
