@@ -31,8 +31,7 @@ from crdtcache.process.clocks import CorrectedClock, SystemClock
 from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
 from crdtcache.process.wait import Waiters, await_until, now
-from crdtcache.runtime.backends import new_follower, new_replica
-from crdtcache.runtime.components import Components
+from crdtcache.runtime.backends import Components, new_follower, new_replica
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 from crdtcache.runtime.waiting import Waiting
@@ -97,10 +96,14 @@ class Assembly:
 
     def regional_conditions(self) -> list[str]:
         """A line if processes that could leak regional values keep this node from sharing them."""
-        replica, line = self.roles.replica, self.roles.line
+        replica, connection = self.roles.replica, self.roles.connection
         with self.state.lock:
-            if line is not None and line.follower.attached and line.follower.home != self.settings.region:
-                why = "is in another region" if line.follower.home else "runs an older release"
+            if (
+                connection is not None
+                and connection.follower.attached
+                and connection.follower.home != self.settings.region
+            ):
+                why = "is in another region" if connection.follower.home else "runs an older release"
                 return [f"regional values are not stored beyond this process: its replica {why}"]
             names = replica.links.without_home() if replica is not None else []
         return [f"regional values are not stored on {name}: it runs an older release" for name in names[:1]]

@@ -897,7 +897,7 @@ class Node(MutableMapping[K, V]):
         conditions = {"if_absent": if_absent, "if_present": if_present, "keep_ttl": keep_ttl}
         conditions |= {"pin": True} if pin else {}  # a subclass may override `set` without it
         store = partial(self.set, key, value, ttl, expires_at=expires_at, tags=tags, **conditions)
-        asks = self._state.line is not None and bool(tags or any(conditions.values()))
+        asks = self._state.connection is not None and bool(tags or any(conditions.values()))
         return await in_thread(store) if asks or self._state.saved is not None else store()
 
     def add(
@@ -1615,11 +1615,11 @@ class Node(MutableMapping[K, V]):
         """
         self._state.use()
         driver, roles = self._lifecycle.driver, self._parts.roles
-        replica, line, host = roles.replica, roles.line, roles.replica_status()
+        replica, host = roles.replica, roles.replica_status()
         return portrait(
             name=self.name,
             origin=self._state.backend.origin,
-            generation=replica.profile.generation if replica else line.attachment.identity.generation if line else 0,
+            generation=roles.generation,
             state=self._lifecycle.phase,
             mode=self._lifecycle.mode,
             host=roles.host_status(),
@@ -1636,7 +1636,7 @@ class Node(MutableMapping[K, V]):
             digest=self.digest(),
             stats=self.stats(),
             ready=roles.cluster.can_serve(),
-            partial=line is not None,
+            partial=replica is None,
         )
 
     def _conditions(self) -> list[str]:
@@ -1646,9 +1646,7 @@ class Node(MutableMapping[K, V]):
         )
         faults = [(name, fault) for name, fault in list(self._loads.faults.items()) if fault]
         handlers += [f"results of {name} are never cached: {fault}; the log says more" for name, fault in faults]
-        handlers += [*self._parts.roles.cluster.conditions(), *filter(None, [self._parts.roles.apart])]
-        if (line := self._parts.roles.line) is not None:
-            handlers += line.attachment.host.get("conditions", ())
+        handlers += self._parts.roles.conditions()
         if self._loads.has_regional:
             handlers += self._parts.regional_conditions()
         if (disk := self._lifecycle.disk) is not None:

@@ -155,7 +155,7 @@ class Loads:
         """Whether `key` certainly has no value, here, on the disk or on another node, and no announcement."""
         state = self._state
         table = state.table
-        if state.line is not None or state.overflow is not None:
+        if state.connection is not None or state.overflow is not None:
             return False
         own = self.forms.as_key(key)
         return ((entry := table.entries.get(own)) is None or entry[STATE] == DEAD) and own not in table.sums
@@ -288,7 +288,7 @@ class Loads:
     def began(self, key: Any, *, writes: bool = False) -> int:
         """The time of a load of `key` that begins now, for `put_loaded`; or of a function that `writes` the source."""
         own = self.forms.as_key(key)
-        if self._state.line is not None:
+        if self._state.connection is not None:
             self._state.recall(own, patient=False)
         with self._state.lock:
             return self._state.backend.began(own, self._state.clock.reading(), writes=writes)
@@ -349,7 +349,7 @@ class Loads:
         own, within_ms = self.forms.as_key(key), int(min(1_000 * within_s, NEVER))
         if (overflow := self._state.overflow) is not None and overflow.bring(own, within_ms):
             return True
-        if own not in self._state.table.entries and self._state.line is None:
+        if own not in self._state.table.entries and self._state.connection is None:
             return False  # the usual miss, without waking the driver
         return self._state.change_now(lambda now: self._state.backend.bring(own, now, within_ms), False)
 
@@ -390,7 +390,7 @@ class Loads:
             return None
         if marks:
             stored = wrap(stored, marks)
-        if state.line is not None:
+        if state.connection is not None:
             state.recall(own, patient=False)
         reading, version = state.clock.reading(), None
         if expires := forms.expiry(ttl, None, reading.wall_ms):

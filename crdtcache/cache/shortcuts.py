@@ -83,8 +83,12 @@ class Shortcuts:
     def _read_clock(self) -> tuple[int, int, int]:
         """The corrected time, its correction, and the end of a follower's lease."""
         state = self._state
-        now_ms, line = state.wall_ms(), state.line
-        return now_ms, state.backend.correction.state[1], NEVER if line is None else max(0, line.follower.lease_ms)
+        now_ms, connection = state.wall_ms(), state.connection
+        return (
+            now_ms,
+            state.backend.correction.state[1],
+            NEVER if connection is None else max(0, connection.follower.lease_ms),
+        )
 
     def _begin(self) -> None:
         """Give a permit for native writes, unless each write needs Python now."""

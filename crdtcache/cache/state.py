@@ -36,7 +36,7 @@ from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.forks import notice, same_process
-from crdtcache.process.wake import Waiter, Wakeable
+from crdtcache.process.wait import StartOnUse, Wakeable
 
 __all__ = ["OverflowLookup", "State"]
 
@@ -97,6 +97,7 @@ class State:
         "_flush",
         "backend",
         "clock",
+        "connection",
         "countdown",
         "disabled",
         "driver",
@@ -104,7 +105,6 @@ class State:
         "hits",
         "interrupts",
         "is_heard",
-        "line",
         "listening",
         "lock",
         "misses",
@@ -139,7 +139,7 @@ class State:
         #: With `path=`: the evicted values on disk.
         self.overflow: OverflowLookup | None = None
         #: In a follower: asks the upstream for a key that is not cached.
-        self.line: ToUpstream | None = None
+        self.connection: ToUpstream | None = None
         self.listening = False
         self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._voters, self.use, unpack)
         self.disabled = 0  # blocks of `with disabled()` that have not ended
@@ -174,27 +174,27 @@ class State:
     def _show_table(self) -> None:
         """The fast path has no table while the cache is disabled, and until the first use, which Python must notice."""
         if self.fast_path is not None:
-            is_off = self.disabled or self.driver.__class__ is Waiter
-            self.fast_path.use_table(None if is_off else self.table, self.line is not None)
+            is_off = self.disabled or self.driver.__class__ is StartOnUse
+            self.fast_path.use_table(None if is_off else self.table, self.connection is not None)
 
     def use_table(self, table: Table) -> None:
         """Let lookups read `table`."""
-        connection = self.line if not self.disabled else None
+        connection = self.connection if not self.disabled else None
         self.table = table
         young = cast("dict[Any, Entry]", table.young)
         self.young = young if connection is None else Leased(connection.follower, self.wall_ms, self._end_lease)
         self._show_table()
 
-    def use_backend(self, backend: Backend, line: ToUpstream | None) -> None:
-        """Switch to another backend, and its connection `line` if it is a follower. The caller holds the lock."""
-        self.backend, self.line = backend, line
+    def use_backend(self, backend: Backend, connection: ToUpstream | None) -> None:
+        """Switch to another backend, and its `connection` if it is a follower. The caller holds the lock."""
+        self.backend, self.connection = backend, connection
         backend.listening = self.listening
         if not self.disabled:
             self.use_table(backend.table)
 
     def _end_lease(self) -> None:
         """Let a follower drop its cache, if its lease is over."""
-        connection = self.line
+        connection = self.connection
         if connection is not None and not self.interrupts():
             with self.lock:
                 connection.follower.check_lease(self.wall_ms())
@@ -292,18 +292,18 @@ class State:
         as a thread does, also in an event loop. A lookup may miss, but an `add` must not.
         """
         self.use()  # a node that starts at its first use does so before the change, not after it
-        connection = self.line
+        connection = self.connection
         if connection is None or self.disabled or self.interrupts():
             return None
         entry = connection.ask(key, patient=patient)
-        if self.line is connection:
+        if self.connection is connection:
             return entry
         with self.lock:  # this process has become the replica meanwhile
             return self.backend.entry(key, self.clock.reading())
 
     def shared(self, key: Key, *, with_value: bool = True) -> Entry | None:
         """In a follower: the visible entry of a `key` that is not cached, if the shared memory of the host has it."""
-        connection = self.line
+        connection = self.connection
         if connection is None or self.table.mirror is None or self.interrupts():
             return None
         with self.lock:
@@ -311,7 +311,7 @@ class State:
 
     def inquire(self, name: str, *arguments: object) -> Any:
         """In a follower: the upstream's answer to a call about all keys. None in a replica, and without an answer."""
-        connection = self.line
+        connection = self.connection
         if connection is None or self.disabled or self.interrupts():
             return None
         return connection.inquire(name, *arguments, lists=True)
@@ -344,7 +344,7 @@ class State:
                     self.attach(None)
                 turn.release()
 
-        waiter = Waiter(once)
+        waiter = StartOnUse(once)
         with self.lock:
             self.backend.table.rest()
             self.driver = waiter
@@ -355,7 +355,7 @@ class State:
         if not same_process[0]:
             notice()
         driver = self.driver
-        if driver.__class__ is Waiter and not self.interrupts():
+        if driver.__class__ is StartOnUse and not self.interrupts():
             driver.wake()
 
     # ---- for subscriptions ----------------------------------------------------------------------------------------

@@ -32,9 +32,9 @@ from crdtcache.core.entry import LOADING, STATE
 from crdtcache.core.report import peer_of
 from crdtcache.followers.channel import await_readable
 from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
-from crdtcache.followers.protocol.waits import Done, Until, Wait
 from crdtcache.followers.spawn import LOCK_FILE
 from crdtcache.node import parts_of
 from crdtcache.process.log import HarmlessFormatter

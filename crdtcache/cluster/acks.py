@@ -20,8 +20,7 @@ from crdtcache.followers.protocol.barrier import Barrier, Barriers
 from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.process.clocks import TimeSource
-from crdtcache.process.wait import now
-from crdtcache.process.wake import Wakeable
+from crdtcache.process.wait import Wakeable, now
 
 __all__ = ["Reach", "Receipts", "Replicated", "Stalled", "check_reach"]
 
@@ -114,7 +113,7 @@ class Receipts:
     def step(self) -> bool:
         """Check which nodes have the write, and repeat the request from time to time. Returns whether to stop."""
         with self._lock:
-            self._look()
+            self._update()
             if self.is_enough() or self._is_futile():
                 return True
             at = now()
@@ -145,7 +144,7 @@ class Receipts:
         with self._lock:
             ok = self.is_enough()
             if not ok:
-                self._look()
+                self._update()
                 ok = self.is_enough()
             if not ok and self._stalled is not None and self._asks and self._versions is not None:
                 for node in (*(peer.origin for peer in self._awaited()), *(each.number for each in self._lagging)):
@@ -157,7 +156,7 @@ class Receipts:
     def _has(self, versions: list[Version]) -> set[int]:
         return set.intersection(*({*self._replica.receipts.acknowledged(each, shown=self._shown)} for each in versions))
 
-    def _look(self) -> None:
+    def _update(self) -> None:
         self._versions = self._versions or self._find()
         has = self._has(self._versions) if self._versions is not None else set()
         members = [p for p in self._replica.report.peers() if p.connected or p.standing in ("alive", "suspect")]

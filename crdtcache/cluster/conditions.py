@@ -85,7 +85,7 @@ def _some(names: list[str]) -> str:
 def pressure_of(replica: Replica, wall_ms: int) -> list[str]:
     """A line for each recent loss of `replica` for lack of room, and for an excess. The caller holds the lock."""
     budget, since_ms = replica.table.budget, wall_ms - replica.tuning.min_dead_age_ms
-    lately = [cause for cause, at_ms in replica.map.journal.pressed.items() if at_ms > since_ms]
+    lately = [cause for cause, at_ms in replica.report.journal.pressed.items() if at_ms > since_ms]
     found = []
     if "pins" in lately or budget.evicts_pins() or (budget.pins > 1 and not budget.admits_pin(0)):
         found.append(
@@ -107,7 +107,7 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[str]:
         found.append(f"{limit} has no room for all tombstones: the oldest are dropped early")
     if "counters" in lately:
         found.append(f"{limit} has no room for all counters: those written longest ago are deleted")
-    elif 2 * budget.sizes[COUNT] > budget.max_bytes and replica.map.journal.evicted and not budget.has_room(0):
+    elif 2 * budget.sizes[COUNT] > budget.max_bytes and replica.report.journal.evicted and not budget.has_room(0):
         found.append(f"counters take more than half of {limit}, and values are evicted for them")
     if "late writes" in lately:
         found.append("some late writes were dropped, because this node may have forgotten newer ones to make room")

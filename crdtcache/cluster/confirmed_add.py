@@ -25,7 +25,7 @@ from typing import NamedTuple
 from crdtcache.cache.backend import Backend
 from crdtcache.cluster.acks import Receipts
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, Entry, Key, Value, Version, cleared, version_of
+from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, Entry, Key, Value, Version
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.budget import weight
 
@@ -80,7 +80,7 @@ def bid_count(
     if replica.operations.entry(key, reading) is not None:
         return None
     replica.operations.add(key, number, expires_at, reading)
-    register = replica.table.entries[replica.map.counters.counting[key]]
+    register = replica.report.own_register(key)
     return Bid(key, Version(register[AS_OF], register[ORIGIN]), reading.wall_ms, number, in_register=True)
 
 
@@ -129,11 +129,10 @@ class Election:
         return self._won
 
     def _value_won(self, reading: Reading) -> bool:
-        """An entry keeps its version when it is touched, evicted or has expired."""
         key, replica = self._bid.key, self._replica
-        entry = replica.table.entries.get(key)
-        if entry is None or version_of(entry) != self._bid.version or cleared(entry, replica.map.clears.mark_of(key)):
+        if not replica.report.is_latest(key, self._bid.version):
             return False
+        entry = replica.table.entries[key]
         if self._bid.counted and not self._receipts.is_enough() and replica.operations.entry(key, reading) is not None:
             replica.operations.put_loaded(key, 0, entry[EXPIRES], entry[AS_OF], reading)
             replica.operations.add(key, self._bid.counted, entry[EXPIRES], reading)
@@ -141,7 +140,7 @@ class Election:
 
     def _count_won(self, reading: Reading) -> bool:
         key, version, wall_ms, counted, _ = self._bid
-        ranks = sorted(map(_rank, self._replica.map.counters.tally(key).parts(wall_ms).values()))
+        ranks = sorted(map(_rank, self._replica.report.summands(key, wall_ms)))
         own = (True, *version)
         if own not in ranks:  # deleted, or expired during the wait
             return not ranks and self._replica.operations.latest(key) < version.stamp

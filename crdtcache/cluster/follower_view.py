@@ -18,8 +18,8 @@ from crdtcache.core.map.keys import text_of
 from crdtcache.core.report import Peer, peer_of
 from crdtcache.errors import JoinRefused
 from crdtcache.followers.connection import Connection
+from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.messages import portable_value
-from crdtcache.followers.protocol.waits import Done, Until, Wait
 from crdtcache.network.state import Run
 from crdtcache.process.wait import now
 

@@ -81,7 +81,7 @@ class ReplicaReadiness:
             replica = self._replica
             up = [peer for peer in replica.report.peers() if peer.connected]
             joined = replica.joining.ready if driver is not None else not self._has_seeds
-            rows = replica.map.context.frontier  # a peer has no row here until a session has transferred its entries
+            rows = replica.report.frontier  # a peer has no row here until a session has transferred its entries
             whole = all(peer.origin in rows or peer.indirect for peer in up)
             settled = (
                 not up or self._has_seeds or (whole and replica.report.caught_up())

@@ -15,8 +15,7 @@ from typing import NamedTuple
 
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
-from crdtcache.process.wait import now
-from crdtcache.process.wake import Wakeable
+from crdtcache.process.wait import Wakeable, now
 
 __all__ = ["RepairReport", "Repairing"]
 

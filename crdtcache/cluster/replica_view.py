@@ -10,20 +10,20 @@ from typing import Any, Protocol, TypeVar
 from crdtcache.cluster.acks import Reach, Receipts, Stalled, check_reach
 from crdtcache.cluster.conditions import isolation_of, pressure_of
 from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value, has_all_voters
-from crdtcache.cluster.listing import Swept, keys_below, keys_in, scan
 from crdtcache.cluster.readiness import ReplicaReadiness
 from crdtcache.cluster.repair import Repairing
 from crdtcache.cluster.view import Trace
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Key, Value, Version, version_of
+from crdtcache.core.listing import keys_below, keys_in, scan
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer, row_of
+from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import check_numbers, checked_key, checked_value, portable
 from crdtcache.followers.protocol.upstream import Service, Upstream
-from crdtcache.followers.protocol.waits import Done, Until, Wait
 from crdtcache.process.clocks import TimeSource
-from crdtcache.process.wake import Wakeable
+from crdtcache.process.wait import Wakeable
 
 __all__ = ["Changer", "ReplicaView"]
 
@@ -120,12 +120,12 @@ class ReplicaView:
             peers = replica.report.peers(self._clock.reading().mono_ns)
             writer = self.upstream.writer_of(*version_of(entry)) if self.upstream is not None and entry else None
             peers += [writer] if writer is not None else []
-            return Trace(entry, mark, seen, peers, replica.map.journal.evicted, replica.report.bytes_here(key))
+            return Trace(entry, mark, seen, peers, replica.report.journal.evicted, replica.report.bytes_here(key))
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:
         """The latest concurrent writes: key, winner, loser."""
         with self._lock:
-            return list(self._replica.map.journal.conflicts)
+            return list(self._replica.report.journal.conflicts)
 
     def conditions(self) -> list[str]:
         """A line for each lack of memory, and for being cut off."""
@@ -166,8 +166,8 @@ class ReplicaView:
             return list(others)
         if self.upstream is not None and self.upstream.intake.is_stranded(served):
             return None
-        context = self._replica.map.context
-        own = [Version(stamp, origin) for origin, stamp in served.versions.items() if origin in context.frontier]
+        frontier = self._replica.report.frontier
+        own = [Version(stamp, origin) for origin, stamp in served.versions.items() if origin in frontier]
         return [*own, *others] or [Version(0, self._replica.origin)]
 
     def _receipts(
@@ -244,7 +244,7 @@ class ReplicaView:
         """The calls that followers may make, by the names that `FollowerView` and the mapping use."""
         replica = self._replica
         return {
-            "sync": lambda _: self._swept(lambda: True, lambda: not replica.map.clears.pending),
+            "sync": lambda _: self._swept(lambda: True, lambda: not replica.report.is_clearing),
             "count": lambda _: self._swept(self.count),
             "keys": self._keys_for,
             "keys_in": self._keys_in_for,
@@ -260,7 +260,7 @@ class ReplicaView:
         }
 
     def _swept(self, result: Callable[[], object], is_ready: Callable[[], bool] = lambda: True) -> Wait[object]:
-        return Swept(self._replica, self._clock, result, is_ready)
+        return _Swept(self._replica, self._clock, result, is_ready)
 
     def _peers_for(self, _served: FollowerState) -> Wait[object]:
         assert self.upstream is not None
@@ -333,3 +333,22 @@ class ReplicaView:
 
         key, value = checked_key(key), checked_value(value)
         return self._elect(served, change, key, value, expires_at, bool(counter), counter is not None)
+
+
+class _Swept:
+    """The wait for a list that a follower gets. Entries that are due expire first, as before `len` in a replica."""
+
+    def __init__(
+        self, replica: Replica, clock: TimeSource, result: Callable[[], object], is_ready: Callable[[], bool]
+    ) -> None:
+        self._replica, self._clock, self._result, self._is_ready = replica, clock, result, is_ready
+
+    def step(self) -> bool:
+        """Expire some entries. Returns whether the list can be made."""
+        _, more = self._replica.operations.expire_step(self._clock.reading())
+        self._replica.operations.take_events()
+        return not more and self._is_ready()
+
+    def result(self) -> object:
+        """The list."""
+        return self._result()

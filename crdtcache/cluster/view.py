@@ -9,7 +9,7 @@ from crdtcache.cluster.acks import Reach, Replicated
 from crdtcache.cluster.repair import RepairReport
 from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.report import Peer
-from crdtcache.followers.protocol.waits import Wait
+from crdtcache.followers.protocol.calls import Wait
 
 __all__ = ["Cluster", "Readiness", "Trace"]
 

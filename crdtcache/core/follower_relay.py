@@ -18,6 +18,8 @@ from crdtcache.core.entry import (
     GHOST,
     LIVE,
     LOADING,
+    ORIGIN,
+    STAMP,
     STATE,
     TOUCH,
     VALUE,
@@ -75,6 +77,35 @@ class FollowerRelay:
         """Call `changed` with None for a clear, and with the key of each entry that changes, at least if in `keys`."""
         self._map.journal.on_change, self._map.journal.watched = changed, {} if keys is None else keys
         self._map.loads.needed |= changed is not None
+
+    def watch_load(self, key: Key) -> None:
+        """A follower begins to load `key`."""
+        self._map.loads.watch(key)
+
+    def accept_stamp(self, stamp: int) -> None:
+        """Stamp further writes beyond the last `stamp` that this process made as a follower."""
+        self._map.clock.accept(stamp)
+
+    def unsent(self, confirmed: int) -> list[tuple[Record, bool]]:
+        """The entries that no other member was sent, or has `confirmed`, as writes; each with whether it was sent.
+
+        A replica that has met no member has only its own entries, and those of the processes that it was forked from.
+        """
+        lwwmap, has_members = self._map, bool(self._state.members.known)
+        since, (clear_stamp, clearer) = min(lwwmap.sent, confirmed) if has_members else 0, lwwmap.context.clear_mark
+        found = [
+            Record(entry[ORIGIN], 0, entry[STAMP], key, _untouched(entry))
+            for key, entry in lwwmap.table.entries.items()
+            if entry[STAMP] > since and entry[STATE] != LOADING
+        ]
+        found += [Record(clearer, 0, clear_stamp, None, None)] if clear_stamp > since else []
+        last: dict[int, int] = {}
+        writes = []
+        for record in sorted(found, key=lambda record: record.stamp):
+            if record.origin == lwwmap.origin or not (has_members or lwwmap.lapses.restored):
+                writes.append((record._replace(lo=last.get(record.origin, since)), record.stamp <= lwwmap.sent))
+                last[record.origin] = record.stamp
+        return writes
 
     def limit(self, reading: Reading) -> int:
         """The greatest stamp that a follower can have made by now."""
@@ -180,3 +211,8 @@ class FollowerRelay:
         if entry is not None and (loading or entry[STATE] == DEAD) and not cleared(entry, lwwmap.clears.mark_of(key)):
             return entry
         return dead_entry(0, 0, as_of=lwwmap.loads.known(key))
+
+
+def _untouched(entry: Entry) -> Entry:
+    """`entry` as if its write had given it the present expiry."""
+    return entry if entry[TOUCH] <= entry[STAMP] else (*entry[:2], *entry[:2], *entry[EXPIRES:])

@@ -13,6 +13,7 @@ from crdtcache.core.entry import Entry, Key
 from crdtcache.core.gc.tombstones import watermark
 from crdtcache.core.map import checkpoint, eviction
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
+from crdtcache.core.map.clearing import clear_step
 from crdtcache.core.map.horizon import Piece
 from crdtcache.core.replica_state import ReplicaState, recovering
 
@@ -31,6 +32,14 @@ class Persistence:
     def shared(self) -> None:
         """This process is about to fork. The child will have all entries that are here now."""
         self._map.shared, self._map.isolated = self._map.clock.last, False
+
+    def inherit_members(self) -> None:
+        """The entries that come next are those of a replica that has had links."""
+        self._map.isolated = False
+
+    def clear_step(self, reading: Reading) -> None:
+        """Remove some of the restored entries that a restored clear has hidden."""
+        clear_step(self._map, reading)
 
     def track(self) -> None:
         """Note changes for `checkpoint` from now on. The first one has all entries that are stored now."""

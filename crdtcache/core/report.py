@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from crdtcache.core.clock import MS, stamp_ms
 from crdtcache.core.components import Exchange
-from crdtcache.core.entry import COUNT, DEAD, GHOST, Entry, Key, Version
+from crdtcache.core.entry import COUNT, DEAD, GHOST, Entry, Key, Version, cleared
 from crdtcache.core.link_state import Link
+from crdtcache.core.map.journal import Journal
 from crdtcache.core.members.members import Standing
 from crdtcache.core.replica_state import COUNTS, ReplicaState, recovering
 from crdtcache.core.spread import versions_ahead
@@ -77,6 +78,39 @@ class Report:
     def __init__(self, state: ReplicaState, parts: Exchange) -> None:
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
         self._memory, self._backlog = parts.memory, parts.backlog
+
+    @property
+    def last_stamp(self) -> int:
+        """The greatest stamp that this replica has made or accepted."""
+        return self._map.clock.last
+
+    @property
+    def frontier(self) -> Mapping[int, int]:
+        """By origin, the stamp up to which all its writes are accounted for."""
+        return self._map.context.frontier
+
+    @property
+    def journal(self) -> Journal:
+        """The counts of changes and evictions, the latest conflicts, and the losses for lack of memory."""
+        return self._map.journal
+
+    @property
+    def is_clearing(self) -> bool:
+        """Whether entries that a clear has hidden are still to be removed."""
+        return bool(self._map.clears.pending)
+
+    def is_latest(self, key: Key, version: Version) -> bool:
+        """Whether nothing has replaced or cleared this version. A touch, an eviction and an expiry keep it."""
+        entry = self._map.table.entries.get(key)
+        return entry is not None and entry[:2] == version and not cleared(entry, self._map.clears.mark_of(key))
+
+    def own_register(self, key: Key) -> Entry:
+        """The register of this replica in the counter `key`, after an increment."""
+        return self._map.table.entries[self._map.counters.counting[key]]
+
+    def summands(self, key: Key, wall_ms: int) -> Iterable[Entry]:
+        """The entries that add up to the counter `key`."""
+        return self._map.counters.tally(key).parts(wall_ms).values()
 
     def peers(self, now_ns: int = 0) -> list[Peer]:
         """The members that this replica has met, connected or not. Their lag is measured by their own clocks.

@@ -39,10 +39,10 @@ _log = logging.getLogger("crdtcache")
 class Host(Protocol):
     """The node whose replica is served."""
 
-    def look(self) -> None:
+    def update_upstream(self) -> None:
         """Called under the lock, often: update `Upstream.ready` and `Upstream.address`."""
 
-    def heard(self) -> None:
+    def update_listening(self) -> None:
         """Called under the lock if `Upstream.listening` may have changed."""
 
     def changed(self, wake: Callable[[], None] | None) -> None:
@@ -63,7 +63,7 @@ class Server:
         self._listener: socket.socket | None = None
         self._binding = threading.RLock()
         self._awake = self._closing = False
-        self._active_s = self._tick_s = self._look_s = 0.0
+        self._active_s = self._tick_s = self._check_s = 0.0
         self._selector = selectors.DefaultSelector()
         self._wakeup, self._end = socket.socketpair()
         self._end.setblocking(False)
@@ -173,12 +173,12 @@ class Server:
                 self._report(reading)
             busy = worked and upstream.is_busy()
             if changed or worked:
-                self._host.heard()
+                self._host.update_listening()
             self._awake = bool(upstream.due) and any(not self._channels[each.link].unsent for each in upstream.due)
         if changed or worked:
             self._host.changed(self._signal if busy else None)
-        if at_s >= self._look_s:
-            self._stay_there(at_s)
+        if at_s >= self._check_s:
+            self._restore_files(at_s)
         if changed or not busy:
             self._active_s = at_s
         if self._awake or busy:
@@ -188,7 +188,7 @@ class Server:
     def _advance(self, at_s: float, reading: Reading) -> None:
         if at_s >= self._tick_s:
             self._tick_s = at_s + (_TICK_S if self.upstream.ready else _TICK_S / 10)
-            self._host.look()
+            self._host.update_upstream()
         for number in self.upstream.advance(reading):
             self._drop(number, reading, "it is silent, or does not take its events")
 
@@ -210,7 +210,7 @@ class Server:
         number = next(self._numbers)
         self._channels[number] = channel
         self._selector.register(channel.socket, selectors.EVENT_READ, number)
-        self._host.look()
+        self._host.update_upstream()
         self.upstream.connected(number, reading, beside=beside)
 
     def _read(self, number: int) -> None:
@@ -259,11 +259,11 @@ class Server:
         with self._lock:
             for number in list(self._channels):
                 self._drop(number, self._clock.reading(), "this replica serves no more")
-            self._host.heard()
+            self._host.update_listening()
 
-    def _stay_there(self, at_s: float) -> None:
+    def _restore_files(self, at_s: float) -> None:
         """Recreate the host lock and the socket if a cleaner of temporary files has removed them."""
-        self._look_s = at_s + LOOK_S
+        self._check_s = at_s + LOOK_S
         with self._binding, contextlib.suppress(OSError):
             if self._host_lock is not None and self._host_lock.keep() and not self._host_lock.socket.exists():
                 self._listen(self._host_lock)

@@ -330,16 +330,16 @@ class Driver:
     @trio.lowlevel.enable_ki_protection
     async def _read(self, connection: PeerConnection) -> None:
         """Give the frames of one link to the replica. If they change nothing, the link pauses as long as they took."""
-        lwwmap = self._replica.map
+        journal = self._replica.report.journal
         try:
             while True:
                 began, futile_ns, plain = 0, 0, True
                 for frame in await connection.link.receive_some():
                     with self._lock:
                         reading = self._clock.reading()
-                        changes = lwwmap.journal.replaced
+                        changes = journal.replaced
                         plain = self._replica.receive(connection.number, frame, reading) and plain
-                        if lwwmap.journal.replaced == changes:
+                        if journal.replaced == changes:
                             futile_ns += self._clock.reading().mono_ns - reading.mono_ns
                         events = self._replica.take_events()
                     if events:

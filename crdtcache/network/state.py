@@ -14,7 +14,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, Protocol
 
-from crdtcache.process.wake import Wakeable
+from crdtcache.process.wait import Wakeable
 
 if TYPE_CHECKING:  # these import trio
     from crdtcache.network.client_port import ClientPorts

@@ -1,4 +1,4 @@
-"""The one way to wait for a condition, in a thread or in a task.
+"""The one way to wait for a condition, in a thread or in a task; and the way in which a write wakes the driver.
 
 A wait for the cluster is woken by each frame that arrives (`Waiters`), so it adds only the hand-over between two
 threads. Many conditions also depend on time, or on a thread that reports nothing. So each wait also polls, with pauses
@@ -21,12 +21,12 @@ import os
 import threading
 import time
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from crdtcache.process.loops import sleeper
 from crdtcache.process.system import now
 
-__all__ = ["Waiters", "await_until", "now", "wait_until"]
+__all__ = ["StartOnUse", "Waiters", "Wakeable", "await_until", "now", "wait_until"]
 
 T = TypeVar("T")
 S = TypeVar("S", bound=tuple[Callable[[], None], Any])  # a sleeper: the function that wakes it, and what sleeps
@@ -201,3 +201,36 @@ async def _nap(pause: float, wake: Callable[[], None], asleep: Callable[[], Awai
         time.sleep(_SHORTEST_S)  # noqa: ASYNC251 - so that it takes no whole core
         wake()
     await asleep()
+
+
+class Wakeable(Protocol):
+    """The driver, as far as a write needs it.
+
+    Decision: a flag instead of an event. A write reads one attribute, and calls `wake` only if the driver sleeps.
+    """
+
+    asleep: bool
+
+    def wake(self) -> None:
+        """There may be something to send."""
+        ...
+
+    def flush(self) -> None:
+        """Wake the driver for a caller that is about to wait for the answer. If possible, its own thread sends."""
+        ...
+
+    def soon(self, call: Callable[[], object]) -> None:
+        """Make this call in the driver's own thread, between two steps. Safe in a finalizer."""
+        ...
+
+
+class StartOnUse:
+    """Stands in for a driver that does not run yet: the first write calls `wake`, which starts it."""
+
+    asleep = True
+
+    def __init__(self, wake: Callable[[], None]) -> None:
+        self.wake = self.flush = wake
+
+    def soon(self, call: Callable[[], object]) -> None:
+        """Do nothing: the next change makes the postponed calls."""

@@ -1,24 +1,63 @@
-"""Builds the two backends from the settings."""
+"""Builds the backend of each role and its driver from the settings. A worker needs no trio, so imports are lazy."""
 
 from __future__ import annotations
 
 import os
 import random
-from typing import Final
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
 
+from crdtcache.cache.state import State
 from crdtcache.config.settings import Settings, digest_seed
 from crdtcache.core.clock import Reading
 from crdtcache.core.members.correction import Correction
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.choice import new_table
+from crdtcache.followers.connection import Connection
+from crdtcache.followers.driver import FollowerDriver
+from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import Identity
+from crdtcache.followers.protocol.near_cache import follower_limits
+from crdtcache.followers.protocol.role import RoleMachine
+from crdtcache.followers.sources import HostSource, Source
+from crdtcache.network.control import Control
+from crdtcache.network.state import Run
+from crdtcache.process.wait import Waiters
 
-__all__ = ["identity_of", "new_follower", "new_origin", "new_replica"]
+if TYPE_CHECKING:  # these import trio
+    from crdtcache.network.admission import Admitted
+    from crdtcache.network.client_port import ClientPorts
+    from crdtcache.network.driver import Driver
+    from crdtcache.network.tls import CredentialSource
 
-_NEAR_BYTES: Final = 8_000_000  # the cache of a follower of its host's replica, and the minimum size of a queue
-# the cache of a follower that reads shared memory: own writes, counters and missing keys
-_MIRRORED_BYTES: Final = 2_000_000
+__all__ = [
+    "Components",
+    "credentials_of",
+    "follower_driver",
+    "identity_of",
+    "new_follower",
+    "new_origin",
+    "new_replica",
+    "replica_driver",
+    "wake_handlers",
+]
+
+
+class Components(NamedTuple):
+    """The components that both roles share. None of them starts or stops anything."""
+
+    state: State
+    run: Run
+    waiters: Waiters
+    #: To be called often while the node runs.
+    tick: Callable[[], None]
+    #: Makes the control socket for this origin, unless it is switched off.
+    control: Callable[[int], Control | None]
+    #: Makes the ports of `resp=` and `http=`.
+    clients: Callable[[], ClientPorts]
 
 
 def new_origin() -> int:
@@ -55,18 +94,87 @@ def new_replica(settings: Settings, correction: Correction, reading: Reading) ->
 
 
 def new_follower(settings: Settings, correction: Correction) -> Follower:
-    """An empty follower. Its queue may take as much memory as a replica would, because a write must not be lost."""
-    most = settings.max_bytes
-    beside = settings.one_copy_per_host and not settings.follow
-    usual = (_NEAR_BYTES if beside else None, _MIRRORED_BYTES)
-    alone, mirrored = (min(filter(None, (settings.follower_max_bytes or each, most)), default=None) for each in usual)
-    table = new_table(settings.maxsize, alone, settings.policy)
-    queue_bytes = None if most is None else max(most, _NEAR_BYTES)
-    follower = Follower(table, queue_bytes, correction, random.Random(), settings.tuning, _seed(settings))
-    follower.limits = alone, mirrored
+    """An empty follower."""
+    beside = bool(settings.one_copy_per_host) and not settings.follow
+    limits = follower_limits(settings.max_bytes, settings.follower_max_bytes, beside=beside)
+    table = new_table(settings.maxsize, limits.cache, settings.policy)
+    follower = Follower(table, limits.queue, correction, random.Random(), settings.tuning, _seed(settings))
+    follower.limits = limits.cache, limits.mirrored_cache
     return follower
 
 
 def identity_of(settings: Settings, reading: Reading) -> Identity:
     """How a new follower introduces itself."""
     return Identity(new_origin(), settings.name, settings.region, settings.zone, reading.wall_ms)
+
+
+def credentials_of(settings: Settings) -> CredentialSource | None:
+    """The source of a node's certificates; None without `secret=` and `tls=`."""
+    if not settings.secret and settings.tls is None:
+        return None
+    from crdtcache.network import certificates  # takes 65 ms, for `cryptography`
+
+    if settings.tls is not None:
+        return certificates.FromFiles(settings.tls)
+    return partial(certificates.from_secrets, settings.secret, settings.cluster)
+
+
+def replica_driver(
+    replica: Replica,
+    settings: Settings,
+    parts: Components,
+    parent: str,
+    tick: Callable[[], None],
+    take_follower: Callable[[Admitted], None],
+) -> Driver:
+    """The driver of a replica. Raises `ConfigError` for errors that show without the network."""
+    from crdtcache.network.driver import Driver
+
+    def both_ticks() -> None:
+        parts.tick()
+        tick()
+
+    replica.profile.advertise = settings.advertise  # not where it was before, nor where the parent of a fork is
+    return Driver(
+        replica,
+        parts.state.lock,
+        parts.state.clock,
+        lambda _: wake_handlers(parts),
+        listen=settings.listen,
+        peers=settings.peers,
+        credentials=credentials_of(settings),
+        exposed=settings.exposed,
+        compress=settings.compress,
+        tuning=settings.tuning,
+        parent=parent,
+        control=parts.control(replica.origin),
+        clients=parts.clients(),
+        tick=both_ticks,
+        waiters=parts.waiters,
+        take_follower=take_follower,
+        has_disk=settings.path is not None,
+    )
+
+
+def wake_handlers(parts: Components) -> None:
+    """Wake the thread of the event handlers, because events may have arrived."""
+    if (thread := parts.state.subscriptions.thread).asleep:
+        thread.wake()
+
+
+def follower_driver(
+    connection: Connection, settings: Settings, parts: Components, role: RoleMachine, host_lock: HostLock | None
+) -> FollowerDriver:
+    """The driver of a follower: of the replica with `host_lock`, else of the nearest. Raises as `replica_driver`."""
+    if host_lock is None:
+        from crdtcache.followers.discovery import PeerSource
+
+        source: Source = PeerSource(connection, settings, credentials_of(settings), role.larger)
+    elif settings.one_copy_per_host == "process":
+        from crdtcache.followers.spawn import ProcessSource
+
+        source = ProcessSource(connection, host_lock, settings, sys.modules["crdtcache"].__version__)
+    else:
+        source = HostSource(connection, host_lock)
+    control = parts.control(connection.attachment.identity.number)  # its siblings and its replica know it by that
+    return FollowerDriver(connection, source, role, parts.waiters, control, parts.tick)

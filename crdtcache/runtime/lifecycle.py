@@ -48,9 +48,8 @@ from crdtcache.process.app_servers import check_host, is_green
 from crdtcache.process.exits import needed_at_exit
 from crdtcache.process.forks import free, notice, rng, watch_forks
 from crdtcache.process.loops import aside, event_loop
-from crdtcache.process.wait import await_until, wait_until
-from crdtcache.process.wake import Waiter
-from crdtcache.runtime.drivers import credentials_of
+from crdtcache.process.wait import StartOnUse, await_until, wait_until
+from crdtcache.runtime.backends import credentials_of
 from crdtcache.runtime.roles import Roles
 
 if TYPE_CHECKING:  # these import trio
@@ -213,11 +212,13 @@ class Lifecycle:
         self._flights.renew()
         state.postponed.renew()
         state.subscriptions.renew()
-        unused = isinstance(state.driver, Waiter)  # this process was itself forked, and not used yet
+        unused = isinstance(state.driver, StartOnUse)  # this process was itself forked, and not used yet
         state.attach(None)
         if ran or unused:
             self._run.phase = Phase.FORKED if self._later is None else self._run.phase
-            state.await_use(self._later or self._resume, may_follow=self._roles.may_follow or state.line is not None)
+            state.await_use(
+                self._later or self._resume, may_follow=self._roles.may_follow or state.connection is not None
+            )
 
     def _resume(self) -> None:
         try:
@@ -228,7 +229,7 @@ class Lifecycle:
             _log.warning("%s", self.refusal)
 
     def _has_tried(self) -> bool:
-        if isinstance(self._state.driver, Waiter):  # the system refused a new thread
+        if isinstance(self._state.driver, StartOnUse):  # the system refused a new thread
             return True
         driver = self._driver
         return driver.has_started if isinstance(driver, FollowerDriver) and self._loop is None else self.running
@@ -241,7 +242,7 @@ class Lifecycle:
 
     def cancel_first_use(self) -> None:
         """Cancel the start at the first use, because the node is closed."""
-        if isinstance(self._state.driver, Waiter):
+        if isinstance(self._state.driver, StartOnUse):
             self._state.attach(None)
         if self._run.phase is Phase.FORKED:
             self._run.phase = Phase.CLOSED
@@ -283,12 +284,12 @@ class Lifecycle:
             # The system refused a new thread, so no task can retry. The next write or miss does.
             self._run.phase, self._loop = Phase.RESTARTING, None
             self._again_s = time.monotonic() + self._failed(error)
-            self._state.attach(Waiter(self._start_again))
+            self._state.attach(StartOnUse(self._start_again))
             return
         except BaseException:
             self._forget()
             raise
-        if isinstance(self._state.driver, Waiter):
+        if isinstance(self._state.driver, StartOnUse):
             self._state.attach(self.driver)
         if switch_s := self._roles.settings.switch_interval:
             self._switched_s = sys.getswitchinterval()

@@ -43,9 +43,16 @@ from crdtcache.network.state import Phase
 from crdtcache.process.app_servers import is_green
 from crdtcache.process.forks import abandon
 from crdtcache.process.wait import now
-from crdtcache.runtime import drivers
-from crdtcache.runtime.backends import identity_of, new_follower, new_origin, new_replica
-from crdtcache.runtime.components import Components
+from crdtcache.runtime.backends import (
+    Components,
+    follower_driver,
+    identity_of,
+    new_follower,
+    new_origin,
+    new_replica,
+    replica_driver,
+    wake_handlers,
+)
 
 if TYPE_CHECKING:
     from crdtcache.network.admission import Admitted
@@ -60,13 +67,13 @@ _log = logging.getLogger("crdtcache")
 class Roles:
     """Owns the backend of a node.
 
-    Exactly one of `replica` and `line`, a follower's connection, is set. `cluster` is the view of that one.
+    Exactly one of `replica` and `connection` is set. `cluster` is the view of that one.
     """
 
     def __init__(self, settings: Settings, parts: Components, backend: Replica | Follower) -> None:
         self.settings, self._parts, self._state = settings, parts, parts.state
         self.replica: Replica | None = None
-        self.line: Connection | None = None
+        self.connection: Connection | None = None
         self.disk: Saver | None = None
         self.cluster: Cluster
         may_demote = not settings.one_copy_per_host and settings.durability != "safe"
@@ -123,25 +130,45 @@ class Roles:
     @property
     def waits_for_ports(self) -> bool:
         """Whether the replica of this host is another process, which is to have the ports for clients."""
-        return self._host_lock is not None and self.line is not None
+        return self._host_lock is not None and self.connection is not None
+
+    @property
+    def generation(self) -> int:
+        """When the backend was built, in Unix ms."""
+        replica, connection = self.replica, self.connection
+        return replica.profile.generation if replica else connection.attachment.identity.generation if connection else 0
+
+    def conditions(self) -> list[str]:
+        """The conditions of the backend, and those of the host's replica process."""
+        connection = self.connection
+        of_host = connection.attachment.host.get("conditions", ()) if connection is not None else ()
+        return [*self.cluster.conditions(), *filter(None, [self.apart]), *of_host]
 
     def host_status(self) -> dict[str, Any] | None:
         """The role of this process, and the replica that stores its entries; None for a replica that shares nothing."""
-        line, host_lock = self.line, self._host_lock
-        if line is None and not self.sharing:
+        connection, host_lock = self.connection, self._host_lock
+        if connection is None and not self.sharing:
             return None
-        role = "stopped" if self._parts.run.driver is None else "partial" if line is not None else "full"
-        view = line.attachment.upstream_name if line is not None else ""
-        asked = {"asked": line.asked if line else 0, "unanswered": line.unanswered if line else 0}
+        role = "stopped" if self._parts.run.driver is None else "partial" if connection is not None else "full"
+        view = connection.attachment.upstream_name if connection is not None else ""
+        asked = {
+            "asked": connection.asked if connection else 0,
+            "unanswered": connection.unanswered if connection else 0,
+        }
         return {"role": role, "full_node": view or (host_lock.holder() if host_lock else ""), **asked}
 
     def replica_status(self) -> dict[str, Any]:
         """The addresses of `resp` and `http`, and the state of the `disk`: here, or in the host's replica process."""
-        driver, line, disk, local = self._parts.run.driver, self.line, self.disk, self._local
+        driver, connection, disk, local = self._parts.run.driver, self.connection, self.disk, self._local
         ports = driver.clients if driver is not None else None
         status = {name: ports.address(name) if ports is not None else "" for name in ("resp", "http")}
         refused = driver.refusal if driver is not None and local is not None and local.progress.is_refused() else ""
-        return {**status, "disk": disk and disk.state, "refusal": refused, **(line.attachment.host if line else {})}
+        return {
+            **status,
+            "disk": disk and disk.state,
+            "refusal": refused,
+            **(connection.attachment.host if connection else {}),
+        }
 
     # ---- backends, under the lock ---------------------------------------------------------------------------------
 
@@ -160,7 +187,7 @@ class Roles:
         commit = saver.commit if saver else None
         self._local = ReplicaView(replica, state.lock, state.clock, readiness, lambda: run.driver, state.change, commit)
         self._local.is_process = bool(self._services)
-        self.cluster, self.replica, self.line = self._local, replica, None
+        self.cluster, self.replica, self.connection = self._local, replica, None
         self._adopt(replica.operations, saver)
         return self._local
 
@@ -173,17 +200,17 @@ class Roles:
         parts, state = self._parts, self._state
 
         def arrived() -> None:
-            if line.missed and line.attachment.welcomed:
-                line.missed = False
+            if connection.missed and connection.attachment.welcomed:
+                connection.missed = False
                 state.subscriptions.notify_gap()
             followed.note_frames()
             parts.waiters.wake_all()
-            drivers.wake_handlers(parts)
+            wake_handlers(parts)
 
         follower.inherit(writes)
         identity = identity_of(self.settings, state.clock.reading())
-        self.line = line = Connection(follower, identity, state.lock, state.clock, arrived)
-        self.cluster = followed = FollowerView(line, parts.run, state.change)
+        self.connection = connection = Connection(follower, identity, state.lock, state.clock, arrived)
+        self.cluster = followed = FollowerView(connection, parts.run, state.change)
         self.replica, self._local = None, None
         self._adopt(follower, None)
 
@@ -191,18 +218,18 @@ class Roles:
         state = self._state
         self.disk, backend.emit = disk, state.subscriptions.emit
         state.overflow, state.replica = disk.overflow if disk is not None else None, self.replica
-        state.use_backend(backend, self.line)
+        state.use_backend(backend, self.connection)
 
     def _follow(self) -> None:
         with self._state.lock:
             if self.replica is not None:
                 follower = new_follower(self.settings, self._correction)
-                follower.clock.accept(self.replica.map.clock.last)
+                follower.clock.accept(self.replica.report.last_stamp)
                 self._use_follower(follower, unsent_writes(self.replica, self.machine.confirmed))
 
     def _take_over(self, host_lock: HostLock | None) -> None:
         """Become a replica that has the entries and the writes of this follower."""
-        state, connection, view = self._state, self.line, self.cluster
+        state, connection, view = self._state, self.connection, self.cluster
         assert connection is not None
         assert isinstance(view, FollowerView)
         killed = host_lock.former if host_lock is not None else ""
@@ -211,7 +238,7 @@ class Roles:
             connection.detach("this node takes over")
             reading, attachment = state.clock.reading(), connection.attachment
             replica = new_replica(self.settings, self._correction, reading)
-            replica.map.clock.accept(connection.follower.clock.last)
+            replica.relay.accept_stamp(connection.follower.clock.last)
             self._meet(replica, attachment.peers, killed, attachment.siblings())
             replica.relay.take(attachment.handoff_state(reading), reading)
             local = self._use_replica(replica, killed, was_ready=attachment.was_ready)
@@ -226,7 +253,8 @@ class Roles:
 
     def _meet(self, replica: Replica, peers: list[Peer], killed: str, siblings: list[Identity]) -> None:
         """Pass a follower's view of the cluster to a new replica. `killed` names the former replica, if it crashed."""
-        replica.map.isolated = replica.map.isolated and not peers
+        if peers:
+            replica.persistence.inherit_members()
         members = [_row(peer) for peer in peers[bool(killed) :] if _is_member(peer)]
         replica.links.meet(members, self._state.clock.reading())
         if peers and peers[0].name == killed:
@@ -309,7 +337,7 @@ class Roles:
             self._keep_apart(error)
         if follows:
             self._follow()
-        elif self.line is not None:
+        elif self.connection is not None:
             self._take_over(None if self.apart else host_lock)
         elif not self.apart and self._server is None:
             with self._state.lock:
@@ -318,17 +346,15 @@ class Roles:
     def make_driver(self, tick: Callable[[], None]) -> Driver | FollowerDriver:
         """A driver for the current backend. That of a replica calls `tick` often. Raises `ConfigError`."""
         driver: Driver | FollowerDriver
-        if self.line is not None:
-            driver = drivers.follower_driver(self.line, self.settings, self._parts, self.machine, self._host_lock)
+        if self.connection is not None:
+            driver = follower_driver(self.connection, self.settings, self._parts, self.machine, self._host_lock)
             driver.clients = self._parts.clients() if self.needs_trio else None
             self.machine.become_follower()
         else:
             assert self.replica is not None
             assert self._local is not None
             self._local.progress.restart()
-            driver = drivers.replica_driver(
-                self.replica, self.settings, self._parts, self.parent, tick, self._take_follower
-            )
+            driver = replica_driver(self.replica, self.settings, self._parts, self.parent, tick, self._take_follower)
             self.machine.become_replica(_now_ns())
         return driver
 
@@ -340,7 +366,7 @@ class Roles:
     def change(self) -> None:
         """Build the backend that the machine has decided on. It may wait for a disk. It can be repeated."""
         if self.machine.role is Role.PROMOTING:
-            if self.line is not None:
+            if self.connection is not None:
                 why = "its host has no other one" if self._host_lock is not None else "no larger one is there"
                 _log.info("this node is a replica from now on, because %s", why)
                 self._take_over(self._host_lock)
@@ -352,8 +378,8 @@ class Roles:
         self._stop_serving()
         with self._state.lock:
             self._follow()
-            assert self.line is not None
-            self.line.missed = self.line.running = True  # lookups wait for the driver that comes next
+            assert self.connection is not None
+            self.connection.missed = self.connection.running = True  # lookups wait for the driver that comes next
         if disk is not None:
             disk.close()
 
@@ -377,8 +403,8 @@ class Roles:
 
     def release(self) -> None:
         """Release the server, the host lock and the disk after the node has left. It waits for the disk."""
-        if self.line is not None:
-            self.line.running = False
+        if self.connection is not None:
+            self.connection.running = False
         self._stop_serving()
         if self._host_lock is not None:
             self._host_lock.release()
@@ -389,7 +415,7 @@ class Roles:
         """In a forked child: become another process. `parent`: its address, if that ran."""
         name = self.settings.name.removesuffix(f"-{os.getppid()}")  # a default name ends with the pid
         self.settings = settings = replace(self.settings, name=f"{name}-{os.getpid()}")
-        line, served = self.line, self._server is not None
+        connection, served = self.connection, self._server is not None
         if self._host_lock is not None:
             self._host_lock.after_fork()
         self._stop_serving(in_child=True)
@@ -398,8 +424,12 @@ class Roles:
             self.replica.renamed(new_origin(), settings.name, reading.wall_ms, reading, dirty=half_changed)
             self.parent = parent or self.parent
             return
-        abandon((self.replica, line))
-        unsent = line.follower.queue.unsent if line is not None and not line.running and not half_changed else ()
+        abandon((self.replica, connection))
+        unsent = (
+            connection.follower.queue.unsent
+            if connection is not None and not connection.running and not half_changed
+            else ()
+        )
         follower = new_follower(settings, self._correction)
         self._use_follower(follower, [write for write in unsent if write.code != ADD])
 
@@ -454,7 +484,7 @@ class Roles:
 
     # ---- for `Server` ---------------------------------------------------------------------------------------------
 
-    def look(self) -> None:
+    def update_upstream(self) -> None:
         """Update the upstream's copy of the replica's readiness and address."""
         local, driver = self._local, self._parts.run.driver
         if local is not None and local.upstream is not None:
@@ -463,7 +493,7 @@ class Roles:
             local.upstream.ready = state.is_authoritative and local.can_serve()
             local.upstream.address = driver.address if driver is not None else ""
 
-    def heard(self) -> None:
+    def update_listening(self) -> None:
         """Update the subscriptions, because a follower may have begun or ceased to listen."""
         self._state.listen()
 

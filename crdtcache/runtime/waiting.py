@@ -20,7 +20,7 @@ from crdtcache.cluster.view import Readiness
 from crdtcache.config.units import MISSING, Default, Seconds, seconds
 from crdtcache.core.entry import Version
 from crdtcache.core.table.budget import weight
-from crdtcache.followers.protocol.waits import Done, Wait
+from crdtcache.followers.protocol.calls import Done, Wait
 from crdtcache.process.log import span
 from crdtcache.process.loops import in_thread
 from crdtcache.process.wait import Waiters, await_until, now, wait_until
@@ -80,7 +80,7 @@ class Waiting:
                 if not callable(step):
                     result = await await_until(*step, waiters=self._waiters)
                 else:
-                    may_block = self._state.saved is not None or self._state.line is not None
+                    may_block = self._state.saved is not None or self._state.connection is not None
                     result = await in_thread(step) if may_block else step()
         except StopIteration as end:
             return cast("T", end.value)
@@ -141,7 +141,7 @@ class Waiting:
     ) -> bool:
         """Run an `add`, confirmed unless `patience_s` is None. It blocks an event loop, as a sync Redis client does."""
         if patience_s is not None and not self.can_wait():
-            if self._state.line is not None or not self._roles.cluster.readiness().is_authoritative:
+            if self._state.connection is not None or not self._roles.cluster.readiness().is_authoritative:
                 self._state.refuse_interrupt("add()")
                 return False
             patience_s = None

@@ -26,7 +26,6 @@ from typing import Any, TypeVar
 from crdtcache.core.content import wire_size
 from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
-from crdtcache.core.map.clearing import clear_step
 from crdtcache.core.map.horizon import Piece
 from crdtcache.core.replica import Replica
 from crdtcache.errors import NotSaved
@@ -367,7 +366,7 @@ class Saver:
         with self._lock:
             self._replica.persistence.track()
             if entries and not (whole and saved is not None and saved.isolated):
-                self._replica.map.isolated = False
+                self._replica.persistence.inherit_members()
         in_use = ((key, entries.pop(key, None)) for key in reversed(used))
         for were_used, pairs in ((True, in_use), (False, entries.items())):
             held = ((key, entry) for key, entry in pairs if entry is not None)
@@ -378,9 +377,9 @@ class Saver:
             with self._lock:
                 self._replica.persistence.restore_horizon(piece, stamp)
         # A saved clear of a namespace has hidden the keys that were written after it.
-        while self._replica.map.clears.pending:
+        while self._replica.report.is_clearing:
             with self._lock:
-                clear_step(self._replica.map, self._clock.reading())
+                self._replica.persistence.clear_step(self._clock.reading())
         with self._lock:
             adopted = self._replica.persistence.account(saved, whole=whole)
         if not whole:

@@ -66,11 +66,11 @@ class Barriers:
 
     def is_ahead(self, reading: Reading) -> bool:
         """Whether the replica has accepted a stamp that a follower's wall clock does not reach within a millisecond."""
-        return stamp_ms(self._replica.map.clock.last) > reading.wall_ms
+        return stamp_ms(self._replica.report.last_stamp) > reading.wall_ms
 
     def begin(self, reading: Reading, but: FollowerState | None = None) -> Barrier:
         """A barrier for the entries as they are now. `but` is exempt: its changes precede the reply."""
-        clock, ahead = self._replica.map.clock.last, self.is_ahead(reading)
+        clock, ahead = self._replica.report.last_stamp, self.is_ahead(reading)
         others = [
             follower for follower in self._followers.values() if follower is not but and follower.identity is not None
         ]

@@ -1,17 +1,20 @@
-"""The requests of a follower that wait for a reply from its upstream."""
+"""Calls that take time: a follower's open requests, and the waits that its upstream or a caller steps."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import Key
 from crdtcache.followers.protocol.messages import CALL, GET
 
-__all__ = ["ASK_NS", "Call", "Calls"]
+__all__ = ["ASK_NS", "Call", "Calls", "Done", "Until", "Wait"]
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 _MS: Final = 1_000_000
 ASK_NS: Final = 30_000 * _MS
@@ -121,3 +124,55 @@ class Calls:
             self.end(call.number)
         self.asked = {key: call for key, call in self.asked.items() if not call.done}
         self.unsent = deque(call for call in self.unsent if not call.done)
+
+
+class Wait(Protocol[T_co]):
+    """Work that takes time: call `step` until it returns True or the time is over, then `result`."""
+
+    def step(self) -> bool:
+        """Go on. Returns whether it is done."""
+        ...
+
+    def result(self) -> T_co:
+        """The result so far."""
+        ...
+
+
+class Done(Generic[T]):
+    """A wait whose result is known from the beginning."""
+
+    def __init__(self, result: T) -> None:
+        self._result = result
+
+    def step(self) -> bool:
+        """Always True."""
+        return True
+
+    def result(self) -> T:
+        """The result."""
+        return self._result
+
+
+class Until:
+    """A wait for a condition. Once it was seen to hold, the result is True, even if it has ceased to hold since.
+
+    `ends` is another reason to stop waiting. `otherwise` gives the result if the condition was never seen to hold.
+    """
+
+    def __init__(
+        self,
+        holds: Callable[[], bool],
+        ends: Callable[[], bool] | None = None,
+        otherwise: Callable[[], bool] | None = None,
+    ) -> None:
+        self._holds, self._ends, self._otherwise = holds, ends, otherwise or holds
+        self._met = False
+
+    def step(self) -> bool:
+        """Whether the condition has held, or `ends` stops the wait."""
+        self._met = self._met or self._holds()
+        return self._met or (self._ends is not None and self._ends())
+
+    def result(self) -> bool:
+        """Whether the condition has held."""
+        return self._met or self._otherwise()

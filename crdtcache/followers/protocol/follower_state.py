@@ -11,8 +11,8 @@ from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.map.keys import named, space_of
 from crdtcache.core.table.budget import weight
 from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.calls import Wait
 from crdtcache.followers.protocol.messages import FRAME_BYTES, Identity, portable
-from crdtcache.followers.protocol.waits import Wait
 
 __all__ = ["Batch", "FollowerState", "Holders", "Pending"]
 

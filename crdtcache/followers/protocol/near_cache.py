@@ -1,18 +1,38 @@
-"""A follower's cache: values in their order of use, and a few keys that are known to have no value."""
+"""A follower's cache: values in their order of use, a few keys that are known to have no value, and its limits."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import AS_OF, LIVE, STATE, Entry, Key
 from crdtcache.core.table.table import Table
 
-__all__ = ["Near"]
+__all__ = ["Limits", "Near", "follower_limits"]
 
 _MOST_BLANK: Final = 4_096  # keys without a value; a load needs its key for as long as it runs
 _SPARE_BYTES: Final = 4_096
+_NEAR_BYTES: Final = 8_000_000  # the cache of a follower of its host's replica, and the minimum size of a queue
+_MIRRORED_BYTES: Final = 2_000_000  # beside shared memory, it has only own writes, counters and missing keys
+
+
+class Limits(NamedTuple):
+    """The memory of a follower in bytes; None for no limit."""
+
+    cache: int | None  # of the cached entries
+    mirrored_cache: int | None  # the same, while it reads the shared memory of its host
+    queue: int | None  # of the queued writes; as much as a replica would take, because a write must not be lost
+
+
+def follower_limits(max_bytes: int | None, follower_max_bytes: int | None, *, beside: bool) -> Limits:
+    """The limits for these settings. `beside`: it follows the replica of its own host."""
+
+    def cache(usual: int | None) -> int | None:
+        return min(filter(None, (follower_max_bytes or usual, max_bytes)), default=None)
+
+    queue = None if max_bytes is None else max(max_bytes, _NEAR_BYTES)
+    return Limits(cache(_NEAR_BYTES if beside else None), cache(_MIRRORED_BYTES), queue)
 
 
 class Near:

@@ -22,10 +22,10 @@ from crdtcache.errors import KeyTypeError
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.attachment import Attachment
 from crdtcache.followers.protocol.barrier import Barriers
+from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.follower_state import Batch, FollowerState, Holders, Pending
 from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import Broken, Identity, check_numbers, checked_key, pack, portable
-from crdtcache.followers.protocol.waits import Done, Until, Wait
 
 __all__ = ["Service", "Upstream"]
 
@@ -76,7 +76,7 @@ class Upstream:
         self._loans: deque[tuple[int, int, Identity]] = deque(maxlen=_MOST_LENT)  # origin, its stamp before, borrower
         self._roster: list[Peer] = []
         self._retiring = False
-        self._look_ns = 0
+        self._review_ns = 0
         self._now = Reading(0, 0)
         replica.receipts.on_owed = wake
 
@@ -100,7 +100,7 @@ class Upstream:
         if not self.followers:
             self._stop_watching()
         if follower.beside:
-            self._look_ns = 0
+            self._review_ns = 0
         self.barriers.changed()
 
     def _stop_watching(self) -> None:
@@ -203,7 +203,7 @@ class Upstream:
             table.share(key)
         follower.echo_ms, follower.acknowledged, follower.heard_ns = echo_ms, acknowledged, reading.mono_ns
         follower.number += 1
-        clock = self._replica.map.clock.last
+        clock = self._replica.report.last_stamp
         follower.reported = (clock, follower.applied, self.ready, self.authoritative)
         state = (follower.number, echo_ms, reading.wall_ms, clock, follower.applied, follower.safe, self.ready, False)
         return pack((*state, ((messages.FOUND, call, portable(entry, key, follower.home)),), self.authoritative))
@@ -272,7 +272,7 @@ class Upstream:
         origin, lender = self._lent.pop() if self._lent else (0, 0)
         follower.identity, follower.upstream = identity, self._replica.origin
         follower.origin = origin if lender == follower.upstream else fresh
-        last = self._replica.map.context.frontier.get(follower.origin, 0)
+        last = self._replica.report.frontier.get(follower.origin, 0)
         self._loans.append((follower.origin, last, identity))
         profile = self._replica.profile
         self.notify(follower, (messages.WELCOME, follower.origin, last, profile.limits.value_bytes, profile.region))
@@ -305,7 +305,7 @@ class Upstream:
         check_numbers(expires_at, bits=54)
         self._holders.hold(follower, checked_key(key))
         follower.stale[key] = None
-        self._replica.map.loads.watch(key)
+        self._relay.watch_load(key)
         begins = (
             self._replica.operations.announce(key, expires_at, self._now, by=follower.bit)
             and expires_at > self._now.wall_ms
@@ -342,7 +342,7 @@ class Upstream:
                             follower, (messages.CHANGE, event.kind, event.key, *entries, follower is not writer)
                         )
             elif isinstance(event, PeerUp | PeerDown | PeerGone):
-                self._look_ns = 0
+                self._review_ns = 0
                 for follower in self.followers.values():
                     if follower.identity is not None:
                         self.notify(follower, (messages.MEMBER, *_member_notice(event)))
@@ -375,7 +375,7 @@ class Upstream:
         if self.intake.withdrawn and (self.ready or self.authoritative):
             self.intake.revert(reading)
         self.barriers.advance(reading)
-        clock, ahead = self._replica.map.clock.last, self.barriers.is_ahead(reading)
+        clock, ahead = self._replica.report.last_stamp, self.barriers.is_ahead(reading)
         for follower in self.followers.values():
             for number, (wait, until_ns) in list(follower.calls.items()) if follower.calls else ():
                 if wait.step() or now >= until_ns:
@@ -384,10 +384,10 @@ class Upstream:
             is_outdated = follower.reported[2:] != (self.ready, self.authoritative)
             if follower.identity is not None and (is_outdated or (ahead and follower.reported[0] < clock)):
                 self.due[follower] = None
-        if now < self._look_ns:
+        if now < self._review_ns:
             return []
         tuning = self._replica.tuning
-        self._look_ns = now + tuning.keepalive_ms * _MS // 4
+        self._review_ns = now + tuning.keepalive_ms * _MS // 4
         self._notify_peers(reading)
         self._replica.links.prune(reading)
         since_ns = now - (tuning.silent_ms + tuning.keepalive_ms // 10) * _MS  # the lease, and some drift of clocks
@@ -415,7 +415,7 @@ class Upstream:
         if self.due.pop(follower, NEVER) is NEVER or follower.identity is None or follower.dismissed:
             return []
         follower.dismissed = (messages.DISMISS,) in follower.notices if self._retiring else False
-        parts, clock = follower.take(partial(self.intake.view, follower, reading)), self._replica.map.clock.last
+        parts, clock = follower.take(partial(self.intake.view, follower, reading)), self._replica.report.last_stamp
         state = (follower.echo_ms, reading.wall_ms, clock, follower.applied, follower.safe, self.ready)
         frames = [pack((follower.number, *state, False, part, self.authoritative)) for part in parts[:-1]]
         follower.number += 1

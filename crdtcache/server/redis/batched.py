@@ -30,7 +30,7 @@ def write_all(replica: Replica, writes: Mapping[Key, tuple[Value, int]], reading
         return False
     rest = iter(writes.items())
     while some := list(islice(rest, _MOST)):
-        _write(replica, permit._replace(last=replica.map.clock.last), some, reading.wall_ms)
+        _write(replica, permit._replace(last=replica.report.last_stamp), some, reading.wall_ms)
         replica.batches.keep(reading)
     return True
 

@@ -88,17 +88,17 @@ class Keyspace:
     @property
     def follows(self) -> bool:
         """Whether the node is a follower now."""
-        return self._backing.line is not None
+        return self._backing.connection is not None
 
     def lacks(self, key: Key) -> bool:
         """Whether a lookup of `key` would wait for an upstream. It needs no lock."""
-        line = self._backing.line
-        return line is not None and key not in line.follower.table.entries
+        connection = self._backing.connection
+        return connection is not None and key not in connection.follower.table.entries
 
     def bring(self, keys: list[Key]) -> None:
         """Let a follower hold `keys`, in one round trip. Call it without the lock, so that no other thread waits."""
-        if (line := self._backing.line) is not None:
-            line.ask_all(keys, patient=True)
+        if (connection := self._backing.connection) is not None:
+            connection.ask_all(keys, patient=True)
 
     def is_settled(self) -> bool:
         """Whether lookups raise no `LoadingError`. It needs no lock."""
@@ -237,19 +237,19 @@ class Keyspace:
 
     def _shown(self, name: bytes, *, use: bool = False) -> Entry | None:
         """The entry that `find` reads. The map may hold a newer one, with a large value that is still on its way."""
-        key, table, line = self.key(name), self._table, self._backing.line
-        told = line.ask(key, patient=True) if line is not None else None
+        key, table, connection = self.key(name), self._table, self._backing.connection
+        reported = connection.ask(key, patient=True) if connection is not None else None
         entry = table.promote(key) if use else table.shown(key)
-        if entry is None and told is not None and told[STATE] == LIVE:  # it is too large to be held
-            entry = told
+        if entry is None and reported is not None and reported[STATE] == LIVE:  # it is too large to be held
+            entry = reported
         if entry is None or 0 < entry[EXPIRES] <= self.now_ms:
             if not self.is_settled():
                 raise LoadingError(LOADING)
             return None
         value = entry[VALUE]
-        if line is not None and value.__class__ is Packed and is_tagged(value):
+        if connection is not None and value.__class__ is Packed and is_tagged(value):
             with suppress(EncodeError):  # `read` reports it
-                line.ask_all([tag for tag, _, _ in unwrap(value)[1]], patient=True)
+                connection.ask_all([tag for tag, _, _ in unwrap(value)[1]], patient=True)
         return entry
 
     def has_expired(self, key: Key) -> bool:
@@ -265,8 +265,8 @@ class Keyspace:
         entry = self._shown(name)
         if entry is None:
             return None
-        line = self._backing.line
-        counts = self.key(name) in (self._table.sums if line is None else line.follower.near.sums)
+        connection = self._backing.connection
+        counts = self.key(name) in (self._table.sums if connection is None else connection.follower.near.sums)
         return entry[STAMP], entry[ORIGIN], entry[TOUCH], entry[VALUE] if counts else None
 
     def idle_s(self, name: bytes) -> int:
@@ -297,12 +297,12 @@ class Keyspace:
     def put_guard(self, name: bytes, text: bytes, expires: int | None) -> None:
         """As `put`, for SET NX. With an expiry, that is how clients take a lock, so it is pinned if there is room."""
         self.check_size(len(text))
-        key, value, line = self.key(name), text_or_bytes(text), self._backing.line
+        key, value, connection = self.key(name), text_or_bytes(text), self._backing.connection
         if (
             expires is not None
             and expires > self.now_ms
             and self._backend.admits_pin(key, weight(value), self._reading)
-            and (line is None or line.inquire("admits_pin", key, weight(value)) is not False)
+            and (connection is None or connection.inquire("admits_pin", key, weight(value)) is not False)
         ):
             self.counts.writes += 1
             self._backend.put_pinned(key, value, min(expires, MAX_MS), self._reading)

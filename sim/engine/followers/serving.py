@@ -27,10 +27,10 @@ from crdtcache.core.outcome import Change, Event
 from crdtcache.core.replica import Replica
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.attachment import Attachment
+from crdtcache.followers.protocol.calls import Wait
 from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Broken
 from crdtcache.followers.protocol.upstream import Upstream
-from crdtcache.followers.protocol.waits import Wait
 from sim.checks.losses import is_unrecorded
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode

@@ -131,7 +131,7 @@ def test_no_key_counts_as_missing_while_a_small_node_begins_to_follow(monkeypatc
     make_driver, settled = Roles.make_driver, []
 
     def look_and_make(roles, tick):
-        if roles.line is not None:
+        if roles.connection is not None:
             settled.append(roles.cluster.readiness().is_settled)
         return make_driver(roles, tick)
 
@@ -172,7 +172,7 @@ def test_a_replica_that_is_descheduled_before_it_reads_a_request_does_not_move_t
         return receive(channel)
 
     with led() as (_, follower):
-        connection, judged = parts_of(follower).roles.line, []
+        connection, judged = parts_of(follower).roles.connection, []
         judge = Correction.judge
         monkeypatch.setattr(Correction, "judge", lambda *given: judged.append(judge(*given)) or judged[-1])
         monkeypatch.setattr(Channel, "receive", stall_and_receive)

@@ -1,8 +1,7 @@
-"""Lists of a replica's keys, for its ports and for its followers. The caller holds the lock of the node."""
+"""Lists of a replica's keys, for its ports and for its followers."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from crdtcache.core.entry import DEAD, STATE, Key
@@ -10,32 +9,12 @@ from crdtcache.core.gc.keys import is_note
 from crdtcache.core.map.keys import counter_of, text_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.digest import GROUP_BITS
-from crdtcache.process.clocks import TimeSource
 
-__all__ = ["Swept", "keys_below", "keys_in", "scan"]
+__all__ = ["keys_below", "keys_in", "scan"]
 
 _GROUPS: Final = 1 << GROUP_BITS
-_LOOKED: Final = 1_000  # the least number of keys that one `scan` examines before it returns with fewer than `count`
+_EXAMINED: Final = 1_000  # the least number of keys that one `scan` examines before it returns with fewer than `count`
 _FEW: Final = 5_000  # up to this many values, scanning all is cheaper than an index, which each write must maintain
-
-
-class Swept:
-    """The wait for a list that a follower gets. Entries that are due expire first, as before `len` in a replica."""
-
-    def __init__(
-        self, replica: Replica, clock: TimeSource, result: Callable[[], object], is_ready: Callable[[], bool]
-    ) -> None:
-        self._replica, self._clock, self._result, self._is_ready = replica, clock, result, is_ready
-
-    def step(self) -> bool:
-        """Expire some entries. Returns whether the list can be made."""
-        _, more = self._replica.operations.expire_step(self._clock.reading())
-        self._replica.operations.take_events()
-        return not more and self._is_ready()
-
-    def result(self) -> object:
-        """The list."""
-        return self._result()
 
 
 def keys_below(replica: Replica, below: str, *, known: bool) -> list[Key]:
@@ -64,7 +43,7 @@ def scan(replica: Replica, cursor: int, count: int, prefix: str) -> tuple[int, l
     The cursor is a group of keys in the digest. A key never leaves its group. So a key that is here all the time is
     returned, whatever is written or deleted meanwhile.
     """
-    lwwmap, most = replica.map, _LOOKED + 10 * count
+    lwwmap, most = replica.map, _EXAMINED + 10 * count
     entries, registers = lwwmap.table.entries, lwwmap.counters.registers
     found: list[Key] = []
     while cursor < _GROUPS and len(found) < count and most > 0:
