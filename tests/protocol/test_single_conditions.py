@@ -5,9 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crdtcache.core.clock import COUNTER_BITS
-from crdtcache.core.entry import EXPIRES, live_entry
+from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STATE, live_entry
+from crdtcache.core.follower_relay import FollowerRelay
+from crdtcache.core.map import recovery
 from crdtcache.core.map.lwwmap import Verdict
 from crdtcache.core.members.readiness import JoinStage
+from crdtcache.followers.protocol.calls import Calls
 from sim.engine.manual import FAST, HOUR_MS, World
 from tests.protocol.test_rounds import FLAGS, Cluster
 from tests.unit.core.map.test_checkpoint import Disk, restarted
@@ -116,3 +119,99 @@ def test_a_founder_waits_for_a_linked_replica_that_still_searches():
     world.link("a", "b")
     world.run(5_000, 50)
     assert [world[name].joining.stage for name in "ab"] == [JoinStage.EXHAUSTED, JoinStage.SEARCHING]
+
+
+def pair():
+    world = World("ab")
+    world.link_all()
+    world.run(100)
+    return world
+
+
+def test_a_node_of_another_cluster_is_no_answer_of_a_seed():
+    world, seed = World("ab"), "10.0.0.9:2738"
+    links, reading = world["a"].links, world.reading("a")
+    links.learn_seeds([seed], reading)
+    hello = world["b"].links.hello(world.reading("b"))._replace(cluster="other")
+    assert links.connected(1, hello, reading, dialed=seed)
+    assert links.directory.book.addresses[seed].answers == 0
+
+
+def test_a_leaving_replica_expects_no_peer_once_its_seeds_have_no_address():
+    world = World("")
+    replica = world.add("a", seeded=True)
+    assert replica.handover.expects(world.reading("a"))
+    replica.links.directory.book.resolved = True
+    assert not replica.handover.expects(world.reading("a"))
+
+
+def test_a_member_that_is_still_searching_is_not_ready():
+    world = World("ab")
+    world["b"].joining.begin()
+    world["b"].joining.doubt("a seed has no address", holds=True)
+    world["a"].joining.begin()
+    world.link_all()
+    world.run(100)
+    assert not world["a"].report.is_ready_member("b")
+
+
+def test_a_successor_does_not_search_for_the_member_that_it_succeeds():
+    """It knows both other members by name only, without an address."""
+    for former, misses in (("b", False), ("c", True)):
+        world = pair()
+        world.cut("a", "b")
+        world["a"].links.directory.book.addresses.clear()
+        world["a"].joining.begin_again(former)
+        assert world["a"].joining._misses_member(world.reading("a").mono_ns) == misses
+
+
+def test_a_peer_without_a_link_to_a_member_does_not_vouch_for_it():
+    world = pair()
+    world.cut("a", "b")
+    member, detector = world["a"].members.known[world["b"].origin], world["a"]._state.detector
+    member.up_ns, later = 0, world.reading("a").mono_ns + 10**9
+    detector.named(member, later, connected=False)
+    assert member.vouched_ns < later
+    detector.named(member, later, connected=True)
+    assert member.vouched_ns == later
+
+
+def test_the_value_of_a_follower_is_late_before_a_fast_clock_can_collect_a_delete():
+    world = pair()
+    relay = FollowerRelay.__new__(FollowerRelay)
+    relay._state, relay._map, reading = world["a"]._state, world["a"].map, world.reading("a")
+    for drifts, state in ((1, DEAD), (3, LIVE)):
+        stamp = reading.wall_ms - FAST.min_dead_age_ms + drifts * FAST.max_drift_ms << COUNTER_BITS
+        assert relay._guarded("k", live_entry(stamp, 7, 0, "v"), reading)[STATE] == state
+
+
+def test_the_call_of_a_follower_waits_for_the_writes_before_it():
+    calls = Calls()
+    calls.begin("touch", ("k",), 2, 10**9)
+    assert calls.take(1, 0) == []
+    assert len(calls.take(2, 0)) == 1
+
+
+def test_a_load_takes_the_lock_if_a_change_was_forgotten_lately():
+    world = pair()
+    replica, wall_ms = world["a"], world.wall_ms("a")
+    replica.map.loads.needed = True
+    assert replica.batches.began("k", wall_ms, 0)
+    assert not replica.batches.began("k", wall_ms, wall_ms << COUNTER_BITS)
+
+
+def test_the_bytes_of_values_leave_out_the_index():
+    world = World("a", max_bytes=1_000_000)
+    world["a"].map.horizon.allocate()
+    assert world["a"].table.budget.value_bytes == 0
+
+
+def test_a_rebuild_shows_the_entries_and_keeps_expired_ones_hidden():
+    world = pair()
+    world.put("a", "brief", 1, 50)
+    world.put("a", "lasting", 1)
+    world.run(20)
+    world.cut("a", "b")
+    world.run(200)
+    recovery.recover(world["a"].map, world.reading("a").mono_ns)
+    assert [bool(world["a"].table.shown(key)) for key in ("brief", "lasting")] == [False, True]
