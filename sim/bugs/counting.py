@@ -36,7 +36,7 @@ def i18_an_increment_takes_back_a_touch() -> list[Patch]:
     def broken(entry: Entry, _other: Entry) -> Entry:
         return entry
 
-    return [Patch(counters, "with_later_lease", broken), Patch(lwwmap, "with_later_lease", broken)]
+    return [Patch(counters, "with_later_expiry", broken), Patch(lwwmap, "with_later_expiry", broken)]
 
 
 @bug("late-touch")

@@ -22,8 +22,8 @@ _SIGNED: Final = 8  # with more members than this, an idle one sends its frontie
 class Absences:
     """The origins that one replica waits for. `seeded`: peers were configured."""
 
-    def __init__(self, lww: LWWMap, members: Members, gaps: Gaps, *, seeded: bool) -> None:
-        self._map, self._members, self._gaps, self._tuning = lww, members, gaps, lww.tuning
+    def __init__(self, lwwmap: LWWMap, members: Members, gaps: Gaps, *, seeded: bool) -> None:
+        self._map, self._members, self._gaps, self._tuning = lwwmap, members, gaps, lwwmap.tuning
         self._seeded = seeded
         self._ended_ns: dict[int, int] = {}  # origin -> when this replica noticed that the member has ended
 

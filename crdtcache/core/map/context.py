@@ -151,9 +151,9 @@ class Context:
             self.advance(row.origin, now)
         return True
 
-    def rows(self, said: Mapping[int, int] = MappingProxyType({})) -> list[Row]:
-        """One row per known origin, omitting each frontier that equals the one in `said`, which the peer has."""
-        last, before = self.last, said.get
+    def rows(self, sent: Mapping[int, int] = MappingProxyType({})) -> list[Row]:
+        """One row per known origin, omitting each frontier that equals the one in `sent`, which the peer has."""
+        last, before = self.last, sent.get
         return [Row(origin, last.get(origin, 0), now) for origin, now in self.frontier.items() if before(origin) != now]
 
     def lasts(self, after: int) -> int:

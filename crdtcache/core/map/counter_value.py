@@ -40,7 +40,7 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.map.keys import FOLDED, register_key
 
-__all__ = ["Tally", "amount", "fits", "number_of", "sum_of", "with_later_lease"]
+__all__ = ["Tally", "amount", "fits", "number_of", "sum_of", "with_later_expiry"]
 
 _MOST: Final = 1 << 63
 
@@ -116,7 +116,7 @@ def _rank(entry: Entry) -> tuple[int, ...]:
     return entry[STATE] != COUNT, entry[EXPIRES] > 0, *entry[TOUCH:AS_OF]
 
 
-def with_later_lease(entry: Entry, other: Entry) -> Entry:
+def with_later_expiry(entry: Entry, other: Entry) -> Entry:
     """`entry` with the later-stamped expiry of two versions of one register (K3).
 
     Another node may touch a register while its writer adds. An increment keeps the expiry that its writer knew. So a

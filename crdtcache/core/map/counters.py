@@ -35,7 +35,7 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.map.author import Author
 from crdtcache.core.map.clears import Clears
-from crdtcache.core.map.counter_value import Tally, amount, fits, number_of, sum_of, with_later_lease
+from crdtcache.core.map.counter_value import Tally, amount, fits, number_of, sum_of, with_later_expiry
 from crdtcache.core.map.journal import Journal
 from crdtcache.core.map.keys import FOLDED, counter_of, named, register_key
 from crdtcache.core.map.removal_queues import ExpiredEntries
@@ -136,10 +136,10 @@ class Counters:
         found = tally.parts(reading.wall_ms)
         if key in found and number_of(found[key][VALUE]) is None:
             raise CounterError(f"{key!r} holds no whole number of 64 bits, so nothing can be added to it")
-        total, lease = delta, (since, 0, expires_at)
+        total, expiry = delta, (since, 0, expires_at)
         if found:
             whole = sum_of(found.values())
-            total, lease = total + amount(whole), whole[TOUCH:AS_OF]
+            total, expiry = total + amount(whole), whole[TOUCH:AS_OF]
         if not (fits(total) and fits(delta)):
             raise CounterError(f"{key!r} would be {total}: a counter has 64 bits")
         key_bytes(register_key(key, 1))  # raises for a key that is nested too deeply, before anything has changed
@@ -149,7 +149,7 @@ class Counters:
             return total - delta
         author.clock.accept(max(ended[0], since))  # so that the new register is newer
         own = self.counting[key] = register_key(key, (author.origin + author.clock.last) & _MASK or 1)
-        self._write(own, delta, lease, since, reading)
+        self._write(own, delta, expiry, since, reading)
         return total
 
     def fold(self, key: Key, reading: Reading) -> None:
@@ -159,20 +159,20 @@ class Counters:
         resting = [entry for part, entry in found.items() if part not in (key, common) and entry[STAMP] <= until]
         total = sum(map(amount, resting)) + (amount(found[common]) if common in found else 0)
         if resting and fits(total):
-            lease = sum_of(found.values())[TOUCH:AS_OF]
-            self._write(common, total, lease, max([entry[STAMP] for entry in resting]), reading)
+            expiry = sum_of(found.values())[TOUCH:AS_OF]
+            self._write(common, total, expiry, max([entry[STAMP] for entry in resting]), reading)
 
-    def _write(self, register: Key, value: int, lease: tuple[int, int, int], as_of: int, reading: Reading) -> None:
+    def _write(self, register: Key, value: int, expiry: tuple[int, int, int], as_of: int, reading: Reading) -> None:
         """Write one register.
 
-        `lease` is the counter's (touch, toucher, expiry), or (0, 0, expiry) for a new counter. `as_of` is 0 for a new
+        `expiry` is the counter's (touch, toucher, expiry), or (0, 0, expiry) for a new counter. `as_of` is 0 for a new
         register. The register keeps its own expiry if that has a later stamp, as it does on all other nodes.
         """
-        author, (touch, toucher, expires) = self._author, lease
+        author, (touch, toucher, expires) = self._author, expiry
         stamp, origin = author.clock.issue(reading.wall_ms), author.origin
         entry: Entry = (stamp, origin, touch or stamp, toucher or origin, expires, as_of or stamp, COUNT, value)
         old = self._table.entries.get(register)
-        author.write(register, entry if old is None else with_later_lease(entry, old), old, reading)
+        author.write(register, entry if old is None else with_later_expiry(entry, old), old, reading)
 
     # ---- the cached sums ------------------------------------------------------------------------------------------
 
@@ -188,11 +188,11 @@ class Counters:
         whole = table.sums.get(counter)
         if whole is not None and entry is not None and self._goes_on(key, whole, old, entry):
             self.registers[counter][key] = entry
-            lease, number = whole[TOUCH:AS_OF], table.entries.get(counter)
+            expiry, number = whole[TOUCH:AS_OF], table.entries.get(counter)
             if old is None and (number is None or number[STATE] not in (LIVE, GHOST)):
-                lease = max(lease, entry[TOUCH:AS_OF])
+                expiry = max(expiry, entry[TOUCH:AS_OF])
             total = amount(whole) + amount(entry) - (amount(old) if old is not None else 0)
-            after = (*max(whole[:TOUCH], entry[:TOUCH]), *lease, *whole[AS_OF:VALUE], total)
+            after = (*max(whole[:TOUCH], entry[:TOUCH]), *expiry, *whole[AS_OF:VALUE], total)
             table.show_sum(counter, after)
             self._journal.emit("set", counter, after, whole, remote=remote)
             return True

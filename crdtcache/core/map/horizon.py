@@ -76,12 +76,12 @@ class Horizon:
             self._ticks = array("I", [0]) * max(1, most // _SHARE // self._ticks.itemsize)
             self._table.budget.reserve(self.bytes)
 
-    def note(self, places: Sequence[int], entries: Sequence[Entry]) -> None:
-        """These entries are forgotten. `places` has the `keyhash64` of each key."""
+    def note(self, hashes: Sequence[int], entries: Sequence[Entry]) -> None:
+        """These entries are forgotten. `hashes` has the `keyhash64` of each key."""
         self.allocate()
         shares, times = len(self._ticks), [entry[AS_OF] for entry in entries]
         self.latest = max(self.latest, *times, 0)
-        self._raise([place * shares >> 64 for place in places], [as_of >> _TICK_BITS for as_of in times])
+        self._raise([keyhash * shares >> 64 for keyhash in hashes], [as_of >> _TICK_BITS for as_of in times])
 
     def _raise(self, shares: list[int], times: list[int]) -> None:
         if self.unsaved is not None:

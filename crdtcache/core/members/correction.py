@@ -70,9 +70,9 @@ class ClockLine(NamedTuple):
 class Correction:
     """The correction of the own clock. `reason` says why the clock is suspect; "" if it is not.
 
-    `holds` is true while there are peers to compare with. `state` is `(line, ms)`: the own offset as last seen, and the
-    ms to add to the wall clock. It is one tuple, because many threads read the clock without a lock. So each sees and
-    replaces a whole one.
+    `holds` is true while there are peers to compare with. `state` is `(offset, ms)`: the own offset as last seen, and
+    the ms to add to the wall clock. It is one tuple, because many threads read the clock without a lock. So each sees
+    and replaces a whole one.
     """
 
     __slots__ = ("_half", "holds", "jumped_ns", "reason", "state")
@@ -93,13 +93,13 @@ class Correction:
         """The corrected reading. After a jump, the time continues by monotonic time if there are peers to ask."""
         wall_ms, mono_ns = reading
         before, ms = self.state
-        line = wall_ms - mono_ns // MS
-        if line != before:
-            if self.holds and abs(line - before) > self._half:
-                ms += before - line
+        offset = wall_ms - mono_ns // MS
+        if offset != before:
+            if self.holds and abs(offset - before) > self._half:
+                ms += before - offset
                 self.jumped_ns = mono_ns
-                self.reason = f"it has jumped by {line - before:+} ms, which no peer has confirmed yet" if ms else ""
-            self.state = line, ms
+                self.reason = f"it has jumped by {offset - before:+} ms, which no peer has confirmed yet" if ms else ""
+            self.state = offset, ms
         return Reading(wall_ms + ms, mono_ns) if ms else reading
 
     def judge(self, peers: list[tuple[bool, ClockLine]], now_ns: int) -> int:
@@ -113,8 +113,8 @@ class Correction:
             plain, used, error = peer.plain, peer.used, peer.error_at(now_ns)
             follows = follows and not peer.moved  # a jump that no third clock confirms, of either clock
         else:
-            lines = sorted([(own, 0), *((peer.plain, peer.error_at(now_ns)) for _, peer in peers)])
-            plain, error = lines[(len(lines) - 1) // 2]
+            offsets = sorted([(own, 0), *((peer.plain, peer.error_at(now_ns)) for _, peer in peers)])
+            plain, error = offsets[(len(offsets) - 1) // 2]
             used = plain
         ms = before
         if abs(own - plain) > self._half + error:

@@ -80,21 +80,21 @@ class Detector:
     def succeed(self, generation: int, now_ns: int) -> None:
         """An ended process of the same name had this generation, because its clock was ahead. Take a later one."""
         if self.own.generation <= generation < MOST:
-            self._say(Claim(generation + 1, 0, Standing.ALIVE))
+            self._announce(Claim(generation + 1, 0, Standing.ALIVE))
             self._members.latest[self._members.name] = generation + 1  # here, too, the other process has ended
             self._due(now_ns)
 
     def leave(self) -> None:
         """This replica is about to stop. Notify all members at once. `back` revokes it."""
-        self._say(self.own._replace(standing=Standing.LEFT))
+        self._announce(self.own._replace(standing=Standing.LEFT))
         self._send_news()
 
     def back(self) -> None:
         """This replica had left, and continues."""
         if self.own.standing == Standing.LEFT:
-            self._say(Claim(self.own.generation, self.own.incarnation + 1, Standing.ALIVE))
+            self._announce(Claim(self.own.generation, self.own.incarnation + 1, Standing.ALIVE))
 
-    def _say(self, claim: Claim) -> None:
+    def _announce(self, claim: Claim) -> None:
         self.own = claim
         self._news[self._members.origin] = None
 
@@ -196,7 +196,7 @@ class Detector:
             return
         if claim > self.own:
             incarnation = min(claim.incarnation + 1, MOST)
-            self._say(Claim(max(claim.generation, self.own.generation), incarnation, Standing.ALIVE))
+            self._announce(Claim(max(claim.generation, self.own.generation), incarnation, Standing.ALIVE))
             self._due(now_ns)
         elif claim < self.own and claim.standing:
             self._send([self._members.origin], [link])
@@ -224,7 +224,7 @@ class Detector:
                 continue
             if spared and now_ns - member.down_ns < self._tuning.gc_hold_ms * MS:
                 member.vouched_ns = now_ns
-            self._look_at(member, now_ns)
+            self._check_member(member, now_ns)
         if now_ns - self._forgot_ns >= _FORGET_NS:
             self._forgot_ns = now_ns
             self._directory.forget(now_ns)
@@ -232,7 +232,7 @@ class Detector:
         # Timers that fall within half a timeout are handled together.
         self.due_ns = max(self.due_ns, now_ns + self._tuning.probe_timeout_ms * MS // 2)
 
-    def _look_at(self, member: Member, now_ns: int) -> None:
+    def _check_member(self, member: Member, now_ns: int) -> None:
         link = self._links.get(member.link) if member.link is not None else None
         heard_ns = max(member.vouched_ns, link.heard_ns if link is not None else 0)
         patience_ns = self._patience_ns(member)
@@ -243,7 +243,7 @@ class Detector:
             self._due(member.doubt_ns)
         elif not member.asked_ns:
             member.asked_ns = now_ns
-            self._ask(member, link)
+            self._probe(member, link)
             self._due(now_ns + self._interval_ns(member))
         elif not member.witness and now_ns >= member.asked_ns + self._interval_ns(member):
             member.witness = True
@@ -263,7 +263,7 @@ class Detector:
         if suspicion is not None:
             self._due(suspicion.ends_ns)
 
-    def _ask(self, member: Member, link: ControlLink | None) -> None:
+    def _probe(self, member: Member, link: ControlLink | None) -> None:
         """Ask the members of its own region first, because they hear it best."""
         question = encode(Probe(member.row.origin))
         if link is not None:

@@ -46,7 +46,7 @@ class Pauses:
         self._ran_ns = NEVER  # the time of the last `look`; NEVER: there is no peer to fall behind
         self._behind = False
         self._paused_ns = self._resumed_ns = 0  # the last pause
-        self._asked: dict[int, None] = {}  # the links that were probed since that pause
+        self._probed: dict[int, None] = {}  # the links that were probed since that pause
         self._has_come: Callable[[Reading], bool] | None = None  # P2: whether the writes that were missing have arrived
 
     def is_behind(self, now_ns: int) -> bool:
@@ -63,7 +63,7 @@ class Pauses:
         pause_ns = now - self._ran_ns if now - self._ran_ns >= PAUSE_NS else 0
         if pause_ns:
             self._paused_ns = self._paused_ns if self._behind else self._ran_ns
-            self._behind, self._resumed_ns, self._asked, self._has_come = True, now, {}, None
+            self._behind, self._resumed_ns, self._probed, self._has_come = True, now, {}, None
         if self._behind:
             self._behind = not self._has_caught_up(reading)
         if self._behind or self._links or self._book.seeds():
@@ -74,8 +74,8 @@ class Pauses:
 
     def _has_caught_up(self, reading: Reading) -> bool:
         for link in self._links.values():
-            if link.number not in self._asked and self._has_come is None:
-                self._asked[link.number] = None
+            if link.number not in self._probed and self._has_come is None:
+                self._probed[link.number] = None
                 link.probes += 1
                 self._send_after_rows(link.number, encode(Probe(link.hello.origin)), reading)
         if self._has_come is None and self._is_answered(reading.mono_ns):

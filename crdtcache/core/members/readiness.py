@@ -49,7 +49,7 @@ class Joining:
         self._send_after_rows = send_after_rows
         self._missing = missing
         # By the link of each ready member: whether the writes have come that were missing when it had sent its rows.
-        self._filled: dict[int, Callable[[Reading], bool]] = {}
+        self._bootstraps: dict[int, Callable[[Reading], bool]] = {}
         self._begun = False
         self._doubts: dict[str, None] = {}
         self._former: str | None = None  # not None: the replica was ready before, so it knows the members
@@ -66,7 +66,7 @@ class Joining:
         self.stage, self.due_ns = (JoinStage.SEARCHING, 0) if seeded else (JoinStage.READY, NEVER)
         self._former, self._began_ns, self.only_doubts = None, None, False
         self._begun = self._book.searching = seeded
-        self._filled = {}
+        self._bootstraps = {}
         self.pauses.reset()
 
     def begin_again(self, former: str) -> None:
@@ -126,8 +126,10 @@ class Joining:
             self._lacks_ns = now
             late = self._began_ns is not None and now - self._began_ns >= IN_VAIN_MS * MS
             self._note_sources()
-            filled = self._has_all(reading, late) or (late and any(each(reading) for each in self._filled.values()))
-            return JoinStage.READY if filled else JoinStage.SEARCHING
+            is_bootstrapped = self._has_all(reading, late) or (
+                late and any(each(reading) for each in self._bootstraps.values())
+            )
+            return JoinStage.READY if is_bootstrapped else JoinStage.SEARCHING
         if self._began_ns is None:
             return JoinStage.SEARCHING
         theirs = [link.peer.stage for link in self._links.values()]
@@ -146,8 +148,8 @@ class Joining:
 
     def _note_sources(self) -> None:
         """Note what each ready member has, once it has sent its rows. Forget that when its link ends."""
-        self._filled = {
-            number: self._filled.get(number) or self._missing()
+        self._bootstraps = {
+            number: self._bootstraps.get(number) or self._missing()
             for number, link in self._links.items()
             if _is_source(link) and self._members.known[link.hello.origin].heard_ns > link.start_ns
         }

@@ -429,5 +429,5 @@ def _is_news(mine: Entry, listed: Entry, lately: range) -> bool:
 
     An entry that has expired `lately` (Unix ms) dies there by itself. One that is dead before its expiry was deleted.
     """
-    leased = mine[TOUCH:STATE] != listed[TOUCH:STATE]
-    return leased or (mine[STATE] == DEAD != listed[STATE] and mine[EXPIRES] not in lately)
+    is_touched = mine[TOUCH:STATE] != listed[TOUCH:STATE]
+    return is_touched or (mine[STATE] == DEAD != listed[STATE] and mine[EXPIRES] not in lately)

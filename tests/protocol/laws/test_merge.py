@@ -36,7 +36,7 @@ from crdtcache.core.entry import (
     order_of,
     version_of,
 )
-from crdtcache.core.map.counter_value import with_later_lease
+from crdtcache.core.map.counter_value import with_later_expiry
 from crdtcache.errors import EncodeError, KeyTypeError
 from tests import strategies as draw
 
@@ -128,7 +128,7 @@ ended = st.builds(lambda entry: (*entry[:STATE], DEAD, None), registers)
 
 def joined(a: Entry, b: Entry) -> Entry:
     """What a replica holds that has one version of a register and is offered another one."""
-    return merge(with_later_lease(a, b), with_later_lease(b, a))
+    return merge(with_later_expiry(a, b), with_later_expiry(b, a))
 
 
 @given(registers, registers, registers)
