@@ -1,14 +1,16 @@
-"""Planted bugs about what a session adopts, and about deletes that are forgotten too early."""
+"""Planted bugs about what a session adopts, about deletes that are forgotten too early, and about partial members."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.compat import PartialMembers
 from crdtcache.core.gc import tombstones
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.repair.session import Session
 from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.wire.messages import Answer
 from sim.bugs import Patch, bug
 
 
@@ -54,3 +56,15 @@ def collected_during_a_session() -> list[Patch]:
 def writer_not_heard_out() -> list[Patch]:
     """Collection: a delete is forgotten although its writer died before it could tell what the delete had seen."""
     return [Patch(tombstones, "_heard_out", lambda *_: NEVER)]
+
+
+@bug("partial-members")
+def answer_of_a_node_that_is_behind() -> list[Patch]:
+    """A replica does not say that it lacks a newer write which the asker has forgotten."""
+    answer = vars(PartialMembers)["_answer"]
+
+    def broken(*arguments: Any) -> Answer:
+        told: Answer = answer(*arguments)
+        return told._replace(behind=False)
+
+    return [Patch(PartialMembers, "_answer", broken)]

@@ -1,13 +1,15 @@
-"""Planted bugs for restarts from a disk."""
+"""Planted bugs for disks and for large values."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from crdtcache.core.entry import VALUE
+from crdtcache.core.link_state import Link
 from crdtcache.core.map import checkpoint, eviction
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.removal_queues import ExpiredEntries
+from crdtcache.core.values.transfer import Transfer
 from sim.bugs import Patch, bug
 
 
@@ -42,3 +44,15 @@ def evicted_value_of_an_earlier_version() -> list[Patch]:
         return entry is not None and take_back(held, key, (*entry[:VALUE], saved[VALUE]), reading)
 
     return [Patch(eviction, "take_back", broken)]
+
+
+@bug("large-values")
+def parts_lost_with_their_link() -> list[Patch]:
+    """L3: the parts of a large value that were on their way when a link was lost are not requested again."""
+
+    def broken(self: Transfer, link: Link) -> None:
+        for offset, (_, number, _) in list(self.asked.items()):
+            if number == link.number:
+                del self.asked[offset]
+
+    return [Patch(Transfer, "take_back", broken)]

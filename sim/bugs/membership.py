@@ -1,4 +1,4 @@
-"""Broken rules of membership, each one comparison or statement. None loses an entry: no claim removes one."""
+"""Broken rules of membership and of readiness, each one comparison or statement."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from typing import Any
 
 from crdtcache.core.members.failure_detector import Detector
 from crdtcache.core.members.members import Claim, Member, Suspicion
+from crdtcache.core.members.readiness import Joining
+from crdtcache.core.members.redial import AddressBook, Contact
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Heard, Probe
 from sim.bugs import Patch, bug
@@ -81,3 +83,34 @@ def hearsay_never_watched() -> list[Patch]:
 def down_at_the_first_silence() -> list[Patch]:
     """Suspicion: a suspect has no time to refute."""
     return [Patch(Suspicion, "ends_ns", 0)]
+
+
+@bug("rolling-deploy")
+def r1_any_peer_fills() -> list[Patch]:
+    """R1: every linked member counts as ready, even an empty sibling."""
+
+    def broken(self: Any) -> bool:
+        return bool(self._links)
+
+    return [Patch(Joining, "has_source", broken)]
+
+
+@bug("rolling-deploy")
+def r2_one_answer_settles_a_seed() -> list[Patch]:
+    """R2: the first answer at a virtual IP is taken for the only node behind it."""
+
+    def broken(self: Any, address: str, *, shared: bool) -> None:  # noqa: ARG001
+        answered(self, address, shared=False)
+
+    answered = AddressBook.answered
+    return [Patch(AddressBook, "answered", broken)]
+
+
+@bug("rolling-deploy")
+def r4_refusal_ignored() -> list[Patch]:
+    """R4: a seed that refuses counts as one that does not answer."""
+
+    def broken(self: Contact, now_ns: int) -> bool:  # noqa: ARG001
+        return False
+
+    return [Patch(Contact, "was_refused", broken)]
