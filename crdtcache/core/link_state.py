@@ -210,6 +210,11 @@ class Link(ControlLink):
         self.feed.better.update((key, None) for key, _, _ in gone if key in stored)
 
     @property
+    def has_backlog(self) -> bool:
+        """Whether slices or large values are waiting for the window."""
+        return bool(self.feed.behind_ns) or self.values.has_pushes
+
+    @property
     def goes_on(self) -> bool:
         """Whether there may be more to send without new writes: for a session, a pull or a push."""
         feed, values = self.feed, self.values  # `has_pushes` is inlined, because each write passes here

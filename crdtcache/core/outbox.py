@@ -219,7 +219,7 @@ class Outbox:
                     feed.cursors[origin] = self._map.context.frontier[origin]
                 break
             data, hi, items, announced = made
-            if announced and link.is_ready:  # a joiner requests the values for which it has room
+            if announced and flags[0] and link.is_ready:  # others may get the values nearby, or lack the room
                 promises = self._pushes.promise(link, announced)
                 messages += promises
                 size += sum(map(len, promises))

@@ -9,11 +9,14 @@ import pytest
 from crdtcache.core.entry import LIVE, STATE, VALUE
 from crdtcache.core.spread.topology import Delivery
 from sim.checks.base import Check
+from sim.checks.slow_links import SLOW_LINKS
 from sim.engine import network
 from sim.engine.machines import Machine
 from sim.engine.plan import Plan
+from sim.engine.runs import run
 from sim.engine.timeline import MS, Rank
 from sim.engine.world import PlannedWorld
+from sim.scenarios import find
 
 MBIT = 125_000
 EU, AP = 0, 1
@@ -405,3 +408,12 @@ def test_a_joiner_does_not_fetch_the_values_of_a_backlog():
     ocean.burst(0, 650, 3_000)
     ocean.until(lambda: ocean[3] is not None and ocean.has(950, 1, 3)())
     assert ocean.crossed() < 1.1 * 650 * 3_000
+
+
+@pytest.mark.parametrize(
+    ("seed", "until_ms"),
+    [(82, 25_000), (178, 15_000)],
+    ids=["large values are pushed to the gateway alone", "versions that a killed gateway has lost overtake again"],
+)
+def test_what_sweeps_have_found(seed, until_ms):
+    assert run(find("slow-link-crashes").draw(seed, None), SLOW_LINKS, until_ms=until_ms).violation is None
