@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crdtcache.core.clock import Reading
+from crdtcache.core.clock import MS, Reading
+from crdtcache.core.link_state import Link
+from crdtcache.core.outbox import Outbox
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.forwarding import Forwarding
@@ -22,6 +24,21 @@ def second_member_gets_a_copy() -> list[Patch]:
         return {to: Delivery.COPY if tell is Delivery.ROW else tell for to, tell in targets(self, origin, role).items()}
 
     return [Patch(Forwarding, "_targets", broken)]
+
+
+@bug("slow-link")
+def backlog_starts_over_once() -> list[Patch]:
+    """X2: two seconds into a backlog, the sender repeats it once. That is twice what I9 allows for a comparison."""
+    poll, repeated = Outbox.poll, set[Link]()
+
+    def broken(self: Outbox, link: Link, reading: Reading) -> bytes | None:
+        feed = link.feed
+        if 0 < feed.behind_ns < reading.mono_ns - 2_000 * MS and link not in repeated:
+            repeated.add(link)
+            feed.cursors |= {origin: feed.runs[origin][0] for origin in feed.cursors if origin in feed.runs}
+        return poll(self, link, reading)
+
+    return [Patch(Outbox, "poll", broken)]
 
 
 @bug("slow-link")

@@ -112,15 +112,16 @@ def test_a_container_that_grows(world):
 
 
 @pytest.mark.parametrize(
-    ("bug", "kind"),
+    ("bug", "kind", "seed"),
     [
-        ("second-member-gets-a-copy", CrossesOnce),
-        ("versions-wait-for-values", NotStale),
-        ("window-never-grows", CatchesUp),
+        ("second-member-gets-a-copy", CrossesOnce, 1),
+        ("backlog-starts-over-once", CrossesOnce, 3),
+        ("versions-wait-for-values", NotStale, 1),
+        ("window-never-grows", CatchesUp, 0),
     ],
 )
-def test_a_slow_link_that_repeats_writes_serves_old_values_or_stays_behind(bug, kind):
-    plan = find("slow-link").draw(int(kind is not CatchesUp), None)  # seed 0 has one writer
+def test_a_slow_link_that_repeats_writes_serves_old_values_or_stays_behind(bug, kind, seed):
+    plan = find("slow-link").draw(seed, None)
     assert run(plan, [kind]).violation is None
     with planted(bug):
         assert run(plan, [kind]).violation.invariant == kind.name
