@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
+from crdtcache.cache.arguments import Forms
 from crdtcache.cache.backend import Backend, Front
 from crdtcache.cache.events import Handler, Kind, Prefix
-from crdtcache.cache.forms import Forms
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.shortcuts import Shortcuts
@@ -25,7 +25,7 @@ from crdtcache.errors import ConfigError
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.loading.single_flight import Flights
 from crdtcache.native import extension, warn_of_fallback
-from crdtcache.network.control import Control
+from crdtcache.network.control_socket import Control
 from crdtcache.network.state import Run
 from crdtcache.process.clocks import CorrectedClock, SystemClock
 from crdtcache.process.log import ConditionLog, speak_on_stderr
@@ -122,7 +122,7 @@ class Assembly:
 
     def control(self, origin: int) -> Control | None:
         """The socket for the `crdtcache` command, unless it is switched off."""
-        from crdtcache.cluster.requests import answer, changes
+        from crdtcache.cluster.control_requests import answer, changes
 
         if not self.settings.control:
             return None
@@ -177,7 +177,7 @@ class Assembly:
 
     def web_app(self, token: bytes, *, local: bool) -> ASGIApp:
         """The web pages. `local`: they are served on loopback only."""
-        from crdtcache.cluster.requests import answer
+        from crdtcache.cluster.control_requests import answer
 
         try:
             from crdtcache.server.http.app import web_app

@@ -38,9 +38,9 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, ParamSpec, Protocol, S
 
 from crdtcache.assembly import Assembly
 from crdtcache.cache import shortcuts
+from crdtcache.cache.arguments import several
 from crdtcache.cache.counter import Counter
 from crdtcache.cache.events import Handler, Kind, Prefix, Scope
-from crdtcache.cache.forms import several
 from crdtcache.cache.reading import Items, Values
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.watch import Watch
@@ -78,7 +78,7 @@ from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
 from crdtcache.loading.steps import add_tags, await_, block
 from crdtcache.loading.write_through import Target, invalidate_tags, invalidating, writing
 from crdtcache.process.clocks import TimeSource
-from crdtcache.process.loops import aside, event_loop, in_thread, refuse_loop
+from crdtcache.process.event_loops import aside, event_loop, in_thread, refuse_loop
 from crdtcache.process.reloads import close_in_supervisor
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.runtime.waiting import as_version

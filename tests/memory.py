@@ -35,7 +35,7 @@ import trio.testing
 from crdtcache import Node
 from crdtcache.config.units import Seconds, seconds
 from crdtcache.core.clock import Reading
-from crdtcache.process.loops import refuse_loop
+from crdtcache.process.event_loops import refuse_loop
 from crdtcache.testing import LocalCluster
 from tests.memory_network import Network
 from tests.waiting import LIMIT_S, eventually

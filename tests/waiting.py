@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from crdtcache.process.loops import event_loop
+from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import await_until, wait_until
 
 __all__ = ["LIMIT_S", "aeventually", "eventually"]

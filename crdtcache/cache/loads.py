@@ -12,8 +12,8 @@ from math import inf
 from typing import Any, Final, TypeAlias
 
 from crdtcache.cache import tags as tagging
+from crdtcache.cache.arguments import Forms
 from crdtcache.cache.backend import Front
-from crdtcache.cache.forms import Forms
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.cache.writing import Writer
@@ -35,11 +35,11 @@ from crdtcache.core.entry import (
     Version,
     key_bytes,
 )
-from crdtcache.core.map.source_lag import SourceLag
+from crdtcache.core.map.loads import SourceLag
 from crdtcache.core.wire.regional import home_of, regional_key
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.format import size
-from crdtcache.values.tagged import Marks, is_tagged, unwrap, wrap
+from crdtcache.values.tag_envelope import Marks, is_tagged, unwrap, wrap
 
 __all__ = ["Loads", "Moment"]
 

@@ -24,7 +24,7 @@ from collections.abc import (
 from itertools import islice
 from typing import Any, TypeVar, cast
 
-from crdtcache.cache.forms import Forms
+from crdtcache.cache.arguments import Forms
 from crdtcache.cache.hot_keys import HotKeys
 from crdtcache.cache.state import State
 from crdtcache.cache.tagged_hits import TaggedHits
@@ -45,7 +45,7 @@ from crdtcache.core.gc.keys import is_note
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.process.forks import notice, same_process
 from crdtcache.values.pickled import PICKLED, BadSignature
-from crdtcache.values.tagged import TAGGED, Marks, is_tagged, unwrap
+from crdtcache.values.tag_envelope import TAGGED, Marks, is_tagged, unwrap
 
 __all__ = ["Items", "Reader", "Values"]
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any, Final
 
-from crdtcache.cache.forms import Forms
+from crdtcache.cache.arguments import Forms
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.config.units import DEFAULT, MISSING, milliseconds
@@ -28,7 +28,7 @@ from crdtcache.native import compiled, extension
 from crdtcache.process.forks import rng, same_process
 from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values import format as values
-from crdtcache.values.tagged import TAGGED
+from crdtcache.values.tag_envelope import TAGGED
 
 __all__ = ["Shortcuts", "install"]
 

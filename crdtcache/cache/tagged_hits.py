@@ -1,8 +1,8 @@
 """Hits of values with tags, without parsing their envelopes each time.
 
-Parsing an envelope (`values.tagged`) takes several times as long as a hit. So a node remembers the envelopes that it
-has found valid, each with the entries that its tags had then. While the tags have the same entries, the verdict is the
-same. Nothing has to be notified of an invalidation, so entries without tags cost nothing more.
+Parsing an envelope (`values.tag_envelope`) takes several times as long as a hit. So a node remembers the envelopes that
+it has found valid, each with the entries that its tags had then. While the tags have the same entries, the verdict is
+the same. Nothing has to be notified of an invalidation, so entries without tags cost nothing more.
 
 Decision: when the memo is full it admits nothing, and it is emptied only after many refusals. If each new envelope
 displaced another, a scan over slightly more keys than fit would never hit.
@@ -17,7 +17,7 @@ from typing import Any, Final
 from crdtcache.cache.tags import accepts
 from crdtcache.config.units import MISSING
 from crdtcache.core.entry import ORIGIN, STAMP, Entry, Key, Packed, Value
-from crdtcache.values.tagged import Marks, unwrap
+from crdtcache.values.tag_envelope import Marks, unwrap
 
 __all__ = ["TaggedHits"]
 

@@ -1,8 +1,8 @@
 """Tags: one write invalidates any number of entries.
 
 A tag is an ordinary entry under the key "__tag__:" and its name. A value with tags records the version that each of
-these entries had before the value was made (`values.tagged`), and a lookup shows it only while all of them still have
-that version. To invalidate a tag is to write or delete its entry.
+these entries had before the value was made (`values.tag_envelope`), and a lookup shows it only while all of them still
+have that version. To invalidate a tag is to write or delete its entry.
 
 Decision: equal versions, not a comparison of times. A version is never used twice. So if the entry of a tag is lost, a
 new one is created and all values of the old one are misses. With "invalidated at" in the entry, its loss would bring
@@ -41,10 +41,10 @@ from crdtcache.core.entry import (
     Version,
     version_of,
 )
-from crdtcache.core.map.source_lag import SourceLag
+from crdtcache.core.map.loads import SourceLag
 from crdtcache.core.wire.regional import GUARD
 from crdtcache.errors import EncodeError, KeyTypeError
-from crdtcache.values.tagged import Marks, is_tagged, unwrap, wrap
+from crdtcache.values.tag_envelope import Marks, is_tagged, unwrap, wrap
 
 __all__ = [
     "PREFIX",

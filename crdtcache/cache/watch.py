@@ -15,7 +15,7 @@ from types import TracebackType
 
 from crdtcache.cache.events import Event
 from crdtcache.cache.subscriptions import Buffer, Subscription
-from crdtcache.process.loops import refuse_loop, sleeper
+from crdtcache.process.event_loops import refuse_loop, sleeper
 
 __all__ = ["Watch"]
 

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, Final, cast
 
 from crdtcache.cache import tags as tagging
-from crdtcache.cache.forms import SHORT_KEY, Forms, several
+from crdtcache.cache.arguments import SHORT_KEY, Forms, several
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.config.units import DEFAULT, MISSING, Default, Seconds
@@ -41,7 +41,7 @@ from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of
 from crdtcache.errors import ValueTooLarge
 from crdtcache.process.forks import notice, same_process
-from crdtcache.values.tagged import Marks, is_tagged, overhead, unwrap, wrap
+from crdtcache.values.tag_envelope import Marks, is_tagged, overhead, unwrap, wrap
 
 __all__ = ["Writer"]
 

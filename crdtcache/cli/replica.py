@@ -39,8 +39,8 @@ from crdtcache.followers.spawn import LOCK_FILE
 from crdtcache.node import parts_of
 from crdtcache.process.log import HarmlessFormatter
 from crdtcache.process.pids import ProcessId, is_alive
+from crdtcache.process.platforms import now, other_user
 from crdtcache.process.socket_folder import listen_at
-from crdtcache.process.system import now, other_user
 from crdtcache.process.wait import await_until
 
 __all__ = ["main"]

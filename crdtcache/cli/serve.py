@@ -16,14 +16,14 @@ from typing import Any
 import trio
 
 from crdtcache import Node
-from crdtcache.cluster.requests import answer, changes
+from crdtcache.cluster.control_requests import answer, changes
 from crdtcache.config.settings import ARGUMENTS
 from crdtcache.errors import ConfigError
-from crdtcache.network.control import Control
+from crdtcache.network.control_socket import Control
 from crdtcache.node import parts_of
 from crdtcache.process.log import HarmlessFormatter
+from crdtcache.process.platforms import unix_user
 from crdtcache.process.socket_folder import check_own, is_stale
-from crdtcache.process.system import unix_user
 
 __all__ = ["serve"]
 

@@ -13,12 +13,12 @@ from typing import Final
 
 from crdtcache.core.clock import MS
 from crdtcache.core.entry import COUNT, GHOST
-from crdtcache.core.map.shedding import has_many_counters
+from crdtcache.core.map.forgetting import has_many_counters
 from crdtcache.core.members.redial import Contact, host_of, is_localhost
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer
 from crdtcache.core.table.budget import Budget
-from crdtcache.core.table.reference import PythonTable
+from crdtcache.core.table.python_table import PythonTable
 
 __all__ = ["isolation_of", "pressure_of", "unreachable_regions"]
 

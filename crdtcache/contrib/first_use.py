@@ -22,7 +22,7 @@ from crdtcache import JoinRefused, Node
 from crdtcache.config.units import MISSING
 from crdtcache.contrib.locations import Location, inherited, moved
 from crdtcache.node import parts_of
-from crdtcache.process.loops import event_loop
+from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import await_until
 from crdtcache.values.pickled import sealed
 

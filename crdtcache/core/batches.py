@@ -134,7 +134,7 @@ class Batches:
         again, self._is_interrupted = self._is_interrupted, True
         frontier = lwwmap.context.frontier
         logged = bisect_right(
-            batch.stamps, lwwmap.log.mend(lwwmap.origin, frontier) if again else frontier[lwwmap.origin]
+            batch.stamps, lwwmap.log.rebuild(lwwmap.origin, frontier) if again else frontier[lwwmap.origin]
         )
         if logged < len(batch.stamps):
             if batch.loads:

@@ -24,7 +24,7 @@ from crdtcache.core.entry import (
     is_pinned,
     live_entry,
 )
-from crdtcache.core.map import clearing, expiry
+from crdtcache.core.map import expiry, forgetting
 from crdtcache.core.map.keys import named, space_key
 from crdtcache.core.members.members import Standing
 from crdtcache.core.outcome import Event
@@ -91,15 +91,15 @@ class Operations:
 
     def write(self, key: Key, value: Value, expires_at: int, wall_ms: int) -> int:
         """Write `value`, and return only its stamp. This fast path of `put` needs only the wall clock."""
-        if self._state.shaken_ns is not None:
-            self._state.mend()
+        if self._state.dirty_ns is not None:
+            self._state.rebuild()
         try:
             stamp = self._map.put(key, value, expires_at, wall_ms)
             if self.table.budget.over():
                 self._memory.make(Reading(wall_ms, (wall_ms - self._sweeper.lead_ms) * MS))
         except BaseException:
-            self._state.shaken_ns = self._sweeper.swept_ns
-            self._state.mend()
+            self._state.dirty_ns = self._sweeper.swept_ns
+            self._state.rebuild()
             raise
         return stamp
 
@@ -272,7 +272,7 @@ class Operations:
         """Clear all entries of the whole cluster that were written before this instant."""
         version = self._map.clear(reading)
         self._sessions.interrupt()
-        clearing.clear_step(self._map, reading)
+        forgetting.clear_step(self._map, reading)
         return version
 
     @recovering
@@ -280,7 +280,7 @@ class Operations:
         """Clear all entries of one namespace that were written before this instant, on all nodes."""
         version, _ = self._map.delete(space_key(name), reading)
         self._sessions.interrupt()
-        clearing.clear_step(self._map, reading)
+        forgetting.clear_step(self._map, reading)
         return version
 
     @recovering
@@ -295,7 +295,7 @@ class Operations:
         Their entries may be dead or without a value. If `begin` has a colon, the cost is that of these keys, once
         `index_step` has returned False.
         """
-        self._state.mend()
+        self._state.rebuild()
         return list(dict.fromkeys(map(named, self._map.table.prefixes.below(begin))))
 
     @recovering

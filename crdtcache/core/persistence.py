@@ -13,7 +13,7 @@ from crdtcache.core.entry import Entry, Key
 from crdtcache.core.gc.tombstones import watermark
 from crdtcache.core.map import checkpoint, eviction
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
-from crdtcache.core.map.clearing import clear_step
+from crdtcache.core.map.forgetting import clear_step
 from crdtcache.core.map.horizon import Piece
 from crdtcache.core.replica_state import ReplicaState, recovering
 
@@ -58,7 +58,7 @@ class Persistence:
 
     def checkpoint(self) -> Checkpoint:
         """The changes since the last checkpoint. A disk must store all of them in one transaction."""
-        self._state.mend()
+        self._state.rebuild()
         return checkpoint.take(self._map)
 
     def horizon(self, reading: Reading, *, whole: bool = False) -> Iterator[Piece]:

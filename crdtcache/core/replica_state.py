@@ -91,7 +91,7 @@ class ReplicaState:
         self.events: list[Event] = []
         self.links: dict[int, Link] = {}
         self.ready: dict[int, None] = {}
-        self.shaken_ns: int | None = None  # when an exception interrupted a change
+        self.dirty_ns: int | None = None  # when an exception interrupted a change
         self.directory = Directory(members, rng)
         self.detector = Detector(self.directory, self.links, rng, region, generation)
         self.compat = PartialMembers(lwwmap, members, self.links, self.ready)
@@ -101,11 +101,11 @@ class ReplicaState:
         self.disk_reads = DiskReads(lwwmap, self.links, self.fetches)
         self.refetch = Refetch(lwwmap, self.fetches, self.disk_reads)
 
-    def mend(self) -> None:
+    def rebuild(self) -> None:
         """Repair a change that an exception has interrupted. If this is interrupted as well, the next call does it."""
-        if self.shaken_ns is not None:
-            recover(self.map, self.shaken_ns)
-            self.shaken_ns = None
+        if self.dirty_ns is not None:
+            recover(self.map, self.dirty_ns)
+            self.dirty_ns = None
 
     def say(self, link: Link, message: Message) -> None:
         """Queue a control message, and wake its link."""
@@ -146,16 +146,16 @@ def recovering(turn: Callable[Concatenate[F, P], T]) -> Callable[Concatenate[F, 
     @functools.wraps(turn)
     def whole(face: F, /, *args: P.args, **rest: P.kwargs) -> T:
         state = face._state  # noqa: SLF001 - this is part of its method
-        if state.shaken_ns is not None:
-            state.mend()
+        if state.dirty_ns is not None:
+            state.rebuild()
         try:
             return turn(face, *args, **rest)
         except (CounterError, KeyTypeError):
             raise
         except BaseException:
-            state.shaken_ns = 0  # at once, because there may be no memory for more
-            state.shaken_ns = max((each.mono_ns for each in args if isinstance(each, Reading)), default=0)
-            state.mend()
+            state.dirty_ns = 0  # at once, because there may be no memory for more
+            state.dirty_ns = max((each.mono_ns for each in args if isinstance(each, Reading)), default=0)
+            state.rebuild()
             raise
 
     return whole

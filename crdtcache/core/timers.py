@@ -16,7 +16,7 @@ from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.compat import full_members
 from crdtcache.core.components import Exchange
 from crdtcache.core.links import Links
-from crdtcache.core.map import clearing
+from crdtcache.core.map import forgetting
 from crdtcache.core.members.correction import line_of
 from crdtcache.core.operations import Operations
 from crdtcache.core.outcome import Dial
@@ -82,7 +82,7 @@ class Timers:
 
 
 def _clear(up: Timers, reading: Reading) -> None:
-    clearing.clear_step(up.lwwmap, reading)
+    forgetting.clear_step(up.lwwmap, reading)
 
 
 def _keep_limits(up: Timers, reading: Reading) -> None:

@@ -23,7 +23,7 @@ from typing import IO, Any
 
 import trio
 
-from crdtcache.process.system import apart_from_terminal
+from crdtcache.process.platforms import apart_from_terminal
 
 __all__ = ["Child", "ChildGone", "Crew", "commands", "run_child", "say"]
 

@@ -19,7 +19,7 @@ from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import Broken, Identity, is_visible
 from crdtcache.process.clocks import TimeSource
-from crdtcache.process.loops import event_loop
+from crdtcache.process.event_loops import event_loop
 
 if TYPE_CHECKING:
     from crdtcache.followers.channel import Channel

@@ -28,7 +28,7 @@ from crdtcache.network.framing import LinkLost
 from crdtcache.network.handshake import WRONG_SECRET, NotAPeer, Refused, check_hello, greet
 from crdtcache.network.tls import NONE, Credentials, CredentialSource, TlsStream
 from crdtcache.process.forks import close_in_children, rng
-from crdtcache.process.system import now
+from crdtcache.process.platforms import now
 
 __all__ = ["PeerSource"]
 

@@ -22,11 +22,11 @@ from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.role import RoleMachine
 from crdtcache.followers.sources import Source
 from crdtcache.network.conditions import PASSING_S, Conditions
-from crdtcache.network.control import Control
+from crdtcache.network.control_socket import Control
+from crdtcache.process.event_loops import sleeper
 from crdtcache.process.exits import at_exit, despite_signals, not_at_exit
 from crdtcache.process.forks import close_in_children
-from crdtcache.process.loops import sleeper
-from crdtcache.process.system import close_here, now
+from crdtcache.process.platforms import close_here, now
 from crdtcache.process.wait import Waiters, await_until
 
 if TYPE_CHECKING:  # these import trio

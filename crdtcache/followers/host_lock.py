@@ -15,8 +15,8 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+from crdtcache.process.platforms import lock_for_file
 from crdtcache.process.socket_folder import directory, own_directory
-from crdtcache.process.system import lock_for_file
 
 __all__ = ["HostLock"]
 

@@ -25,7 +25,7 @@ from crdtcache.core.table.table import Table
 from crdtcache.followers.channel import Channel
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
-from crdtcache.process.system import forbid_shrinking
+from crdtcache.process.platforms import forbid_shrinking
 
 __all__ = ["expect", "offer"]
 

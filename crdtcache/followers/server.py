@@ -25,8 +25,8 @@ from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.messages import FRAME_BYTES, Broken
 from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.process.clocks import TimeSource
+from crdtcache.process.platforms import now, other_user
 from crdtcache.process.socket_folder import LOOK_S, listen_at
-from crdtcache.process.system import now, other_user
 
 __all__ = ["Server"]
 

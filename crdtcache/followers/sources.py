@@ -15,7 +15,7 @@ from crdtcache.followers.channel import ANY_LENGTH, Channel
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.calls import Call
-from crdtcache.process.system import now, other_user
+from crdtcache.process.platforms import now, other_user
 
 __all__ = ["FIRST_PAUSE_S", "HostSource", "Source"]
 

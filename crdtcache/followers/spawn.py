@@ -39,7 +39,7 @@ from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.sources import HostSource
 from crdtcache.process.forks import close_in_children
 from crdtcache.process.pids import command_line, is_stopped, own_process, supervisor
-from crdtcache.process.system import now
+from crdtcache.process.platforms import now
 from crdtcache.process.wait import wait_until
 
 __all__ = ["LOCK_FILE", "ProcessSource"]

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from crdtcache.loading.steps import Steps, Until, await_, block, inside
 from crdtcache.loading.transactions import entered
-from crdtcache.process.loops import event_loop
+from crdtcache.process.event_loops import event_loop
 
 __all__ = ["MOST_RUNS", "Background", "is_connection"]
 

@@ -29,7 +29,7 @@ from crdtcache.loading.results import Load
 from crdtcache.loading.single_flight import Flight, Flights, Joining
 from crdtcache.loading.steps import Steps, inherit, running
 from crdtcache.loading.transactions import Transaction, current, has_changed
-from crdtcache.process.loops import event_loop
+from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import now
 
 __all__ = ["Call"]

@@ -25,7 +25,7 @@ from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.steps import Run, Steps, inside
 from crdtcache.loading.transactions import Failures, Transaction, current, has_broken, is_changing, still_open, unseen
 from crdtcache.process.wait import now
-from crdtcache.values.tagged import Marks
+from crdtcache.values.tag_envelope import Marks
 
 __all__ = ["Execution", "Source", "arguments_of"]
 

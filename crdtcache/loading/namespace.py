@@ -30,7 +30,7 @@ from collections.abc import (
 from itertools import islice
 from typing import Any, Self, TypeVar, cast
 
-from crdtcache.cache.forms import several
+from crdtcache.cache.arguments import several
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.reading import Items, Values
 from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds
@@ -40,7 +40,7 @@ from crdtcache.errors import ConfigError
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.results import Rule, awaited, plainly, source
 from crdtcache.loading.single_flight import Flights
-from crdtcache.process.loops import event_loop, refuse_loop, sleeper
+from crdtcache.process.event_loops import event_loop, refuse_loop, sleeper
 from crdtcache.values.subclasses import plain_key
 
 __all__ = ["Namespace", "RegionalNamespace"]

@@ -16,13 +16,13 @@ from typing import Any, NamedTuple, TypeAlias
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.tags import is_tag
 from crdtcache.config.units import MISSING, Default, Seconds, milliseconds
-from crdtcache.core.map.source_lag import SourceLag
+from crdtcache.core.map.loads import SourceLag
 from crdtcache.core.wire.regional import home_of, regional_key
 from crdtcache.errors import ConfigError, EncodeError, NotSaved, ValueTooLarge
 from crdtcache.loading.outages import Errors
 from crdtcache.loading.single_flight import Flight
 from crdtcache.loading.transactions import at_end, current
-from crdtcache.values.tagged import Marks
+from crdtcache.values.tag_envelope import Marks
 
 __all__ = [
     "Load",

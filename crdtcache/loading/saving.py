@@ -24,7 +24,7 @@ from crdtcache.core.wire.regional import home_of
 from crdtcache.loading.transactions import Transaction, at_end
 from crdtcache.process.forks import in_children
 from crdtcache.process.wait import now
-from crdtcache.values.tagged import Marks
+from crdtcache.values.tag_envelope import Marks
 
 __all__ = ["Saving"]
 

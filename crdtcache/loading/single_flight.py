@@ -35,9 +35,9 @@ from typing import Any, Final
 
 from crdtcache.loading.background import Background
 from crdtcache.loading.steps import running
-from crdtcache.process.loops import event_loop, sleeper
+from crdtcache.process.event_loops import event_loop, sleeper
 from crdtcache.process.wait import now
-from crdtcache.values.tagged import Marks
+from crdtcache.values.tag_envelope import Marks
 
 __all__ = ["PATIENCE_S", "Flight", "Flights", "Joining"]
 
@@ -192,9 +192,9 @@ def copy_of(error: Exception) -> Exception:
 
 
 class Flights:
-    """The loads of one node that are under way. `still` is what a fork enters: no flight is half changed then."""
+    """The loads of one node that are under way. `fork_lock` is what a fork enters: no flight is half changed then."""
 
-    still = _lock
+    fork_lock = _lock
 
     #: Whether this call comes from a signal handler or finalizer that has interrupted a change of the flights.
     interrupts: Final[Callable[[], bool]] = _lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001

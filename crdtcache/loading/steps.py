@@ -17,7 +17,7 @@ from crdtcache.cache.loads import Loads, Moment
 from crdtcache.cache.tags import VOID
 from crdtcache.process.log import span
 from crdtcache.process.wait import await_until, wait_until
-from crdtcache.values.tagged import Marks
+from crdtcache.values.tag_envelope import Marks
 
 __all__ = ["Run", "Step", "Steps", "Until", "add_tags", "await_", "block", "inherit", "inside", "running"]
 

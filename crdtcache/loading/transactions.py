@@ -30,7 +30,7 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from crdtcache.loading.steps import Run, running
-from crdtcache.process.loops import event_loop
+from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import now
 
 __all__ = [

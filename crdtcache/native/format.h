@@ -36,7 +36,7 @@ extern PyTypeObject FormatType;
 /* A fresh copy of the value in the bytes object `packed`. Code of the application may run. */
 PyObject *format_decode(Format *format, PyObject *packed);
 
-/* The same for the envelope of `crdtcache.values.tagged`, if `is_valid` accepts each of its marks. */
+/* The same for the envelope of `crdtcache.values.tag_envelope`, if `is_valid` accepts each of its marks. */
 typedef bool (*MarkCheck)(void *context, PyObject *tag, uint64_t stamp, uint64_t origin);
 PyObject *format_decode_tagged(Format *format, PyObject *envelope, MarkCheck is_valid, void *context);
 

@@ -25,7 +25,7 @@ from crdtcache.network.link import FrameStream, LinkLost, hung_up, tune
 from crdtcache.network.tls import Credentials, CredentialSource
 from crdtcache.network.transport import ends
 from crdtcache.process.clocks import TimeSource
-from crdtcache.process.system import open_files
+from crdtcache.process.platforms import open_files
 from crdtcache.tuning import LARGEST_FRAME, Tuning
 
 __all__ = ["Admission", "Admitted", "Stranger", "knock"]

@@ -1,4 +1,4 @@
-"""Finds the running nodes of this user on this host, and asks them (`network.control` has the other end)."""
+"""Finds the running nodes of this user on this host, and asks them (`network.control_socket` has the other end)."""
 
 from __future__ import annotations
 

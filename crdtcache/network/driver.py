@@ -32,8 +32,8 @@ from crdtcache.network.admission import Admitted
 from crdtcache.network.advertise import Reach
 from crdtcache.network.client_port import ClientPorts
 from crdtcache.network.conditions import PASSING_S
-from crdtcache.network.control import Control
 from crdtcache.network.control_client import nodes
+from crdtcache.network.control_socket import Control
 from crdtcache.network.direct_send import DirectSender, Wakeup
 from crdtcache.network.link import HEADER, SEND_BYTES, LinkLost, PeerConnection, Traffic
 from crdtcache.network.listen_and_dial import Listener

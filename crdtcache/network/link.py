@@ -22,7 +22,7 @@ import trio
 
 from crdtcache.network.compression import SHORTEST, Compression
 from crdtcache.network.framing import HEADER, FrameTooLong, LinkLost, Splitter, joined
-from crdtcache.process.system import POSIX
+from crdtcache.process.platforms import POSIX
 
 __all__ = [
     "HEADER",

@@ -38,7 +38,7 @@ from crdtcache.network.tls import NONE, CredentialSource
 from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken, Seeds, SeedSource
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.forks import rng
-from crdtcache.process.system import close_here
+from crdtcache.process.platforms import close_here
 from crdtcache.tuning import Tuning
 
 __all__ = ["Listener", "OnLink"]

@@ -24,7 +24,7 @@ import trio
 from crdtcache.config.addresses import ANY, DEFAULT_PORT, Address, parse, parse_peers
 from crdtcache.errors import ConfigError
 from crdtcache.process.forks import close_in_children
-from crdtcache.process.system import bind_alone
+from crdtcache.process.platforms import bind_alone
 
 __all__ = [
     "FULL",

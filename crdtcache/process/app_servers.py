@@ -6,7 +6,7 @@ import os
 import sys
 
 from crdtcache.errors import ConfigError
-from crdtcache.process.system import missing_poller
+from crdtcache.process.platforms import missing_poller
 
 __all__ = ["check_host", "is_green"]
 

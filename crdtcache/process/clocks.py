@@ -17,7 +17,7 @@ from typing import Protocol
 from crdtcache.core.clock import Reading
 from crdtcache.core.members.correction import Correction
 from crdtcache.process.forks import notice, same_process
-from crdtcache.process.system import suspended_ns
+from crdtcache.process.platforms import suspended_ns
 
 __all__ = ["CorrectedClock", "SystemClock", "TimeSource"]
 

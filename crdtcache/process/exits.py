@@ -28,7 +28,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from crdtcache.process.system import now
+from crdtcache.process.platforms import now
 
 __all__ = ["at_exit", "await_end", "despite_signals", "needed_at_exit", "not_at_exit"]
 

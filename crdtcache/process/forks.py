@@ -26,7 +26,7 @@ from collections.abc import Callable, MutableSequence
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
-from crdtcache.process.system import close_here, missing_poller
+from crdtcache.process.platforms import close_here, missing_poller
 
 __all__ = [
     "abandon",

@@ -1,6 +1,6 @@
 """The folder in which the nodes of one user and host have their Unix sockets.
 
-It is apart from `network.control`, because that needs trio, and a short command should not wait for its import.
+It is apart from `network.control_socket`, because that needs trio, and a short command should not wait for its import.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from crdtcache.process.system import unix_user
+from crdtcache.process.platforms import unix_user
 
 __all__ = [
     "LOOK_S",

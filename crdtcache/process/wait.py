@@ -23,8 +23,8 @@ import time
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any, Final, Protocol, TypeVar
 
-from crdtcache.process.loops import sleeper
-from crdtcache.process.system import now
+from crdtcache.process.event_loops import sleeper
+from crdtcache.process.platforms import now
 
 __all__ = ["StartOnUse", "Waiters", "Wakeable", "await_until", "now", "wait_until"]
 

@@ -42,12 +42,12 @@ from crdtcache.errors import ConfigError, WouldBlock
 from crdtcache.followers.driver import FollowerDriver
 from crdtcache.loading.single_flight import Flights
 from crdtcache.network.conditions import PASSING_S, leaves
-from crdtcache.network.control import is_answering
+from crdtcache.network.control_socket import is_answering
 from crdtcache.network.state import Phase, Run, Running
 from crdtcache.process.app_servers import check_host, is_green
+from crdtcache.process.event_loops import aside, event_loop
 from crdtcache.process.exits import needed_at_exit
 from crdtcache.process.forks import free, notice, rng, watch_forks
-from crdtcache.process.loops import aside, event_loop
 from crdtcache.process.wait import StartOnUse, await_until, wait_until
 from crdtcache.runtime.backends import credentials_of
 from crdtcache.runtime.roles import Roles
@@ -187,7 +187,7 @@ class Lifecycle:
             if roles.settings.secret and (credentials := credentials_of(roles.settings)) is not None:
                 credentials()
         _with_peers.discard(self)  # the children have its writes, and may send them
-        return [self._state.lock, Flights.still, *roles.locks]
+        return [self._state.lock, Flights.fork_lock, *roles.locks]
 
     def at_fork(self) -> None:
         """Called just before the fork, with the locks held."""
@@ -199,7 +199,7 @@ class Lifecycle:
         state, driver, ran = self._state, self.driver, self._in_thread
         if self.disk is not None:
             self.disk.after_fork()
-        free(Flights.still)
+        free(Flights.fork_lock)
         half_changed = free(state.lock)
         self._turn = threading.RLock()
         self._block = self._host = self._loop = self._run.driver = None

@@ -21,8 +21,8 @@ from crdtcache.config.units import MISSING, Default, Seconds, seconds
 from crdtcache.core.entry import Version
 from crdtcache.core.table.budget import weight
 from crdtcache.followers.protocol.calls import Done, Wait
+from crdtcache.process.event_loops import in_thread
 from crdtcache.process.log import span
-from crdtcache.process.loops import in_thread
 from crdtcache.process.wait import Waiters, await_until, now, wait_until
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles

@@ -1,7 +1,7 @@
 """The sockets of a port for clients. Workers of one service share it: the first one has it, and another takes over.
 
-Decision: the worker that has the port says so by a mark (`process.system.mark`), so the others know whether they wait
-for a sibling or for another program. Refused: a request to the port, which would reach that program.
+Decision: the worker that has the port says so by a mark (`process.platforms.mark`), so the others know whether they
+wait for a sibling or for another program. Refused: a request to the port, which would reach that program.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import trio
 from crdtcache.config.ports import PortAddress
 from crdtcache.errors import ConfigError
 from crdtcache.network.conditions import Conditions
-from crdtcache.process.system import close_here, is_marked, mark
+from crdtcache.process.platforms import close_here, is_marked, mark
 
 __all__ = ["RETRY_S", "SharedPort"]
 

@@ -21,9 +21,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from crdtcache.core.entry import VALUE, Entry, Key
-from crdtcache.core.table.reference import PythonTable
+from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.table.table import Table
-from crdtcache.process.system import DURABLE_COMMITS
+from crdtcache.process.platforms import DURABLE_COMMITS
 from crdtcache.storage.records import FORMAT
 from crdtcache.storage.sqlite_file import SqliteFile
 
@@ -66,10 +66,10 @@ class Database(SqliteFile):
     """The file in `folder`. Raises `Foreign` if it is not that of `cluster`."""
 
     def __init__(
-        self, folder: Path, cluster: str, still: AbstractContextManager[object], *, writes: bool = True
+        self, folder: Path, cluster: str, fork_lock: AbstractContextManager[object], *, writes: bool = True
     ) -> None:
         self._path = folder / ENTRIES
-        super().__init__(self._path, still, writes=writes)
+        super().__init__(self._path, fork_lock, writes=writes)
         self._next = 1  # the number of the next row; none is used twice
         self._sum = 0
         self._bytes = self._bytes_anew = 0  # of the log: now, and when it was last written anew
@@ -153,7 +153,7 @@ class Database(SqliteFile):
         if anew:
             self._run("PRAGMA wal_checkpoint(TRUNCATE)")  # deleted values are in the journal, too
 
-    def check_place(self) -> None:
+    def check_path(self) -> None:
         """Raise `Removed` if the folder does not have this file any more. The system goes on writing to it then."""
         try:
             found = self._path.stat().st_ino

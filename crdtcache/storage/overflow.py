@@ -60,7 +60,7 @@ class Overflow:
         most_bytes: int,
         changed: Callable[[], object],
     ) -> None:
-        self.still = threading.RLock()  # held during calls of SQLite, and while this process forks
+        self.fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
         self._folder = folder
         self._replica = replica
         self._lock = lock
@@ -168,7 +168,7 @@ class Overflow:
 
     def after_fork(self) -> None:
         """In a forked child: leave the file to the parent."""
-        self.still = threading.RLock()
+        self.fork_lock = threading.RLock()
         self._wake = threading.Event()
         self._files = threading.Lock()
         self._open = False
@@ -182,7 +182,7 @@ class Overflow:
         while not closing.is_set():
             pause_s = _RETRY_S
             try:
-                with self._files, ValueFile(self._folder, self.still, self._most_bytes) as file:
+                with self._files, ValueFile(self._folder, self.fork_lock, self._most_bytes) as file:
                     file.claim(self._replica.profile.cluster)
                     self._serve(file, closing, loaded, begun)
             except _InTheWay:

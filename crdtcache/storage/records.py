@@ -64,7 +64,7 @@ E = TypeVar("E", bound="Entry | None")
 FORMAT: Final = 1
 """The version of the disk format. It is the `user_version` of `cache.db`, and independent of the wire version."""
 
-_HELD, _FORGOTTEN = 8, 15
+_STORED, _FORGOTTEN = 8, 15
 _SIZED = (str, bytes)
 _PORTION_BYTES = 1_000_000  # with large values, portions of many entries would take gigabytes
 
@@ -81,19 +81,19 @@ def encode_changes(changes: Sequence[Change]) -> bytes:
     regional = [(indexes, _columns([entries[index] for index in indexes]))] if indexes else []
     for index in indexes:
         entries[index] = exported(keys[index], entries[index], home="")
-    row: bytes = msgpack.packb((0, (_HELD, 0, 0, keys, _columns(entries), *regional), (_FORGOTTEN, 0, forgotten)))
+    row: bytes = msgpack.packb((0, (_STORED, 0, 0, keys, _columns(entries), *regional), (_FORGOTTEN, 0, forgotten)))
     return row
 
 
 def encode_used(keys: Sequence[Key]) -> bytes:
     """A row without changes, which says that the values of `keys` were in use, the last one most recently."""
-    row: bytes = msgpack.packb((0, (_HELD, 0, 0, (), _columns([])), (_FORGOTTEN, 0, (), keys)))
+    row: bytes = msgpack.packb((0, (_STORED, 0, 0, (), _columns([])), (_FORGOTTEN, 0, (), keys)))
     return row
 
 
 def encode_horizon(piece: Piece) -> bytes:
     """A row without changes, with times of entries that were forgotten early."""
-    row: bytes = msgpack.packb((0, (_HELD, 0, 0, (), _columns([])), (_FORGOTTEN, 0, (), (), tuple(piece))))
+    row: bytes = msgpack.packb((0, (_STORED, 0, 0, (), _columns([])), (_FORGOTTEN, 0, (), (), tuple(piece))))
     return row
 
 
@@ -108,7 +108,7 @@ def decode_changes(
     try:
         _, stored, (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)
         first, _, _, keys, columns, *regional = stored
-        if (first, second) == (_HELD, _FORGOTTEN):
+        if (first, second) == (_STORED, _FORGOTTEN):
             entries = _entries(columns, max_value_bytes)
             if regional and regional[0]:
                 indexes, whole, *_ = regional[0]

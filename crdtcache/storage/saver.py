@@ -32,7 +32,7 @@ from crdtcache.errors import NotSaved
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
-from crdtcache.process.system import lock_for_file
+from crdtcache.process.platforms import lock_for_file
 from crdtcache.storage.database import Database, Removed, Staged, Unreadable, set_aside, staging_for
 from crdtcache.storage.overflow import Overflow
 from crdtcache.storage.records import (
@@ -137,7 +137,7 @@ class Saver:
         self._clock = clock
         self._max_value_bytes = replica.profile.limits.value_bytes
         self.overflow = Overflow(folder, replica, lock, clock, self.conditions, max_disk_bytes, changed)
-        self._still = threading.RLock()  # held during calls of SQLite, and while this process forks
+        self._fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
         self._thread: threading.Thread | None = None
         self._closing = threading.Event()
         self._loaded = threading.Event()
@@ -156,7 +156,7 @@ class Saver:
     @property
     def locks(self) -> list[Any]:
         """While these are held, no thread is inside SQLite. So the process may fork."""
-        return [self._still, self.overflow.still]
+        return [self._fork_lock, self.overflow.fork_lock]
 
     def wait(self) -> None:
         """Return when all earlier changes are on disk, or at once if the node does not run. Raises `NotSaved`.
@@ -227,7 +227,7 @@ class Saver:
         self._ended = threading.Event()
         self._ended.set()
         self._waiting = {}  # a new thread may have the number of one that waits in the parent
-        self._still = threading.RLock()
+        self._fork_lock = threading.RLock()
         self.overflow.after_fork()
         self._commits = Commits()
         not_at_exit(self._at_exit)
@@ -283,18 +283,18 @@ class Saver:
     def _locked(self) -> Iterator[None]:
         """Keep other processes from using the folder. Raises BlockingIOError if one does."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with self._still:  # a forked child closes its copy, or it would keep the lock
+        with self._fork_lock:  # a forked child closes its copy, or it would keep the lock
             self._lock_file = os.open(self._folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
             lock_for_file(self._lock_file)
             yield
         finally:
-            with self._still:
+            with self._fork_lock:
                 os.close(self._lock_file)
                 self._lock_file = -1
 
     def _open(self, *, writes: bool = True) -> Database:
-        return Database(self._folder, self._replica.profile.cluster, self._still, writes=writes)
+        return Database(self._folder, self._replica.profile.cluster, self._fork_lock, writes=writes)
 
     def _salvage(self) -> None:
         """Take what can be read of a file that cannot be written."""
@@ -369,8 +369,8 @@ class Saver:
                 self._replica.persistence.inherit_members()
         in_use = ((key, entries.pop(key, None)) for key in reversed(used))
         for were_used, pairs in ((True, in_use), (False, entries.items())):
-            held = ((key, entry) for key, entry in pairs if entry is not None)
-            for some in _batches(held, self._replica.tuning.step_entries):
+            stored = ((key, entry) for key, entry in pairs if entry is not None)
+            for some in _batches(stored, self._replica.tuning.step_entries):
                 with self._lock:
                     self._replica.persistence.restore(some, self._clock.reading(), clear_mark, stamp, used=were_used)
         for piece in horizon:
@@ -410,7 +410,7 @@ class Saver:
                 self._write(database, whole or saved.entries, saved.accounted, evicted, recent, horizon, anew=anew)
                 mark = saved.accounted.clear_mark
             anew, whole = False, None
-            database.check_place()
+            database.check_path()
             self._commits.save(number)
             self._stalled_s = 0.0
             self._state = "saving"

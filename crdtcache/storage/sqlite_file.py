@@ -17,7 +17,7 @@ from typing import Any, Final, Self
 
 from xxhash import xxh32_intdigest
 
-from crdtcache.process.system import UNLOCKED_SQLITE, lock_for_process
+from crdtcache.process.platforms import UNLOCKED_SQLITE, lock_for_process
 
 __all__ = ["Foreign", "SqliteFile", "is_damage"]
 
@@ -38,12 +38,13 @@ class Foreign(Exception):
 class SqliteFile:
     """The file at `path`. Only the thread that made this object may use it.
 
-    `still` is held during each call of SQLite, and while the process forks. Otherwise a child might inherit a locked
-    mutex of SQLite. `writes`: False for a folder that is read-only. Raises BlockingIOError if another process writes.
+    `fork_lock` is held during each call of SQLite, and while the process forks. Otherwise a child might inherit a
+    locked mutex of SQLite. `writes`: False for a folder that is read-only. Raises BlockingIOError if another process
+    writes.
     """
 
-    def __init__(self, path: Path, still: AbstractContextManager[object], *, writes: bool = True) -> None:
-        self._still = still
+    def __init__(self, path: Path, fork_lock: AbstractContextManager[object], *, writes: bool = True) -> None:
+        self._fork_lock = fork_lock
         # A process that was killed leaves a journal, which `immutable` ignores. Without a journal, only that works.
         reads = "mode=ro" if _has_journal(path) else "mode=ro&immutable=1"
         source = f"{path.absolute().as_uri()}?{'mode=rw' if writes else reads}{UNLOCKED_SQLITE}"
@@ -51,7 +52,7 @@ class SqliteFile:
         try:
             if writes:
                 lock_for_process(self._file)
-            with still:
+            with fork_lock:
                 self._connection = sqlite3.connect(source, uri=True, isolation_level=None, timeout=0)
         except BaseException:
             self._unlock()
@@ -76,7 +77,7 @@ class SqliteFile:
 
     def close(self) -> None:
         """Close the file. SQLite moves its journal into it."""
-        with self._still:
+        with self._fork_lock:
             self._connection.close()
         self._unlock()
 
@@ -86,7 +87,7 @@ class SqliteFile:
             os.close(file)
 
     def _run(self, statement: str, *values: object) -> list[Any]:
-        with self._still:
+        with self._fork_lock:
             return self._connection.execute(statement, values).fetchall()
 
 

@@ -62,8 +62,8 @@ class ValueFile(SqliteFile):
     `shrinks`: whether the file can give room back to the disk. One that version 0.2.0 has made cannot.
     """
 
-    def __init__(self, folder: Path, still: AbstractContextManager[object], most_bytes: int) -> None:
-        super().__init__(folder / _NAME, still)
+    def __init__(self, folder: Path, fork_lock: AbstractContextManager[object], most_bytes: int) -> None:
+        super().__init__(folder / _NAME, fork_lock)
         self._most_bytes = most_bytes
         self._looked_at = 0  # the last row that `sweep` has looked at
         self._folder = folder
@@ -103,7 +103,7 @@ class ValueFile(SqliteFile):
                 rows.append((*row, None))
             else:
                 rows.append((*row, content))
-        with self._still:
+        with self._fork_lock:
             self._connection.execute("BEGIN")
             self._connection.executemany(_INSERT, rows)
             self._connection.execute("COMMIT")
@@ -140,7 +140,7 @@ class ValueFile(SqliteFile):
             short = left() + (0 if self.shrinks else unused) < journal
             if not (self.shrinks and unused and (short or size > self._most_bytes + journal)):
                 return short or size - unused + self._large_bytes > self._most_bytes
-            with self._still:  # `execute` would stop after one page
+            with self._fork_lock:  # `execute` would stop after one page
                 self._connection.executescript(f"PRAGMA incremental_vacuum({max(16, pages // _SHARE)})")
 
     def _delete(self, numbers: list[int]) -> None:
@@ -150,7 +150,7 @@ class ValueFile(SqliteFile):
             if number in self._sizes:
                 self._path(number).unlink(missing_ok=True)
                 self._large_bytes -= self._sizes.pop(number)
-        with self._still:
+        with self._fork_lock:
             self._connection.execute("BEGIN")
             self._connection.executemany("DELETE FROM evicted WHERE id = ?", [(number,) for number in numbers])
             self._connection.execute("COMMIT")

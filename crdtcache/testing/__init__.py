@@ -34,7 +34,7 @@ from crdtcache import Node, Tuning
 from crdtcache.config.units import Seconds, moment_ms, seconds, span_ms
 from crdtcache.core.clock import Reading
 from crdtcache.node import parts_of
-from crdtcache.process.loops import refuse_loop
+from crdtcache.process.event_loops import refuse_loop
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.testing.proxy import Relay
 

@@ -23,7 +23,7 @@ import trio
 
 from crdtcache.network.handshake import HANDSHAKE_BYTES, MAGIC, OPENING_BYTES, NotAPeer, unpack
 from crdtcache.network.link import HEADER
-from crdtcache.process.system import RESET_ON_CLOSE
+from crdtcache.process.platforms import RESET_ON_CLOSE
 
 __all__ = ["Relay", "named_in", "reset"]
 

@@ -9,7 +9,7 @@ from crdtcache.core.gc.keys import Rounds, is_note
 from crdtcache.core.gc.memory_limits import MemoryLimits
 from crdtcache.core.map.horizon import Horizon
 from crdtcache.core.table.expiry import Wheel
-from crdtcache.core.table.reference import PythonTable
+from crdtcache.core.table.python_table import PythonTable
 from sim.bugs import Patch, bug
 
 

@@ -19,11 +19,11 @@ from crdtcache.core import replica as core
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, GHOST, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Order, Version
 from crdtcache.core.map.keys import counter_of, space_key
-from crdtcache.core.map.source_lag import SourceLag
+from crdtcache.core.map.loads import SourceLag
 from crdtcache.core.members.correction import Correction, line_of
 from crdtcache.core.outcome import Anew, Change, Dial, LinkBroken, PeerGone
 from crdtcache.core.replica import Replica
-from crdtcache.core.table.reference import PythonTable
+from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.table.table import NewTable
 from crdtcache.core.wire.frames import decode
 from crdtcache.core.wire.messages import Hello

@@ -17,7 +17,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
 from crdtcache.core.outcome import Change, Event, LinkBroken
 from crdtcache.core.replica import Replica
-from crdtcache.core.table.reference import PythonTable
+from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.table.table import NewTable
 from crdtcache.core.wire.frames import Limits, decode, encode, frame
 from crdtcache.core.wire.messages import ContextMessage, Message

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache import Node
-from crdtcache.core.table.reference import POLICIES
+from crdtcache.core.table.python_table import POLICIES
 from sim.engine.manual import FAST, World
 
 FLAGS = [f"flag:{number}" for number in range(20)]

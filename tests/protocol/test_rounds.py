@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache.cluster.conditions import pressure_of
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STATE
-from crdtcache.core.map.shedding import forget_unnamed
+from crdtcache.core.map.forgetting import forget_unnamed
 from crdtcache.core.replica import Replica
 from sim.engine.manual import FAST, HOUR_MS, World
 

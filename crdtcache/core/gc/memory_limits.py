@@ -5,7 +5,7 @@ from __future__ import annotations
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST
 from crdtcache.core.gc.keys import Rounds
-from crdtcache.core.map import eviction, expiry, shedding
+from crdtcache.core.map import eviction, expiry, forgetting
 from crdtcache.core.members.members import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.table import Table
@@ -35,11 +35,11 @@ class MemoryLimits:
             expiry.free_overdue(lwwmap, reading, step, unmet=self._state.absences.unmet)
         sheds = self._rounds.may_begin
         if crowded and sheds:
-            shedding.drop_dead(lwwmap, reading, most)
+            forgetting.drop_dead(lwwmap, reading, most)
         sent = lwwmap.sent if self._links else lwwmap.clock.last  # without a peer, none is spared
         eviction.make_room(lwwmap, reading, most, sent, alone=self.is_alone())
         if crowded and sheds:
-            shedding.drop_counters(lwwmap, reading, most)
+            forgetting.drop_counters(lwwmap, reading, most)
         if crowded or 2 * table.budget.sizes[GHOST] > (table.budget.max_bytes or NEVER):
             self._rounds.step(reading)  # writers must not outrun a key GC round
 

@@ -7,8 +7,8 @@ from itertools import islice
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
 from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, TOUCH
 from crdtcache.core.map import expiry
+from crdtcache.core.map.forgetting import forget_early
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.map.shedding import forget_early
 from crdtcache.core.members.correction import line_of
 from crdtcache.core.replica_state import ReplicaState
 

@@ -33,7 +33,7 @@ class Clears:
         self.marks: dict[str, tuple[int, int]] = {}
         self.latest = 0  # no mark has a greater stamp
         self.fresh: dict[str, None] = {}  # namespaces that were cleared; a lookup may still find their keys
-        self.pending: list[Key] = []  # keys that `clearing.clear_step` has not checked yet
+        self.pending: list[Key] = []  # keys that `forgetting.clear_step` has not checked yet
         self._all = False  # every key is pending, whatever `pending` lists
         self._unlisted: Iterator[Key] | None = None  # further pending keys, which come before those of `pending`
 
@@ -79,7 +79,7 @@ class Clears:
         self.marks[name] = entry[:2]
         self.latest = max(self.latest, entry[0])
         self.fresh[name] = None
-        self.pending.append(key)  # so that `clearing.clear_step` comes and calls `hide`, if nothing else has
+        self.pending.append(key)  # so that `forgetting.clear_step` comes and calls `hide`, if nothing else has
 
     def hide(self) -> list[Key]:
         """Hide the keys that clears of namespaces since the last call remove. Returns the counters among them.

@@ -179,7 +179,7 @@ class Log:
                 self.count -= len(column.stamps)
         self.least = max(self.least, mark)
 
-    def mend(self, origin: int, frontier: Mapping[int, int]) -> int:
+    def rebuild(self, origin: int, frontier: Mapping[int, int]) -> int:
         """Repair the log after an interruption: drop incomplete records, and count again.
 
         Of origins other than the own `origin`, also drop records above `frontier`. Their slice was not accounted for,

@@ -38,7 +38,7 @@ def recover(lwwmap: LWWMap, mono_ns: int) -> None:
 def _log(lwwmap: LWWMap) -> None:
     """Log the own writes and touches that were not logged yet, in order. Then apply C1."""
     origin, log = lwwmap.origin, lwwmap.log
-    known = max(log.mend(origin, lwwmap.context.frontier), lwwmap.context.frontier[origin])
+    known = max(log.rebuild(origin, lwwmap.context.frontier), lwwmap.context.frontier[origin])
     own: list[tuple[int, Key, Order | None]] = []
     for key, entry in lwwmap.table.entries.items():
         if entry[ORIGIN] == origin and entry[STAMP] > known:

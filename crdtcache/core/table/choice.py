@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core.table.reference import PythonTable
+from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.table.table import Table
 from crdtcache.native import TABLE
 

@@ -3,7 +3,7 @@
 Decision: one class changes all of them together, and nothing else changes any. Refused: each message handler changes
 the parts that it needs. That is how a published Merkle root was left stale after a merge.
 
-There are two implementations: `reference` in Python, and `native` in C. Given the same calls and the same
+There are two implementations: `python_table`, and `native` in C. Given the same calls and the same
 `index_bytes`, they give the same answers in the same order. `choice` picks one.
 """
 

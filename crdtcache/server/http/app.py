@@ -28,7 +28,7 @@ from crdtcache.server.http.metrics import exposition
 __all__ = ["Ask", "web_app"]
 
 Ask: TypeAlias = Callable[[dict[str, Any]], dict[str, Any]]
-"""Carries out a request of the `crdtcache` command, and returns the answer (`cluster.requests`)."""
+"""Carries out a request of the `crdtcache` command, and returns the answer (`cluster.control_requests`)."""
 
 
 def web_app(ask: Ask, keys: KeyResource, token: bytes, *, local: bool) -> ASGIApp:

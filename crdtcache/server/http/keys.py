@@ -28,7 +28,7 @@ from starlette.websockets import WebSocketClose
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Version
-from crdtcache.process.loops import in_thread
+from crdtcache.process.event_loops import in_thread
 from crdtcache.process.wait import await_until
 from crdtcache.server.http.access import fields_of, has_tag
 from crdtcache.server.redis.conversion import text_of

@@ -13,7 +13,7 @@ from crdtcache.core.batches import Batch, Permit
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE, ORIGIN, STATE, Key, Value
 from crdtcache.core.replica import Replica
-from crdtcache.core.table.reference import PythonTable
+from crdtcache.core.table.python_table import PythonTable
 
 __all__ = ["write_all"]
 

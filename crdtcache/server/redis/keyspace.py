@@ -26,7 +26,7 @@ from crdtcache.server.redis.protocol import whole_number
 from crdtcache.server.redis.replies import LOADING, CommandError
 from crdtcache.values.format import PLAIN
 from crdtcache.values.registry import read_data
-from crdtcache.values.tagged import is_tagged, unwrap
+from crdtcache.values.tag_envelope import is_tagged, unwrap
 
 __all__ = ["Keyspace", "LoadingError"]
 

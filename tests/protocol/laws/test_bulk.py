@@ -13,7 +13,7 @@ from crdtcache.core.map.bulk import take_new, take_slice
 from crdtcache.core.map.keys import space_key
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.slices import apply_slice
-from crdtcache.core.table.reference import POLICIES
+from crdtcache.core.table.python_table import POLICIES
 from crdtcache.core.wire.messages import ItemColumns, Slice
 from crdtcache.tuning import Tuning
 from sim.engine.manual import WALL_MS

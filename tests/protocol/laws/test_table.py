@@ -16,7 +16,7 @@ from crdtcache.core.entry import GHOST, STATE, Key, Packed, live_entry
 from crdtcache.core.table.budget import INDEX_BYTES, weight
 from crdtcache.core.table.expiry import Wheel
 from crdtcache.core.table.lru import InOrder
-from crdtcache.core.table.reference import POLICIES, PythonTable
+from crdtcache.core.table.python_table import POLICIES, PythonTable
 from crdtcache.core.table.table import NewTable, Table
 from sim.engine.manual import World
 from tests import strategies as draw

@@ -11,7 +11,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.followers import server
-from crdtcache.network import control
+from crdtcache.network import control_socket
 from crdtcache.network.control_client import nodes
 from crdtcache.process.socket_folder import directory
 from tests.waiting import eventually
@@ -37,7 +37,7 @@ def test_the_kernel_lists_the_sockets_under_their_names_so_that_systemd_spares_t
 
 
 def test_a_node_makes_its_files_again(monkeypatch):
-    monkeypatch.setattr(control, "LOOK_S", 0.02)
+    monkeypatch.setattr(control_socket, "LOOK_S", 0.02)
     monkeypatch.setattr(server, "LOOK_S", 0.02)
     with Node(listen="127.0.0.1:0", one_copy_per_host=True) as full:
         files = set(directory().iterdir())

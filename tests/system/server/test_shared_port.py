@@ -11,7 +11,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from crdtcache import ConfigError, Node
-from crdtcache.process.system import is_marked
+from crdtcache.process.platforms import is_marked
 from tests.ports import free_port
 from tests.unit.network.test_certificates import Authority
 from tests.waiting import eventually

@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.cache import tagged_hits
-from crdtcache.values.tagged import unwrap
+from crdtcache.values.tag_envelope import unwrap
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from crdtcache.core.map.clears import _belongs
 from crdtcache.core.map.keys import text_of
 from crdtcache.core.table.choice import new_table
 from crdtcache.core.table.digest import GROUPS, LEAF, ROOT
-from crdtcache.core.table.reference import PythonTable
+from crdtcache.core.table.python_table import PythonTable
 
 START_MS = 1_700_000_000_000
 MOST = 2**64 - 1

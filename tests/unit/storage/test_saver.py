@@ -12,7 +12,7 @@ import threading
 import pytest
 
 from crdtcache.core.entry import VALUE, live_entry
-from crdtcache.core.map.shedding import forget_early
+from crdtcache.core.map.forgetting import forget_early
 from crdtcache.errors import NotSaved
 from crdtcache.storage import database, saver
 from tests.unit.storage.support import Process

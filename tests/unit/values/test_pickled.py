@@ -15,7 +15,7 @@ import pytest
 
 import crdtcache
 from crdtcache import ConfigError, EncodeError, Node, ValueTooLarge
-from crdtcache.cluster.requests import changes
+from crdtcache.cluster.control_requests import changes
 from crdtcache.core.entry import VALUE, Packed
 from crdtcache.values.pickled import PICKLED
 

@@ -23,7 +23,7 @@ from typing import Any, Final, NoReturn
 import msgpack
 from lupa import lua51
 
-from crdtcache.process.system import confine
+from crdtcache.process.platforms import confine
 from crdtcache.server.redis.lua import MEMORY_BYTES, TIME_S
 
 __all__ = ["main"]

@@ -21,7 +21,7 @@ from typing import Any, Final, TypeVar
 import msgpack
 import trio
 
-from crdtcache.process.system import POSIX, apart_from_terminal, ask_with_gil, close_here
+from crdtcache.process.platforms import POSIX, apart_from_terminal, ask_with_gil, close_here
 from crdtcache.server.redis.lua import CACHE_BYTES, MEMORY_BYTES, TIME_S
 from crdtcache.server.redis.replies import CommandError
 

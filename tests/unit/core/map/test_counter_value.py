@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import COUNT, EXPIRES, VALUE, Entry, Key, dead_entry, expired_entry, live_entry
-from crdtcache.core.map import clearing, expiry
+from crdtcache.core.map import expiry, forgetting
 from crdtcache.core.map.counter_value import Tally
 from crdtcache.core.map.keys import FOLDED, register_key
 from crdtcache.core.map.lwwmap import LWWMap
@@ -91,7 +91,7 @@ def test_the_cached_sum_is_the_function_in_all_orders_of_three_registers_a_delet
             else:
                 held.offer(*step, now, None)
             expiry.expire(held, now, None, 100)
-            clearing.clear_step(held, now)
+            forgetting.clear_step(held, now)
             assert held.table.shown("hits") == held.counters.tally("hits").value(now.wall_ms), order
         shown = held.table.shown("hits")
         assert (shown and shown[VALUE]) == expected, order

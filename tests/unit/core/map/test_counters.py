@@ -502,8 +502,8 @@ def test_an_interrupted_change_is_repaired() -> None:
     world = World("a")
     add(world, "a", delta=2), world.put("a", "free", 5), add(world, "a", "free")
     world["a"].map.counters.veil(["hits"])
-    world["a"]._state.shaken_ns = 0
-    world["a"]._state.mend()
+    world["a"]._state.dirty_ns = 0
+    world["a"]._state.rebuild()
     assert (sums(world), sums(world, "free")) == ([2], [6])
     assert add(world, "a") == 3
 
@@ -563,7 +563,7 @@ def test_what_has_expired_does_not_come_back_with_the_next_increment() -> None:
 def test_a_counter_that_cannot_be_repairs_nothing() -> None:
     """The repair of 100,000 keys takes a second."""
     world = World("a")
-    world["a"]._state.mend = pytest.fail  # type: ignore[method-assign, assignment]
+    world["a"]._state.rebuild = pytest.fail  # type: ignore[method-assign, assignment]
     with pytest.raises(KeyTypeError):
         world["a"].operations.add(((((1,),),),), 1, 0, world.reading("a"))
 
@@ -573,8 +573,8 @@ def test_a_repair_reports_nothing_of_counters_that_did_not_change() -> None:
     add(world, "a")
     world.run(10)
     world.events["a"].clear()
-    world["a"]._state.shaken_ns = 0
-    world["a"]._state.mend()
+    world["a"]._state.dirty_ns = 0
+    world["a"]._state.rebuild()
     world.run(10)
     assert world.changes("a") == []
 

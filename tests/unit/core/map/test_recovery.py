@@ -27,7 +27,9 @@ def interrupted(act: Callable[[], object], line: int) -> bool:
 
     def trace(frame: FrameType, event: str, _: object) -> Callable[..., object] | None:
         nonlocal left
-        if "/core/" not in frame.f_code.co_filename or frame.f_code.co_name in ("whole", "mend", "recover"):
+        code = frame.f_code
+        recovers = code.co_name in ("whole", "recover") or code.co_qualname in ("ReplicaState.rebuild", "Log.rebuild")
+        if "/core/" not in code.co_filename or recovers:
             return trace
         if event == "line":
             left -= 1

@@ -1,4 +1,4 @@
-"""Answers the requests of the `crdtcache` command for one node, as JSON types (`network.control` has the socket).
+"""Answers the requests of the `crdtcache` command for one node, as JSON types.
 
     {"do": "node"}                                             name, service, pid, cluster, region, keys, full_node
     {"do": "status"}                                           `Node.status()`, and `why` it is not ready or well

@@ -1,4 +1,4 @@
-"""Frees index memory: ghosts in a key GC round (F3), tombstones before their time (F6), and counters (F7).
+"""Forgets entries: those that a clear removed (D5, D6), ghosts (F3), tombstones before their time (F6), counters (F7).
 
 `max_bytes` is shared like this once it is reached. Each kind may take more while the others need less.
 
@@ -18,15 +18,38 @@ from itertools import islice
 from typing import Final
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import AS_OF, COUNT, DEAD, EXPIRES, GHOST, ORIGIN, STAMP, STATE, TOUCH, Entry, Key, is_pinned
-from crdtcache.core.map import clearing
-from crdtcache.core.map.keys import space_of
+from crdtcache.core.entry import (
+    AS_OF,
+    COUNT,
+    DEAD,
+    EXPIRES,
+    GHOST,
+    LIVE,
+    LOADING,
+    ORIGIN,
+    STAMP,
+    STATE,
+    TOUCH,
+    Entry,
+    Key,
+    is_pinned,
+)
+from crdtcache.core.map.keys import named, space_of
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.digest import contents_of, hash64
 from crdtcache.core.table.table import Table
 
-__all__ = ["drop_counters", "drop_dead", "forget_early", "forget_unnamed", "has_many_counters", "names_of", "room_of"]
+__all__ = [
+    "clear_step",
+    "drop_counters",
+    "drop_dead",
+    "forget_early",
+    "forget_unnamed",
+    "has_many_counters",
+    "names_of",
+    "room_of",
+]
 
 _BATCH: Final = 64  # tombstones that go together, and counters of which the oldest quarter goes
 _NAME_MASK: Final = (1 << 32) - 1
@@ -148,5 +171,42 @@ def drop_counters(lwwmap: LWWMap, reading: Reading, count: int) -> None:
             lwwmap.drop_counter(key, reading)
         count -= _BATCH // 4
         if lwwmap.clears.pending:  # the registers that were deleted
-            clearing.clear_step(lwwmap, reading)
+            clear_step(lwwmap, reading)
         drop_dead(lwwmap, reading, _BATCH)
+
+
+def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
+    """Forget the next `step_entries` entries that a clear covers, and show those that survive it.
+
+    Until then they are only hidden (`clears`).
+
+    A lookup may have missed the latter meanwhile, so a "set" event is emitted for them again.
+    """
+    entries, count = lwwmap.table.entries, lwwmap.tuning.step_entries
+    lwwmap.hide_cleared()
+    # The number that was set goes before the registers that count on: a counter gets one event.
+    for key in [each for one in lwwmap.clears.upcoming(count) for each in dict.fromkeys((named(one), one))]:
+        entry = entries.get(key)
+        if entry is None:
+            continue
+        mark = lwwmap.clears.mark_of(key)
+        if lwwmap.removes(key, entry):
+            lwwmap.context.leave_dot(*entry[:2])  # if the clear mark does not cover it
+            theirs = mark[1] != lwwmap.origin
+            begun = key in lwwmap.table.sums  # restarted since the clear, and already reported
+            notifies = entry[STATE] not in (DEAD, LOADING, COUNT) and key not in lwwmap.counters.veiled and not begun
+            if notifies and not lwwmap.lapses.told_expired(key, entry, reading):
+                lwwmap.journal.emit("deleted", key, entry, remote=theirs)
+            lwwmap.replace(key, None, entry, reading, remote=theirs, silent=True)
+        elif named(key) in lwwmap.counters.registers and lwwmap.counters.refresh(named(key), None, reading):
+            continue
+        elif _is_hidden(lwwmap, key, entry, reading):
+            lwwmap.table.show(key, entry)
+            lwwmap.journal.emit("set", key, entry, remote=entry[ORIGIN] != lwwmap.origin)
+    del lwwmap.clears.pending[-count:]  # last: a step that an exception ended is taken again
+
+
+def _is_hidden(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
+    """Whether a lookup should find `entry`, and does not."""
+    lives = entry[STATE] == LIVE and not 0 < entry[EXPIRES] <= reading.wall_ms
+    return lives and lwwmap.table.shown(key) is None

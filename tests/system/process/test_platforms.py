@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from crdtcache import Node
-from crdtcache.process import system
+from crdtcache.process import platforms
 from crdtcache.storage.database import Database
 from tests.waiting import eventually
 
@@ -72,7 +72,7 @@ def test_on_windows_each_feature_that_needs_unix_sockets_says_so_once():
 
 def test_on_windows_ctrl_c_reaches_no_child_of_the_demo(monkeypatch):
     monkeypatch.setattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 512, raising=False)
-    assert system.apart_from_terminal() == {"creationflags": 512}
+    assert platforms.apart_from_terminal() == {"creationflags": 512}
 
 
 def test_on_macos_entries_expire_while_the_lid_is_closed(monkeypatch):
@@ -105,7 +105,7 @@ def test_no_other_module_asks_for_the_system():
     found = [
         path.relative_to(TOP).as_posix() for path in TOP.glob("crdtcache/**/*.py") if asks.search(path.read_text())
     ]
-    assert found == ["crdtcache/process/system.py"]
+    assert found == ["crdtcache/process/platforms.py"]
 
 
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="no clock tells of suspensions here")

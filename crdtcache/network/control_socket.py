@@ -27,8 +27,8 @@ from typing import Any, TypeAlias
 
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.forks import close_in_children
+from crdtcache.process.platforms import Unsupported, close_here, now
 from crdtcache.process.socket_folder import LOOK_S, listen_at, own_directory, remove_if_left
-from crdtcache.process.system import Unsupported, close_here, now
 
 __all__ = ["Control", "is_answering"]
 
@@ -50,7 +50,7 @@ def is_answering() -> bool:
 class Control:
     """Serves the control socket of one node. `answer` gets each request as JSON types, and returns the answer.
 
-    `watch` gets the requests to watch (`cluster.requests.changes`). `origin` names the socket.
+    `watch` gets the requests to watch (`cluster.control_requests.changes`). `origin` names the socket.
     """
 
     def __init__(self, answer: Callable[[object], _Answer], watch: _Watch, origin: int) -> None:

@@ -20,7 +20,7 @@ from crdtcache.process.forks import rng
 from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values.custom_codec import decoder, encoder
 from crdtcache.values.pickled import NO_KEY, PICKLED, Pickles, Sealed, in_use
-from crdtcache.values.tagged import Marks, is_tagged, overhead, unwrap
+from crdtcache.values.tag_envelope import Marks, is_tagged, overhead, unwrap
 
 __all__ = ["SHORT_KEY", "Forms", "several"]
 

@@ -7,7 +7,7 @@ from types import ModuleType
 
 import pytest
 
-from crdtcache.process.loops import event_loop
+from crdtcache.process.event_loops import event_loop
 
 
 @pytest.mark.parametrize("name", ["trio", "asyncio"])
