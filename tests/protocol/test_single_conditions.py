@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crdtcache.core.clock import COUNTER_BITS
-from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STATE, live_entry
-from crdtcache.core.follower_relay import FollowerRelay
+from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, MAX_KEY_DEPTH, STATE, is_key, live_entry
+from crdtcache.core.follower_relay import FollowerRelay, Record
 from crdtcache.core.map import recovery
 from crdtcache.core.map.lwwmap import Verdict
 from crdtcache.core.members.readiness import JoinStage
+from crdtcache.core.table.reference import PythonTable
 from crdtcache.followers.protocol.calls import Calls
 from sim.engine.manual import FAST, HOUR_MS, World
 from tests.protocol.test_rounds import FLAGS, Cluster
@@ -201,7 +202,7 @@ def test_a_load_takes_the_lock_if_a_change_was_forgotten_lately():
 
 
 def test_the_bytes_of_values_leave_out_the_index():
-    world = World("a", max_bytes=1_000_000)
+    world = World("a", max_bytes=1_000_000, new_table=PythonTable)
     world["a"].map.horizon.allocate()
     assert world["a"].table.budget.value_bytes == 0
 
@@ -215,3 +216,20 @@ def test_a_rebuild_shows_the_entries_and_keeps_expired_ones_hidden():
     world.run(200)
     recovery.recover(world["a"].map, world.reading("a").mono_ns)
     assert [bool(world["a"].table.shown(key)) for key in ("brief", "lasting")] == [False, True]
+
+
+def test_a_key_has_a_greatest_depth():
+    key = "k"
+    for _ in range(MAX_KEY_DEPTH):
+        key = (key,)
+    assert is_key(key)
+    assert not is_key((key,))
+
+
+def test_a_follower_cannot_write_a_count_under_a_plain_key():
+    world = pair()
+    reading = world.reading("a")
+    entry = live_entry(reading.wall_ms << COUNTER_BITS, 7, 0, 1)
+    for state, is_possible in ((LIVE, True), (COUNT, False)):
+        record = Record(7, 0, entry[0], "k", (*entry[:STATE], state, 1))
+        assert world["a"].relay.accepts(record, reading) == is_possible
