@@ -140,7 +140,7 @@ def spaces_that_miss_what_comes_later() -> list[Patch]:
 def values_not_refilled() -> list[Patch]:
     """E9: a node has room, and never asks for a value that did not come with its write."""
 
-    def broken(self: Refetch, now_ns: int) -> None:  # noqa: ARG001
+    def broken(self: Refetch, *_: Any) -> None:
         self._map.journal.lacking.clear()
 
     return [Patch(Refetch, "look", broken)]

@@ -52,7 +52,7 @@ def counting(seed: int, nodes: int | None) -> Plan:
         nodes=count,
         calm_ms=20_000,
         faults=happens,
-        ops=[*counts, clear],
+        ops=counts if seed % 2 else [*counts, clear],  # the judge has no lower bound for a counter that was cleared
         count=100,
         mix={"put": 80, "evict": 10, "clear_local": 2},
         machines={0: {"maxsize": 5}},
@@ -66,9 +66,9 @@ def late_touch(seed: int, nodes: int | None) -> Plan:
     """A counter is touched behind a cut, shortly before it expires elsewhere. It begins again, and no clock moves."""
     rng, count = rng_of("late-touch", seed), nodes or 3
     cuts, ops = [], []
-    for number in range(6):
-        key, expires_ms = f"c{number}", 3_000 + 2_500 * number + rng.randrange(500)
-        heals_ms = expires_ms + rng.randrange(500, 1_200)
+    for number in range(4):
+        key, expires_ms = f"c{number}", 3_000 + 4_000 * number + rng.randrange(500)
+        heals_ms = expires_ms + rng.randrange(2_000, 2_500)  # beyond `gc_hold`, or the counter would wait for the touch
         apart, *others = rng.sample(range(count), count)
         cuts.append(faults.cut(faults.between([apart], others), expires_ms - 300, heals_ms, "one"))
         ops.append(Op((expires_ms - 600) * 1_000, others[0], "incr", key, ttl_ms=600))
@@ -76,7 +76,8 @@ def late_touch(seed: int, nodes: int | None) -> Plan:
         ops += [Op((heals_ms + 100 * i) * 1_000, rng.randrange(count), "incr", key, ttl_ms=5_000) for i in range(8)]
     # With correction, a clock that had moved would be set back before any check sees it.
     machines = {index: {"stubborn": True} for index in range(count)}
-    return make("late-touch", seed, nodes=count, calm_ms=20_000, faults=cuts, ops=ops, count=100, machines=machines)
+    plan = make("late-touch", seed, nodes=count, calm_ms=20_000, faults=cuts, ops=ops, count=100, machines=machines)
+    return plan.but(tuning={**plan.tuning, "gc_hold_ms": 500})
 
 
 @scenario

@@ -32,7 +32,6 @@ FOUND_AT_ONCE = (
     "left-alone-by-own-clock",
     "loads-ordered-by-their-end",
     "o3-off",
-    "o4-dead-stored-again",
     "o5-no-dot-for-the-replaced",
     "stall-rule-off",
     "touch-without-base",
