@@ -10,7 +10,7 @@ from crdtcache.core.follower_relay import FollowerRelay, Record
 from crdtcache.core.map import recovery
 from crdtcache.core.map.lwwmap import Verdict
 from crdtcache.core.members.readiness import JoinStage
-from crdtcache.core.table.reference import PythonTable
+from crdtcache.core.table.python_table import PythonTable
 from crdtcache.followers.protocol.calls import Calls
 from sim.engine.manual import FAST, HOUR_MS, World
 from tests.protocol.test_rounds import FLAGS, Cluster
