@@ -22,7 +22,7 @@ from crdtcache.followers.protocol.messages import Identity
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable, now
 
-__all__ = ["Reach", "Receipts", "Replicated", "Stalled", "check_reach"]
+__all__ = ["Reach", "AckWait", "Replicated", "Stalled", "check_reach"]
 
 Reach = Literal["one", "region", "majority", "regions", "all"] | int
 """How far a write is to get before a wait is over; a number: so many other nodes."""
@@ -61,7 +61,7 @@ def check_reach(to: object) -> None:
         raise ValueError(f"wait_replicated(to={to!r}): one, region, majority, regions, all, or a number of nodes")
 
 
-class Receipts:
+class AckWait:
     """One wait for acks: call `step` until it returns True or the time is over, then `result`.
 
     `versions` returns the last awaited write of each origin, or None while they are not known. `asks_for` means that

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from crdtcache.cache.backend import Backend
-from crdtcache.cluster.acks import Receipts
+from crdtcache.cluster.acks import AckWait
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, Entry, Key, Value, Version
 from crdtcache.core.replica import Replica
@@ -87,39 +87,39 @@ def bid_count(
 class Election:
     """The wait of one candidate: call `step` until it returns True or the time is over, then `result`.
 
-    `receipts` begins a wait for the acks of the region. `change` runs a function under the lock.
+    `acks` begins a wait for the acks of the region. `change` runs a function under the lock.
     """
 
     def __init__(
         self,
         replica: Replica,
         bid: Bid,
-        receipts: Callable[[], Receipts],
+        acks: Callable[[], AckWait],
         change: Callable[[Callable[[Reading], bool], bool], bool],
     ) -> None:
         #: The call by which a follower reverts the bid if it gets no reply. Others may have added to a counter since.
         self.undo = None if bid.counted or bid.in_register else ("withdraw", (bid.key, *bid.version))
         self._replica = replica
         self._bid = bid
-        self._begin_receipts = receipts
+        self._begin_acks = acks
         self._change = change
-        self._receipts = receipts()
+        self._acks = acks()
         self._won: bool | None = None
 
     def step(self) -> bool:
         """Whether the election is decided, and the region knows of an increment that was taken back."""
         if self._won is not None:
-            return self._receipts.step()
-        if not (self._receipts.step() and self._receipts.has_their_writes()):
+            return self._acks.step()
+        if not (self._acks.step() and self._acks.has_their_writes()):
             return False
         if self._decide() or not (self._bid.in_register and self._bid.counted):
             return True
-        self._receipts = self._begin_receipts()
-        return self._receipts.step()
+        self._acks = self._begin_acks()
+        return self._acks.step()
 
     def result(self) -> bool:
         """Whether this candidate has won among the members that have answered."""
-        self._receipts.result()
+        self._acks.result()
         if self._won is not None:
             return self._won
         return self._decide()
@@ -133,7 +133,7 @@ class Election:
         if not replica.report.is_latest(key, self._bid.version):
             return False
         entry = replica.table.entries[key]
-        if self._bid.counted and not self._receipts.is_enough() and replica.operations.entry(key, reading) is not None:
+        if self._bid.counted and not self._acks.is_enough() and replica.operations.entry(key, reading) is not None:
             replica.operations.put_loaded(key, 0, entry[EXPIRES], entry[AS_OF], reading)
             replica.operations.add(key, self._bid.counted, entry[EXPIRES], reading)
         return True

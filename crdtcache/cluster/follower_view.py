@@ -196,7 +196,7 @@ class FollowerView:
         with self.lock:
             if self.successor is not None:
                 return True
-            return not self.connection.running or self.connection.follower.holds(key, self.clock.reading().wall_ms)
+            return not self.connection.running or self.connection.follower.is_cached(key, self.clock.reading().wall_ms)
 
     # ---- waits ----------------------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-from crdtcache.cluster.acks import Reach, Receipts, Stalled, check_reach
+from crdtcache.cluster.acks import AckWait, Reach, Stalled, check_reach
 from crdtcache.cluster.conditions import isolation_of, pressure_of
 from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value, has_all_voters
 from crdtcache.cluster.readiness import ReplicaReadiness
@@ -151,14 +151,14 @@ class ReplicaView:
         """Begin the wait of `Node.repair`."""
         return Repairing(self._replica, self._lock, self._clock, self._driver, peer)
 
-    def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Receipts:  # noqa: ARG002
+    def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> AckWait:  # noqa: ARG002
         """Begin the wait of `Node.wait_replicated`."""
         check_reach(to)
         with self._lock:
             own = version is None or (self.former is not None and version.origin in self.former.versions)
             written = self._replica.operations.written
         versions = partial(self._versions, self.former, written) if own else lambda: [version or written]
-        return self._receipts(versions, to, skips=skips, asks_for=own)
+        return self._acks(versions, to, skips=skips, asks_for=own)
 
     def _versions(self, served: FollowerState | None, *others: Version) -> list[Version] | None:
         """`others`, and the last writes for a follower. None while some of these cannot be spread yet (N4)."""
@@ -170,7 +170,7 @@ class ReplicaView:
         own = [Version(stamp, origin) for origin, stamp in served.versions.items() if origin in frontier]
         return [*own, *others] or [Version(0, self._replica.origin)]
 
-    def _receipts(
+    def _acks(
         self,
         versions: Callable[[], list[Version] | None],
         to: Reach,
@@ -178,11 +178,11 @@ class ReplicaView:
         skips: bool,
         asks_for: bool = True,
         caller: FollowerState | None = None,
-    ) -> Receipts:
+    ) -> AckWait:
         barriers = self.upstream.barriers if self.upstream is not None else None
         followed = caller is not None or (self.upstream is not None and bool(self.upstream.followers))
         siblings = len(self.upstream.followers) > 1 if self.is_process and self.upstream is not None else followed
-        return Receipts(
+        return AckWait(
             self._replica,
             self._lock,
             self._clock,
@@ -232,11 +232,11 @@ class ReplicaView:
 
         bid = change(write, None)
 
-        def receipts() -> Receipts:
+        def acks() -> AckWait:
             written = [self._replica.operations.written]
-            return self._receipts(lambda: written, "region", skips=True, caller=caller)
+            return self._acks(lambda: written, "region", skips=True, caller=caller)
 
-        return Done(False) if bid is None else Election(replica, bid, receipts, change)
+        return Done(False) if bid is None else Election(replica, bid, acks, change)
 
     # ---- the calls of followers, under the lock ---------------------------------------------------------------------
 
@@ -309,7 +309,7 @@ class ReplicaView:
             return self._versions(served)
 
         others = 0 if to == "one" else max(0, to - 1) if to.__class__ is int else to
-        return self._receipts(versions, others, skips=bool(skips), asks_for=own, caller=served)
+        return self._acks(versions, others, skips=bool(skips), asks_for=own, caller=served)
 
     def _admits_pin_for(self, _served: FollowerState, key: Key, size: int) -> Wait[object]:
         check_numbers(size)

@@ -53,7 +53,7 @@ class Channel:
         self._tls = tls
 
     @classmethod
-    def after_greeting(cls, stream: trio.abc.Stream, limit: int) -> Channel:
+    def after_handshake(cls, stream: trio.abc.Stream, limit: int) -> Channel:
         """Take over a stream right after its handshake, before any other bytes."""
         import trio
 

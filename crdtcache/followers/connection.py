@@ -181,7 +181,7 @@ class Connection:
         reading, follower, thread = self.clock.reading(), self.follower, threading.get_ident()
         try:
             with self.lock:
-                if follower.holds(key, reading.wall_ms) or not self._is_worth_asking(reading.mono_ns):
+                if follower.is_cached(key, reading.wall_ms) or not self._is_worth_asking(reading.mono_ns):
                     return follower.entry(key, reading)
                 channel, alone = self.channel, not self.readers
                 sent = self.attachment.ask_at_once(key, reading) if alone and channel is not None else None
@@ -209,7 +209,9 @@ class Connection:
         reading = self.clock.reading()
         with self.lock:
             wanted = keys if self._is_worth_asking(reading.mono_ns) else ()
-            calls = [self.follower.ask(key, reading) for key in wanted if not self.follower.holds(key, reading.wall_ms)]
+            calls = [
+                self.follower.ask(key, reading) for key in wanted if not self.follower.is_cached(key, reading.wall_ms)
+            ]
         self.asked += len(calls)
         if calls:
             self.wait(calls[-1], patient=patient)

@@ -276,11 +276,11 @@ class Roles:
             self._keep_apart(error)
             return None
 
-        def tell(events: list[Event]) -> None:
+        def emit(events: list[Event]) -> None:
             state.subscriptions.emit(events)
             upstream.emit(events)
 
-        self._server, local.progress.upstream, replica.operations.emit = server, upstream, tell
+        self._server, local.progress.upstream, replica.operations.emit = server, upstream, emit
         upstream.barriers.expect(self._expected, state.clock.reading())
         self._expected = self._expected if self._services else ()  # see `open_to_host`
         return upstream
@@ -308,7 +308,7 @@ class Roles:
             if self._server is None:
                 self._serve(None)
             if self._server is not None:
-                self._server.take(Channel.after_greeting(admitted.link.stream, self._server.limit))
+                self._server.take(Channel.after_handshake(admitted.link.stream, self._server.limit))
 
     # ---- the steps of `Lifecycle` ---------------------------------------------------------------------------------
 

@@ -113,7 +113,7 @@ class Process:
         return entry[VALUE] if entry is not None else None
 
     def get(self, key):
-        if not self.follower.holds(key, self.now.wall_ms):
+        if not self.follower.is_cached(key, self.now.wall_ms):
             self.follower.ask(key, self.now)
             self.exchange()
         return self.held(key)

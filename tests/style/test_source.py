@@ -99,6 +99,11 @@ def test_every_file_keeps_the_style_rules():
     assert not faults, "\n".join(faults)
 
 
+def test_only_the_core_touches_the_map_of_a_replica():
+    outside = [path for path in PACKAGE if path.relative_to(TOP).parts[1] != "core"]
+    assert [path.name for path in outside if "replica.map" in path.read_text()] == []
+
+
 def test_the_pure_folders_load_no_runtime():
     modules = [module_of(path) for path in PURE if path.name != "native.py"]  # `choice` imports it if it is built
     loaded = loaded_by("\n".join(f"import crdtcache.{module}" for module in modules))

@@ -282,10 +282,10 @@ class Attachment:
         if sum(reported[:-1]).__class__ is not int or len(reported) != VALUE + 1:
             raise Broken("an entry is malformed")
         if reported[STATE] == LIVE and not follower.queue.bytes:  # nearly always: there is nothing to merge
-            follower.hold(key, reported, used=used)
+            follower.cache(key, reported, used=used)
             return reported
         entry = self._shown(key, reported, reading)
-        follower.hold(key, entry, used=used, is_sum=reported[STATE] == COUNT or follower.queue.counts(key))
+        follower.cache(key, entry, used=used, is_sum=reported[STATE] == COUNT or follower.queue.counts(key))
         return entry
 
     def _shown(self, key: Key, reported: Entry, reading: Reading) -> Entry:

@@ -136,9 +136,9 @@ class Follower:
 
     def shared(self, key: Key, wall_ms: int, *, with_value: bool = True) -> Entry | None:
         """The visible entry of a key that is not cached here, if the mirror has it."""
-        return None if self.holds(key, wall_ms) else self.table.shared(key, wall_ms, with_value)
+        return None if self.is_cached(key, wall_ms) else self.table.shared(key, wall_ms, with_value)
 
-    def holds(self, key: Key, wall_ms: int) -> bool:
+    def is_cached(self, key: Key, wall_ms: int) -> bool:
         """Whether the entry of `key`, or the fact that it has none, is cached."""
         self.check_lease(wall_ms)
         return key in self.table.entries
@@ -253,7 +253,7 @@ class Follower:
         old = self.table.entries.get(key, _NOTHING)
         new = QueuedWrite(code, 0, 0, stamp, key, entry).over(old, wall_ms) if code != WRITE else entry
         self.enqueue(code, stamp, key, entry)
-        self.hold(key, new, used=True, is_sum=code == ADD or (code == RENEW and key in self.near.sums))
+        self.cache(key, new, used=True, is_sum=code == ADD or (code == RENEW and key in self.near.sums))
         if self.queue.spoiled:
             self.forget_spoiled()
         if self.listening and code != RENEW:
@@ -270,9 +270,9 @@ class Follower:
         if self.attached:
             self.near.forget(keys)
 
-    def hold(self, key: Key, entry: Entry, *, used: bool, is_sum: bool = False) -> None:
+    def cache(self, key: Key, entry: Entry, *, used: bool, is_sum: bool = False) -> None:
         """Cache the entry of `key`."""
-        for gone in self.near.hold(key, entry, used=used, is_sum=is_sum):
+        for gone in self.near.cache(key, entry, used=used, is_sum=is_sum):
             self.calls.asked.pop(gone, None)  # its DROP follows the GET, so no change would follow the answer
 
     def spare(self) -> None:
@@ -374,7 +374,7 @@ class Follower:
 
     def bring(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
         """Ask the upstream to fetch an evicted value, or to send an overdue entry. Returns whether it may arrive."""
-        entry = self.table.entries.get(key) if self.holds(key, reading.wall_ms) else None
+        entry = self.table.entries.get(key) if self.is_cached(key, reading.wall_ms) else None
         if self.lease_ms == NEVER or (entry is not None and entry[STATE] in (LIVE, DEAD, LOADING)):
             return False
         if not self.asks(key, reading, within_ms):

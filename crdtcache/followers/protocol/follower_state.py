@@ -118,7 +118,7 @@ class Holders:
         self.drop(follower, list(follower.cached))
         del self._by_bit[follower.bit]
 
-    def hold(self, follower: FollowerState, key: Key) -> None:
+    def track(self, follower: FollowerState, key: Key) -> None:
         """Send a follower the changes of `key` from now on."""
         if key not in follower.cached:
             follower.cached[key] = None

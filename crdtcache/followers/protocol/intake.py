@@ -43,7 +43,7 @@ class Intake:
         replica, code = self._replica, request[0]
         key = request[4] if code == messages.WRITE else request[2 if code == messages.ADD else 1]
         if key is not None or code != messages.WRITE:
-            self._holders.hold(follower, checked_key(key))
+            self._holders.track(follower, checked_key(key))
         replica.take_events()  # those so far are not this follower's own
         self._holders.writing, written, known = (follower, key), replica.operations.written, None
         if code == messages.WRITE:

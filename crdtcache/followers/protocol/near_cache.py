@@ -51,7 +51,7 @@ class Near:
         self._blank: dict[Key, None] = {}
         self.evicted = self.forgotten = 0
 
-    def hold(self, key: Key, entry: Entry, *, used: bool, is_sum: bool = False) -> list[Key]:
+    def cache(self, key: Key, entry: Entry, *, used: bool, is_sum: bool = False) -> list[Key]:
         """Cache the entry of `key`. Returns the keys that were forgotten to make room."""
         table = self.table
         try:

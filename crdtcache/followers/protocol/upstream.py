@@ -198,7 +198,7 @@ class Upstream:
         entry = table.promote(key)
         if entry is None or key in table.sums or key in table.former or 0 < entry[EXPIRES] <= reading.wall_ms:
             entry = self.intake.view(follower, reading, key)
-        self._holders.hold(follower, key)
+        self._holders.track(follower, key)
         if follower.beside:
             table.share(key)
         follower.echo_ms, follower.acknowledged, follower.heard_ns = echo_ms, acknowledged, reading.mono_ns
@@ -237,7 +237,7 @@ class Upstream:
         self.changes += request[0] not in (messages.GET, messages.DROP, messages.USED)
         match request[0]:
             case messages.GET:
-                self._holders.hold(follower, checked_key(request[2]))
+                self._holders.track(follower, checked_key(request[2]))
                 self._replica.table.promote(request[2])
                 if follower.beside:
                     self._replica.table.share(request[2])
@@ -303,7 +303,7 @@ class Upstream:
 
     def _announce(self, follower: FollowerState, key: Key, expires_at: int) -> Wait[object]:
         check_numbers(expires_at, bits=54)
-        self._holders.hold(follower, checked_key(key))
+        self._holders.track(follower, checked_key(key))
         follower.stale[key] = None
         self._relay.watch_load(key)
         begins = (

@@ -45,7 +45,7 @@ class Crowd:
         self.writes: dict[tuple[int, int], Made] = {}
         self._checks = [check for check in checks if isinstance(check, FollowerCheck)]
         self._numbers = 0
-        self._heir: Process | None = None
+        self._successor: Process | None = None
         self.roles = RoleChanges(self)
         for node in world.nodes:
             node.followers = self
@@ -56,19 +56,19 @@ class Crowd:
 
     def correction(self) -> Correction | None:
         """That of the process which is starting a replica, if it was a follower."""
-        return self._heir.follower.correction if self._heir is not None else None
+        return self._successor.follower.correction if self._successor is not None else None
 
     def started(self, node: SimNode) -> None:
         """A replica has started. So do the followers of its machine, unless they run."""
         self.servers.pop(node.index, None)
-        self.roles.started(node, self._heir)
+        self.roles.started(node, self._successor)
         if isinstance(node.replica, Replica):
             self.servers[node.index] = server = UpstreamProcess(self, node, node.replica)
             self.past.append(server)
-            if self._heir is not None:
-                self._take_over(self._heir, server)
+            if self._successor is not None:
+                self._take_over(self._successor, server)
         for place in range(1, node.machine.workers + node.machine.jobs + 1):
-            if self._heir is None:
+            if self._successor is None:
                 self.start(node, place)
 
     def stopped(self, node: SimNode, *, power: bool, leave: bool) -> None:
@@ -131,7 +131,7 @@ class Crowd:
         else:
             found = self.reachable(process)
             if not found:
-                self.roles.look_alone(process)
+                self.roles.review_alone(process)
             found = [each for each in found if each.upstream.ready or each.replica.joining.ready] or found
             found = [each for each in found if each.replica.origin not in process.attachment.retired] or found
             found = [each for each in found if each is not process.server] or found
@@ -159,29 +159,29 @@ class Crowd:
         node = process.node
         self.world.count("follower takes over")
         self.end(process)
-        self._heir = process
+        self._successor = process
         node.start()
-        self._heir = None
+        self._successor = None
         if process.beside:
             self.world.engine.at(self.world.now + _RESPAWN_MS * MS, Rank.HEAL, self.start, node, process.place)
 
-    def _take_over(self, heir: Process, server: UpstreamProcess) -> None:
+    def _take_over(self, successor: Process, server: UpstreamProcess) -> None:
         """As `Roles._take_over`."""
-        replica, attachment, reading = server.replica, heir.attachment, server.node.reading()
-        peers = attachment.peers[heir.beside :]  # the upstream of a worker was killed
+        replica, attachment, reading = server.replica, successor.attachment, server.node.reading()
+        peers = attachment.peers[successor.beside :]  # the upstream of a worker was killed
         members = [p for p in peers if not p.indirect and p.standing in ("alive", "suspect")]
-        replica.map.clock.accept(heir.follower.clock.last)
+        replica.map.clock.accept(successor.follower.clock.last)
         replica.links.meet(
             [MemberRow(p.origin, p.generation, p.name, p.region, p.zone, p.address, 0) for p in members], reading
         )
         listening, replica.operations.listening = replica.operations.listening, False
         replica.relay.take(attachment.handoff_state(reading), reading)
-        siblings = attachment.siblings() if heir.beside else []
+        siblings = attachment.siblings() if successor.beside else []
         server.inherit(attachment)
         replica.operations.listening = listening
         server.upstream.barriers.expect(siblings, reading)
         for process in self.processes.values():
-            if process.server is heir.server and process.attachment.identity in siblings:
+            if process.server is successor.server and process.attachment.identity in siblings:
                 process.server = server
         server.wake()
 

@@ -235,7 +235,7 @@ class Process:
         engine.events += 1
         engine.note(Code.OPERATION, self.node.index, self.number, f"{op.kind} {op.key!r} {op.value}".encode())
         self._rng.rekey(0, engine.now)
-        if op.kind in _BLIND or self.follower.holds(op.key, reading.wall_ms):
+        if op.kind in _BLIND or self.follower.is_cached(op.key, reading.wall_ms):
             self._do(op)
         else:
             self._asking.append((self.follower.ask(op.key, reading), engine.now + _PATIENCE, op))

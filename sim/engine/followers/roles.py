@@ -159,7 +159,7 @@ class RoleChanges:
             process.detach()
             self._build(process)
 
-    def look_alone(self, process: Process) -> None:
+    def review_alone(self, process: Process) -> None:
         """F10: it has found no upstream."""
         if process.review(orphaned=process.attachment.retiring):
             self._build(process)
