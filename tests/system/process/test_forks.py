@@ -731,7 +731,9 @@ def test_a_finalizer_may_use_a_node_in_the_middle_of_encryption_while_another_th
     """) == [{"stuck": False}]
 
 
-@pytest.mark.parametrize("lock", ["node._flights.still", "node._lifecycle.disk._still", "other._parts.state.lock"])
+@pytest.mark.parametrize(
+    "lock", ["node._flights.fork_lock", "node._lifecycle.disk._fork_lock", "other._parts.state.lock"]
+)
 def test_a_fork_holds_no_lock_while_it_waits_for_another_one(lock, tmp_path):
     """A slow disk would stop all writes. And a finalizer of the thread that is waited for may use any node."""
     assert run(f"""

@@ -110,7 +110,7 @@ def test_a_second_signal_at_the_end_of_the_process_loses_no_change(tmp_path):
         node = Node(path=sys.argv[1], listen=None).start()
 
         def disturb():
-            with node._lifecycle.disk._still:  # the disk is slow
+            with node._lifecycle.disk._fork_lock:  # the disk is slow
                 held.set()
                 time.sleep(0.6)
                 os.kill(os.getpid(), signal.SIGINT)
