@@ -1,1 +1,1 @@
-"""Tests of `crdtcache.core.exchange`."""
+"""Tests of `crdtcache.core.values`."""
