@@ -409,7 +409,7 @@ class Saver:
                     whole.update(saved.entries.items())
                 self._write(database, whole or saved.entries, saved.accounted, evicted, recent, horizon, anew=anew)
                 mark = saved.accounted.clear_mark
-            anew, whole = False, None
+            anew, whole, saved = False, None, None  # a large checkpoint must not be freed under the lock
             database.check_path()
             self._commits.save(number)
             self._stalled_s = 0.0
@@ -420,8 +420,9 @@ class Saver:
         """All entries, read in many turns of the lock. The next checkpoint has those that change meanwhile."""
         table = self._replica.table
         with self._lock:
-            self._replica.persistence.checkpoint()  # its changes are in the table
+            dropped = self._replica.persistence.checkpoint()  # its changes are in the table
             keys = table.snapshot()
+        del dropped  # not under the lock, because it may be large
         entries = staging_for(table)
         for some in _batches(keys, self._replica.tuning.step_entries):
             with self._lock:
