@@ -160,12 +160,9 @@ def main() -> None:
             lines = os.fdopen(reading)
 
             def step() -> dict[str, float]:
-                """Let the first worker take its next step, and then all others. Returns the answer of the first."""
-                os.write(orders[0][1], b"x")
-                first = json.loads(lines.readline())
-                sent = [os.write(pipe, b"x") for _, pipe in orders[1:]]
-                assert all(lines.readline() for _ in sent)
-                return first
+                """Let the workers take their next step, one after the other. Returns the answer of the first."""
+                done = [os.write(pipe, b"x") and json.loads(lines.readline()) for _, pipe in orders]
+                return done[0]
 
             assert all(lines.readline() for _ in pids)
             base = shared_mb([process.pid, os.getpid(), *pids])
