@@ -390,10 +390,3 @@ class Writer:
             return None
         lag_ms = self._forms.longest_lag_ms
         return self._state.change_now(lambda now: tagging.marks_of(self._state.backend, known, now, lag_ms), None)
-
-    def renew_tags(self, tags: Iterable[str]) -> None:
-        """Give `tags` new versions, on every node."""
-        keys = [own for key in tagging.tag_keys(tags) for own in self._forms.as_keys(key)]
-        if keys:
-            self.recall_tags(cast("list[str]", keys))
-            self._state.change(lambda reading: tagging.invalidate(self._state.backend, keys, reading), None)

@@ -3,9 +3,9 @@
 Each layer imports only those above it in this list:
 
     pure         keys, counter_value
-    components   own their state: context, log, journal, tombstones, clears, expired, large, counters, loads, horizon
+    components   with state: context, log, journal, removal_queues, clears, large_values, counters, loads, horizon
     lwwmap       owns the components, and is the only one to change an entry
-    procedures   take the map: slices, bulk, expiry, eviction, clearing, shedding, checkpoint, recovery, rewind
+    procedures   take the map: slices, bulk, expiry, eviction, forgetting, checkpoint, recovery, clock_rewind
 
 Decision: whatever removes entries works in steps with a count, because the lock is held meanwhile. One sweep over
 everything would be a pause that grows with the cache.

@@ -224,7 +224,7 @@ class Counters:
     ) -> bool:
         """Show the sum of a counter as it is now. `before`: the entry that was shown, if it was no sum.
 
-        `clears`: also let `clearing.clear_step` forget the registers that do not count any more. Returns False if there
+        `clears`: also let `clear_step` forget the registers that do not count any more. Returns False if there
         was no counter before, and is none now.
         """
         table, tally = self._table, self.tally(key)
