@@ -37,7 +37,7 @@ def with_followers(rng: random.Random, plan: Plan, *, share: float, mishaps: int
         node, by = rng.choice(places) if rng.random() < share else (op.node, 0)
         if op.kind in ("begin", "load"):  # the process that begins a load ends it
             node, by = loaders.setdefault((op.node, op.key), (node, by))
-        ops.append(op._replace(node=node, by=by))
+        ops.append(op if op.kind == "use" else op._replace(node=node, by=by))  # a value is in use by steady reads only
     puts = [op for op in ops if op.kind == "put"]
     for put in rng.choices(puts, k=logouts) if puts else ():
         ops += _logout(rng, put, places, len(machines), plan.calm_ms)
