@@ -1,7 +1,7 @@
 """The longest critical sections at 1,000,000 values: `python -m tests.bench.stalls [--values N] [--bytes N]`.
 
 Each is measured in CPU time of the thread that holds the node's lock, so other work on the machine matters little. With
-the defaults it takes about a minute and 3 GB. It needs the extension.
+the defaults it takes a few minutes and 3 GB. It needs the extension.
 """
 
 from __future__ import annotations
