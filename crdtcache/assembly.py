@@ -19,7 +19,7 @@ from crdtcache.cluster.status import lag_conditions
 from crdtcache.config.settings import Settings
 from crdtcache.config.units import DEFAULT
 from crdtcache.core.entry import Key, Value
-from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.replica import Replica
 from crdtcache.errors import ConfigError
 from crdtcache.followers.protocol.follower import Follower

@@ -1447,7 +1447,7 @@ class Node(MutableMapping[K, V]):
         'this node does not run: call start()'
         """
         refuse_loop("wait_replicated()", "await node.areplicated()")
-        return self._waiting.wait(self._waiting.receipts(version, to, timeout, skip_stalled=skip_stalled), timeout)
+        return self._waiting.wait(self._waiting.acks(version, to, timeout, skip_stalled=skip_stalled), timeout)
 
     async def areplicated(
         self,
@@ -1458,9 +1458,7 @@ class Node(MutableMapping[K, V]):
         skip_stalled: bool = False,
     ) -> Replicated:
         """Wait in trio or asyncio until other nodes have the writes of this node. See `wait_replicated`."""
-        return await self._waiting.await_(
-            self._waiting.receipts(version, to, timeout, skip_stalled=skip_stalled), timeout
-        )
+        return await self._waiting.await_(self._waiting.acks(version, to, timeout, skip_stalled=skip_stalled), timeout)
 
     def wait_seen(self, version: Version | str, timeout: Seconds | None = 5.0) -> bool:
         """Wait until the write of `version`, or a later one that replaces it, is here, with all earlier writes of its

@@ -122,7 +122,7 @@ class AckWait:
                 self._ask_at = at + _ASK_S * 2**self._asks
                 self._asks += 1
                 for version in self._versions or () if self._asks_for else ():
-                    self._replica.receipts.ask(self._clock.reading(), version.origin)
+                    self._replica.acks.ask(self._clock.reading(), version.origin)
         driver = self._driver()
         if ask and driver is not None and driver.asleep:
             driver.flush()
@@ -154,7 +154,7 @@ class AckWait:
             return Replicated(ok, acked, missing, now() - self._began, "" if ok else self._why())
 
     def _has(self, versions: list[Version]) -> set[int]:
-        return set.intersection(*({*self._replica.receipts.acknowledged(each, shown=self._shown)} for each in versions))
+        return set.intersection(*({*self._replica.acks.acknowledged(each, shown=self._shown)} for each in versions))
 
     def _update(self) -> None:
         self._versions = self._versions or self._find()

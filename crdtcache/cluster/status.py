@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from crdtcache.cluster.conditions import unreachable_regions
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VALUE, Entry, Key, Version, version_of
-from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.report import Peer
 from crdtcache.native import TABLE
 

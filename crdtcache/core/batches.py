@@ -87,7 +87,9 @@ class Batches:
         lwwmap, journal, budget = self._map, self._map.journal, self._map.table.budget
         alone = self._forgets = self._memory.is_alone()
         spills, most, sizes = journal.spill is not None, budget.max_bytes or _ANY >> 1, budget.sizes
-        others_go_first = lwwmap.lapses.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most  # `MemoryLimits`
+        others_go_first = (
+            lwwmap.expired_entries.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most
+        )  # `MemoryLimits`
         return Permit(
             origin=lwwmap.origin,
             last=lwwmap.clock.last,

@@ -31,11 +31,11 @@ class Exchange:
             state.directory, state.links, backlog.has_all, self.outbox.say_after_rows, backlog.missing
         )
         self.forwarding = Forwarding(state, self.outbox.deferral)
-        self.receipts = AckBook(state, self.forwarding)
+        self.acks = AckBook(state, self.forwarding)
         self.sessions = Sessions(state, self.outbox)
         self.rounds = Rounds(state)
         self.memory = MemoryLimits(state, self.rounds, zone)
         self.sweeper = Sweeper(state, reading)
         self.relay = FollowerRelay(state, self.forwarding, self.sessions, self.memory)
         self.handover = Handover(state, self.sessions)
-        self.inbox = Inbox(state, self.outbox, self.forwarding, self.receipts, self.sessions)
+        self.inbox = Inbox(state, self.outbox, self.forwarding, self.acks, self.sessions)

@@ -102,7 +102,7 @@ class FollowerRelay:
         last: dict[int, int] = {}
         writes = []
         for record in sorted(found, key=lambda record: record.stamp):
-            if record.origin == lwwmap.origin or not (has_members or lwwmap.lapses.restored):
+            if record.origin == lwwmap.origin or not (has_members or lwwmap.expired_entries.restored):
                 writes.append((record._replace(lo=last.get(record.origin, since)), record.stamp <= lwwmap.sent))
                 last[record.origin] = record.stamp
         return writes

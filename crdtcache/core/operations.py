@@ -51,7 +51,7 @@ class Operations:
         self.emit: Callable[[list[Event]], None] | None = None
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
         self._memory, self._backlog, self._sessions = parts.memory, parts.backlog, parts.sessions
-        self._loaders, self._receipts, self._sweeper = parts.relay.loaders, parts.receipts, parts.sweeper
+        self._loaders, self._acks, self._sweeper = parts.relay.loaders, parts.acks, parts.sweeper
 
     @property
     def listening(self) -> bool:
@@ -218,7 +218,7 @@ class Operations:
         if is_loader:
             loaders.pop(key, None)
         was_announced = is_loader and entry is not None and entry[STATE] == LOADING and entry[TOUCHER] == self.origin
-        has_listeners = self._links or self._receipts.followed
+        has_listeners = self._links or self._acks.followed
         other_loads = (by or not is_loader) and self.loads_elsewhere(key, reading, by=by)
         sends = was_announced or (
             starts and has_listeners and not other_loads and self._map.visible(key, reading) is None
@@ -229,7 +229,7 @@ class Operations:
         if sends:
             self._map.loads.announce(key, expires_at, reading)
             if starts:
-                self._receipts.ask(reading, region=home_of(key))
+                self._acks.ask(reading, region=home_of(key))
         return bool(sends)
 
     def is_announced(self, key: Key, *, near: bool = False) -> bool:

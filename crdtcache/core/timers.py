@@ -17,7 +17,7 @@ from crdtcache.core.compat import full_members
 from crdtcache.core.components import Exchange
 from crdtcache.core.links import Links
 from crdtcache.core.map import forgetting
-from crdtcache.core.members.correction import line_of
+from crdtcache.core.members.clock_correction import line_of
 from crdtcache.core.operations import Operations
 from crdtcache.core.outcome import Dial
 from crdtcache.core.replica_state import ReplicaState

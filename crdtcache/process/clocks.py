@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.process.forks import notice, same_process
 from crdtcache.process.platforms import suspended_ns
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from crdtcache.cache.state import State
 from crdtcache.config.settings import Settings, digest_seed
 from crdtcache.core.clock import Reading
-from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.choice import new_table
 from crdtcache.followers.connection import Connection

@@ -93,7 +93,7 @@ class Waiting:
 
     # ---- writes ----------------------------------------------------------------------------------------------------
 
-    def receipts(
+    def acks(
         self, version: Version | str | None, to: Reach, timeout: Seconds | None, *, skip_stalled: bool
     ) -> Wait[Replicated]:
         """Begin the wait of `Node.wait_replicated`."""
@@ -113,7 +113,7 @@ class Waiting:
     def wait_region(self, patience_s: float) -> None:
         """Wait for the acks of the region, and skip stalled nodes. It may block an event loop."""
         if self.can_wait():
-            self.wait(self.receipts(None, "region", patience_s, skip_stalled=True), patience_s)
+            self.wait(self.acks(None, "region", patience_s, skip_stalled=True), patience_s)
 
     def write_confirmed(self, write: Callable[[], T], patience_s: float) -> T:
         """Call `write`, and then `wait_region`. The changes and the request for acks travel in one frame."""

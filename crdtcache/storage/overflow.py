@@ -18,10 +18,10 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 from crdtcache.core.clock import NEVER
-from crdtcache.core.content import wire_size
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.eviction import Evicted
 from crdtcache.core.replica import Replica
+from crdtcache.core.value_bytes import wire_size
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import wait_until

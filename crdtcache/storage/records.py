@@ -40,10 +40,10 @@ from typing import Any, Final, TypeVar
 
 import msgpack
 
-from crdtcache.core.content import announced, wire_size
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, Packed
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.map.horizon import Piece
+from crdtcache.core.value_bytes import announced, wire_size
 from crdtcache.core.wire.messages import Row
 from crdtcache.core.wire.regional import exported, home_of
 

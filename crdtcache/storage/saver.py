@@ -23,11 +23,11 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any, TypeVar
 
-from crdtcache.core.content import wire_size
 from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.map.horizon import Piece
 from crdtcache.core.replica import Replica
+from crdtcache.core.value_bytes import wire_size
 from crdtcache.errors import NotSaved
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource

@@ -18,8 +18,8 @@ from typing import TypeAlias
 import msgpack
 from xxhash import xxh3_64_intdigest
 
-from crdtcache.core.content import part_of, value_of
 from crdtcache.core.entry import ORIGIN, STAMP, VALUE, Entry, Key, key_bytes
+from crdtcache.core.value_bytes import part_of, value_of
 from crdtcache.core.wire.regional import home_of
 from crdtcache.storage.sqlite_file import SqliteFile
 

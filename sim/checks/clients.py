@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import EXPIRES
-from crdtcache.core.members.correction import line_of
+from crdtcache.core.members.clock_correction import line_of
 from sim.checks.base import Check, Violation, Watched, misdated_share
 from sim.checks.excuses import circumstances_of
 from sim.checks.history import Span

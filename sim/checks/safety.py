@@ -395,7 +395,7 @@ class Acknowledged(Check):
             for origin, peer in running.items():
                 if peer is node or peer.replica is None:
                     continue
-                known = node.replica.receipts.known_of(origin)
+                known = node.replica.acks.known_of(origin)
                 reach = peer.replica.map.context.reach
                 for writer, stamp in known.items():
                     if stamp > reach(writer):

@@ -85,7 +85,7 @@ class Outgrown(Check):
             ]
             if said is not None and said not in larger:
                 raise self.fail(f"would follow {said}, which is not much larger", node=node.index)
-            if said is None and larger and replica.table.budget.crowded() and not replica.map.lapses.overdue:
+            if said is None and larger and replica.table.budget.crowded() and not replica.map.expired_entries.overdue:
                 raise self.fail(
                     f"has {replica.table.budget.bytes} of {most} bytes, and follows no member", node=node.index
                 )
@@ -95,7 +95,7 @@ def _containers(replica: Replica) -> Iterator[tuple[str, Sized]]:
     """The containers of the map and its table, but for those with a fixed cap."""
     # `watched` has the keys that followers cache, so their limits are its cap.
     held, capped = replica.map, ("lacking", "missed", "valued", "unsaved", "watched")
-    parts = (held.table, held.journal, held.tombstones, held.lapses, held.clears, held.counters)
+    parts = (held.table, held.journal, held.tombstones, held.expired_entries, held.clears, held.counters)
     found = {name: each for part in parts for name, each in vars(part).items()} | {"shown": held.table.keys()}
     return ((name, each) for name, each in found.items() if isinstance(each, dict | list) and name not in capped)
 

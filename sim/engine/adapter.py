@@ -20,7 +20,7 @@ from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, GHOST, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Order, Version
 from crdtcache.core.map.keys import counter_of, space_key
 from crdtcache.core.map.loads import SourceLag
-from crdtcache.core.members.correction import Correction, line_of
+from crdtcache.core.members.clock_correction import Correction, line_of
 from crdtcache.core.outcome import Anew, Change, Dial, LinkBroken, PeerGone
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.python_table import PythonTable
@@ -601,7 +601,7 @@ class SimNode:
         replica, now = self.replica, self.engine.now
         if replica is None or replica.origin != version.origin:
             return
-        acked = replica.receipts.acknowledged(version)
+        acked = replica.acks.acknowledged(version)
         peers = [peer for peer in replica.report.peers() if peer.connected or peer.standing in ("alive", "suspect")]
         is_ok = all(peer.origin in acked for peer in peers)
         if is_ok or now - began >= WAIT_MS * MS:
@@ -609,7 +609,7 @@ class SimNode:
             self._observer.acknowledged(acked, key, began)
             return
         self._key(_LOCAL)
-        replica.receipts.ask(self.reading(), version.origin)
+        replica.acks.ask(self.reading(), version.origin)
         self._after(replica)
         self.engine.at(now + max(MS, (now - began) // 2), Rank.TIMER, self.post, self._wait, version, key, began)
 

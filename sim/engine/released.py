@@ -107,13 +107,13 @@ def _kind(*, stubborn: bool) -> Any:
 
     # Its map has no parts, and its store no views.
     old_map, itself = module("core.map.lwwmap").LWWMap, property(lambda self: self)
-    old_map.journal = old_map.clears = old_map.lapses = old_map.tombstones = old_map.counters = itself
+    old_map.journal = old_map.clears = old_map.expired_entries = old_map.tombstones = old_map.counters = itself
     old_map.pending, old_map.table = property(lambda self: self.clearing), property(_OldTable)
 
     class Released(base):  # type: ignore[misc]
         table = property(lambda self: self.map.table)
         # The release has no faces: all their methods are its own.
-        operations = persistence = report = links = receipts = handover = profile = property(lambda self: self)
+        operations = persistence = report = links = acks = handover = profile = property(lambda self: self)
         ask, step = base.ask_receipts, base.hand_over
 
         def hello(self, reading: Any) -> Hello:

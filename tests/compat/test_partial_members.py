@@ -367,9 +367,9 @@ def test_partial_members_far_from_all_full_ones_hear_of_each_write_at_once_and_s
     world.link_all()
     world.run(500)
     version = world.put("a", "k", 1)
-    world["a"].receipts.ask(world.reading("a"))
+    world["a"].acks.ask(world.reading("a"))
     world.carry()
-    assert len(world["a"].receipts.acknowledged(version)) == 5
+    assert len(world["a"].acks.acknowledged(version)) == 5
     assert not sum(world[name].report.stats()["pulls"] for name in names)
 
 

@@ -7,7 +7,7 @@ from collections import deque
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import VALUE
-from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.table.choice import new_table
 from crdtcache.followers.protocol.attachment import Attachment
 from crdtcache.followers.protocol.follower import Follower

@@ -23,7 +23,7 @@ from crdtcache.core.map.context import Context
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import ExpiredEntries
-from crdtcache.core.members.correction import Correction, line_of
+from crdtcache.core.members.clock_correction import Correction, line_of
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.repair.session import Session
 from crdtcache.core.timers import Timers
@@ -194,9 +194,9 @@ def clears_do_not_end_sessions(patch: Patch) -> None:
 
 
 def own_clock_only(patch: Patch) -> None:
-    lapsed = ExpiredEntries.has_lapsed
+    lapsed = ExpiredEntries.may_die
     patch.setattr(
-        ExpiredEntries, "has_lapsed", lambda self, entry, reading, _: lapsed(self, entry, reading, reading.wall_ms)
+        ExpiredEntries, "may_die", lambda self, entry, reading, _: lapsed(self, entry, reading, reading.wall_ms)
     )
 
 

@@ -370,7 +370,7 @@ def test_b16_a_clear_leaves_no_timers_behind() -> None:
         assert world[name].table.expiring.next_ms() is None
         assert world[name].report.stats()["expired"] == 0
         assert not world[name].table.entries
-        assert not world[name].map.lapses.overdue
+        assert not world[name].map.expired_entries.overdue
 
 
 @pytest.mark.parametrize("changed", [0, 20, 200])

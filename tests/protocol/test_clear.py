@@ -69,7 +69,7 @@ def test_what_survives_a_clear_is_shown_again_also_where_its_key_was_overdue() -
     world.put("b", "k", "old", ttl_ms=5)
     world.step(10)
     world["b"].operations.expire_step(world.reading("b"))
-    world["b"].map.lapses.overdue["k"] = 0  # the members' clocks have not agreed yet
+    world["b"].map.expired_entries.overdue["k"] = 0  # the members' clocks have not agreed yet
     mark = world["a"].operations.clear(world.reading("a"))
     world.put("b", "k", "new")
     world["b"].map.raise_clear_mark(mark)

@@ -354,7 +354,7 @@ class TestWaits:
         return {
             name
             for name, node in world.nodes.items()
-            if node.origin in world["a"].receipts.acknowledged(version, shown=True)
+            if node.origin in world["a"].acks.acknowledged(version, shown=True)
         }
 
     def log_out(self, *, frozen):
@@ -365,7 +365,7 @@ class TestWaits:
         assert process.get("session") == "in"
         process.frozen = frozen
         version = world.delete("a", "session")
-        world["a"].receipts.ask(world.reading("a"))
+        world["a"].acks.ask(world.reading("a"))
         world.run(10, 1)
         return world, process, version
 

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.content import announced, part_of, value_of
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Packed, Value
+from crdtcache.core.value_bytes import announced, part_of, value_of
 from crdtcache.core.values.fetches import Fetches
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Fetch, Part, Push, Slice
@@ -103,7 +103,7 @@ def test_who_is_still_fetching_it_has_not_acknowledged_it() -> None:
         version = world["a"].operations.written
         for _ in range(200):
             world.run(1)
-            has = world["a"].receipts.acknowledged(version)
+            has = world["a"].acks.acknowledged(version)
             assert all(shown(world, name) == value for name in "bc" if world[name].origin in has)
         assert len(has) == 2
 
@@ -118,9 +118,9 @@ def test_who_gives_it_up_does_not_keep_a_caller_waiting() -> None:
         link.times.their_ms,
     )  # as if it had requested a part and nothing more
     world.run(1_000)
-    assert world["a"].receipts.acknowledged(world["a"].operations.written) == []
+    assert world["a"].acks.acknowledged(world["a"].operations.written) == []
     world.run(3_000)
-    assert world["a"].receipts.acknowledged(world["a"].operations.written) == [world["b"].origin]
+    assert world["a"].acks.acknowledged(world["a"].operations.written) == [world["b"].origin]
 
 
 def test_a_clear_that_comes_in_the_same_frame_hides_the_old_value() -> None:

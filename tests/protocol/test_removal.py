@@ -131,10 +131,10 @@ def test_an_expired_entry_that_a_late_writer_sees_still_dies() -> None:
     world.run(90)
     early = world.reading("a")
     world.run(100)
-    assert "k" in world["a"].map.lapses.overdue
+    assert "k" in world["a"].map.expired_entries.overdue
     world["a"].operations.put("large", "x" * 20_000, 0, early)
     world.run(200)
-    assert "k" in world["a"].map.lapses.overdue or world.held("a", "k") is None
+    assert "k" in world["a"].map.expired_entries.overdue or world.held("a", "k") is None
 
 
 def test_a_write_looks_at_few_expired_entries_that_may_not_go() -> None:
@@ -144,9 +144,9 @@ def test_a_write_looks_at_few_expired_entries_that_may_not_go() -> None:
         world.put("a", f"k{i}", "value", ttl_ms=40)
     world["a"].persistence.shared()
     world.run(300)
-    before = list(world["a"].map.lapses.overdue)
+    before = list(world["a"].map.expired_entries.overdue)
     world.put("a", "large", "x" * 20_000)
-    after = list(world["a"].map.lapses.overdue)
+    after = list(world["a"].map.expired_entries.overdue)
     assert len(before) == 30
     assert after == before[8:] + before[:8]
     world.check()
@@ -432,5 +432,5 @@ def test_what_has_expired_dies_in_its_order_also_if_its_value_had_to_make_room()
     for i in range(1_000):
         world.put("a", i, "v" * 1_000, ttl_ms=100)
         world.step(20)
-    assert len(world["a"].map.lapses.overdue) < 250
+    assert len(world["a"].map.expired_entries.overdue) < 250
     world.check()

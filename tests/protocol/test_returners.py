@@ -108,7 +108,7 @@ def test_it_stays_deleted_when_the_node_that_knew_of_the_delete_crashes() -> Non
     world = b_is_filled()
     world.link("y", "b")
     assert world.removal is not None
-    assert world.go(3_000, until=lambda: world["b"].origin in world["p"].receipts.acknowledged(world.removal))
+    assert world.go(3_000, until=lambda: world["b"].origin in world["p"].acks.acknowledged(world.removal))
     world.crash("p")
     world.calm()
     assert [world.get(name, "k") for name in "yb"] == [None, None]

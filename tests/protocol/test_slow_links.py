@@ -161,8 +161,8 @@ def test_an_ack_waits_for_the_values(count, size):
     ocean = Ocean()
     ocean.burst(0, count, size)
     version = ocean[0].table.entries[f"k{count - 1}"][:2]
-    ocean[0].receipts.ask(ocean.world.nodes[0].reading())
-    ocean.until(lambda: ocean[0].receipts.acknowledged(version))
+    ocean[0].acks.ask(ocean.world.nodes[0].reading())
+    ocean.until(lambda: ocean[0].acks.acknowledged(version))
     assert ocean[1].table.budget.live == count
 
 

@@ -123,7 +123,7 @@ def test_a_row_from_beyond_the_own_clock_is_made_up_for_by_the_next_comparison()
     world.cut_off("a")
     world.link("b", "c")
     world.run(50)
-    assert world["b"].receipts.known_of(world["c"].origin)[origin] >= stamp
+    assert world["b"].acks.known_of(world["c"].origin)[origin] >= stamp
     assert not world["b"].report.expected(origin)
     assert world.get("b", "k") is None
     world.run(behind_ms + 4 * FAST.compare_ms)

@@ -31,7 +31,7 @@ class MemoryLimits:
         lwwmap, table, step = self._map, self._map.table, self._map.tuning.step_entries
         crowded = table.budget.crowded()
         most = max(step, lwwmap.tuning.frame_bytes // 32)  # more than come in one frame
-        if lwwmap.lapses.overdue and crowded:
+        if lwwmap.expired_entries.overdue and crowded:
             expiry.free_overdue(lwwmap, reading, step, unmet=self._state.absences.unmet)
         sheds = self._rounds.may_begin
         if crowded and sheds:
@@ -84,9 +84,9 @@ class MemoryLimits:
         lwwmap, table = self._map, self._map.table
         if self._rounds.may_begin or lwwmap.clears.pending:
             return False
-        passing = len(lwwmap.lapses.overdue) + len(lwwmap.tombstones)
+        passing = len(lwwmap.expired_entries.overdue) + len(lwwmap.tombstones)
         # Expired entries make room by themselves.
-        stuck = table.budget.crowded() and not table.budget.evicts() and not lwwmap.lapses.overdue
+        stuck = table.budget.crowded() and not table.budget.evicts() and not lwwmap.expired_entries.overdue
         return stuck or eviction.has_many_ghosts(lwwmap, passing)
 
 

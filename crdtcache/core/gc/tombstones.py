@@ -9,7 +9,7 @@ from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, TOUCH
 from crdtcache.core.map import expiry
 from crdtcache.core.map.forgetting import forget_early
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.members.correction import line_of
+from crdtcache.core.members.clock_correction import line_of
 from crdtcache.core.replica_state import ReplicaState
 
 __all__ = ["Sweeper", "collect", "watermark"]
@@ -93,7 +93,7 @@ class Sweeper:
     def due_ns(self) -> int:
         """The earliest time at which an entry may expire, die, be collected or be evicted."""
         lwwmap, sweep_ns = self._map, self._map.tuning.sweep_ms * MS
-        if lwwmap.lapses.overdue or lwwmap.tombstones.aged or lwwmap.table.budget.over() or self.refetches():
+        if lwwmap.expired_entries.overdue or lwwmap.tombstones.aged or lwwmap.table.budget.over() or self.refetches():
             return self.swept_ns + sweep_ns
         due = self._ripe_ns if lwwmap.tombstones.deleted or lwwmap.tombstones.lapsed else NEVER
         next_ms = lwwmap.table.expiring.next_ms()
@@ -110,7 +110,7 @@ class Sweeper:
     def sweep(self, reading: Reading) -> None:
         """Expire and collect up to `step_entries` each."""
         lwwmap, tuning, now = self._map, self._map.tuning, reading.mono_ns
-        may_expire = lwwmap.lapses.overdue or lwwmap.table.expiring.next_ms() is not None
+        may_expire = lwwmap.expired_entries.overdue or lwwmap.table.expiring.next_ms() is not None
         more = (
             may_expire and expiry.expire(lwwmap, reading, self._state.absences.cutoff(reading), tuning.step_entries)[1]
         )

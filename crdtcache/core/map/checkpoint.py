@@ -60,7 +60,7 @@ def restore(
     if mark > lwwmap.context.clear_mark:
         lwwmap.raise_clear_mark(mark)
     if not lwwmap.isolated:
-        lwwmap.lapses.begin(now.mono_ns, met=False)
+        lwwmap.expired_entries.begin(now.mono_ns, met=False)
     reading = Reading(max(now.wall_ms, stamp_ms(stamp)), now.mono_ns)
     journal = lwwmap.journal
     unsaved, listening = journal.unsaved, journal.listening

@@ -51,8 +51,16 @@ _MASK: Final = (1 << 64) - 1
 class Counters:
     """The counters of one map."""
 
-    def __init__(self, author: Author, table: Table, clears: Clears, lapses: ExpiredEntries, journal: Journal) -> None:
-        self._author, self._table, self._clears, self._lapses, self._journal = author, table, clears, lapses, journal
+    def __init__(
+        self, author: Author, table: Table, clears: Clears, expired_entries: ExpiredEntries, journal: Journal
+    ) -> None:
+        self._author, self._table, self._clears, self._expired_entries, self._journal = (
+            author,
+            table,
+            clears,
+            expired_entries,
+            journal,
+        )
         self.registers: dict[Key, dict[Key, Entry]] = {}  # of each counter, dead ones included
         self.counting: dict[Key, Key] = {}  # the register of each counter to which this process adds
         self.veiled: dict[Key, Entry] = {}  # sums that a clear has hidden, until their registers are checked
@@ -183,7 +191,9 @@ class Counters:
         """
         table, counter = self._table, counter_of(key)
         if counter is None:
-            before = old if old is not None and old[STATE] == LIVE and key not in self._lapses.overdue else None
+            before = (
+                old if old is not None and old[STATE] == LIVE and key not in self._expired_entries.overdue else None
+            )
             return self.refresh(key, before, reading, remote=remote, clears=entry is not None)
         whole = table.sums.get(counter)
         if whole is not None and entry is not None and self._goes_on(key, whole, old, entry):
@@ -245,7 +255,9 @@ class Counters:
             table.show(key, after)
         if after is None and 0 < table.expiry_of(key) <= reading.wall_ms:
             table.hide(key)
-            self._lapses.overdue[key] = table.entries[key][TOUCH]  # reported here, and not again by `expiry.expire`
+            self._expired_entries.overdue[key] = table.entries[key][
+                TOUCH
+            ]  # reported here, and not again by `expiry.expire`
         before = was or before
         if self._journal.listening and (_event_fields(after) != _event_fields(before) or hidden is not None):
             if after is not None:

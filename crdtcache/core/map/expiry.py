@@ -25,13 +25,18 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
 
     At most about `count` of each. Returns the keys that were hidden, and whether more may be due.
     """
-    table, entries, lapses, overdue = lwwmap.table, lwwmap.table.entries, lwwmap.lapses, lwwmap.lapses.overdue
+    table, entries, expired_entries, overdue = (
+        lwwmap.table,
+        lwwmap.table.entries,
+        lwwmap.expired_entries,
+        lwwmap.expired_entries.overdue,
+    )
     hidden: list[Key] = []
     due = table.due(reading.wall_ms, count)
     for key in due:
         reported, overdue[key] = overdue.get(key), entries[key][TOUCH]
-        lapses.recent[key] = None
-        lapses.recent.move_to_end(key)
+        expired_entries.recent[key] = None
+        expired_entries.recent.move_to_end(key)
         whole = named(key)
         if whole in lwwmap.counters.registers and lwwmap.counters.refresh(whole, None, reading):
             if table.shown(whole) is None:  # the whole counter expires with one of its parts
@@ -43,11 +48,11 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
             hidden.append(key)
             lwwmap.journal.expired += 1
             lwwmap.journal.emit("expired", key, entries[key])
-    lapses.valued += due
-    if len(lapses.valued) > 2 * len(overdue) + 1_000:  # most of them are dead
-        lapses.valued = list(overdue)
+    expired_entries.valued += due
+    if len(expired_entries.valued) > 2 * len(overdue) + 1_000:  # most of them are dead
+        expired_entries.valued = list(overdue)
     more = _settle_recent(lwwmap, reading, cutoff, 2 * count)
-    if len(overdue) > len(lapses.recent):
+    if len(overdue) > len(expired_entries.recent):
         more = _settle_waiting(lwwmap, reading, cutoff, count) or more
     if table.budget.crowded():
         free_overdue(lwwmap, reading, count, unmet=cutoff is None)
@@ -56,7 +61,7 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
 
 def _settle_recent(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
     """Check entries in the order in which they were hidden, up to the usual cutoff. Returns whether more are due."""
-    overdue, recent = lwwmap.lapses.overdue, lwwmap.lapses.recent
+    overdue, recent = lwwmap.expired_entries.overdue, lwwmap.expired_entries.recent
     usual_ms = cutoff.usual_ms if cutoff is not None else reading.wall_ms
     for _ in range(min(count, len(recent))):
         key = next(iter(recent))
@@ -70,7 +75,7 @@ def _settle_recent(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, coun
 
 def _settle_waiting(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
     """Check in turn the entries that wait for a member, perhaps for an hour. Returns whether many of them settled."""
-    overdue, settled = lwwmap.lapses.overdue, 0
+    overdue, settled = lwwmap.expired_entries.overdue, 0
     for number, key in enumerate(list(islice(overdue, count))):
         if number == _MOST_WAITING + 8 * settled:
             return False
@@ -90,10 +95,10 @@ def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -
     if unmet:
         _drop_overdue(lwwmap, reading, count)
         return
-    while lwwmap.table.budget.crowded() and count and lwwmap.lapses.valued:
+    while lwwmap.table.budget.crowded() and count and lwwmap.expired_entries.valued:
         count -= 1
-        key = lwwmap.lapses.valued.pop()
-        waits = key in lwwmap.lapses.overdue and key not in lwwmap.counters.registers
+        key = lwwmap.expired_entries.valued.pop()
+        waits = key in lwwmap.expired_entries.overdue and key not in lwwmap.counters.registers
         entry = lwwmap.table.entries.get(key) if waits else None
         if entry is not None and entry[STATE] == LIVE and 0 < entry[EXPIRES] <= reading.wall_ms:
             lwwmap.replace(key, lwwmap.large.ghost_of(entry), entry, reading, remote=False, silent=True)
@@ -107,16 +112,16 @@ def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     end the step, because each write takes one while the memory is full.
     """
     waiting = 0
-    for _ in range(min(count, len(lwwmap.lapses.overdue))):
+    for _ in range(min(count, len(lwwmap.expired_entries.overdue))):
         if not lwwmap.table.budget.crowded() or not reading.wall_ms or waiting == _MOST_WAITING:
             return
-        key, reported = lwwmap.lapses.overdue.popitem(last=False)
+        key, reported = lwwmap.expired_entries.overdue.popitem(last=False)
         if _settles(lwwmap, key, reading, None):
             continue  # written anew or touched meanwhile: the new value must not be dropped
         entry = lwwmap.table.entries[key]
         nowhere_else = eviction.only_here(lwwmap, entry)
         if not nowhere_else and entry[ORIGIN] == lwwmap.origin:
-            lwwmap.lapses.overdue[key] = reported
+            lwwmap.expired_entries.overdue[key] = reported
             waiting += 1
             continue
         eviction.drop(lwwmap, key, entry, reading)
@@ -132,7 +137,7 @@ def _settles(lwwmap: LWWMap, key: Key, reading: Reading, cutoff: Cutoff | None) 
     if not 0 < entry[EXPIRES] <= reading.wall_ms:
         _come_back(lwwmap, key, entry, reading)
         return True
-    if cutoff is None or not lwwmap.lapses.has_lapsed(entry, reading, cutoff.of(entry)):
+    if cutoff is None or not lwwmap.expired_entries.may_die(entry, reading, cutoff.of(entry)):
         return False
     lwwmap.replace(key, expired_entry(entry), entry, reading, remote=False, silent=True)
     return True

@@ -195,7 +195,7 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
             theirs = mark[1] != lwwmap.origin
             begun = key in lwwmap.table.sums  # restarted since the clear, and already reported
             notifies = entry[STATE] not in (DEAD, LOADING, COUNT) and key not in lwwmap.counters.veiled and not begun
-            if notifies and not lwwmap.lapses.told_expired(key, entry, reading):
+            if notifies and not lwwmap.expired_entries.reported_expired(key, entry, reading):
                 lwwmap.journal.emit("deleted", key, entry, remote=theirs)
             lwwmap.replace(key, None, entry, reading, remote=theirs, silent=True)
         elif named(key) in lwwmap.counters.registers and lwwmap.counters.refresh(named(key), None, reading):

@@ -8,11 +8,11 @@ from heapq import heappop, heappush
 from typing import NamedTuple, cast
 
 from crdtcache.core.clock import MS, NEVER, Reading, stamp_ms
-from crdtcache.core.content import ANNOUNCED, announced, wire_size
 from crdtcache.core.entry import DEAD, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, Value, beats, is_pinned
 from crdtcache.core.map.context import Context
 from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.table.table import Table
+from crdtcache.core.value_bytes import ANNOUNCED, announced, wire_size
 from crdtcache.tuning import Tuning
 
 __all__ = ["Early", "LargeValues"]

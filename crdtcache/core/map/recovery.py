@@ -21,7 +21,12 @@ __all__ = ["recover"]
 def recover(lwwmap: LWWMap, mono_ns: int) -> None:
     """Compute everything else from the entries of `lwwmap`. A tombstone that was not queued yet died at `mono_ns`."""
     _log(lwwmap)
-    table, journal, mark_of, overdue = lwwmap.table, lwwmap.journal, lwwmap.clears.mark_of, lwwmap.lapses.overdue
+    table, journal, mark_of, overdue = (
+        lwwmap.table,
+        lwwmap.journal,
+        lwwmap.clears.mark_of,
+        lwwmap.expired_entries.overdue,
+    )
     sums = dict(table.sums)
     lwwmap.clears.rebuild()
     table.rebuild(lambda key, entry: not cleared(entry, mark_of(key)) and key not in overdue)

@@ -54,7 +54,7 @@ class ExpiredEntries:
         if not self._met:
             self._begun_ns, self._met = now_ns, met
 
-    def has_lapsed(self, entry: Entry, reading: Reading, slowest_ms: int | None) -> bool:
+    def may_die(self, entry: Entry, reading: Reading, slowest_ms: int | None) -> bool:
         """Whether `entry` has expired by the local clock and until the cutoff `slowest_ms` (None: there is none)."""
         expires = entry[EXPIRES]
         lapsed = bool(expires) and slowest_ms is not None and expires <= min(reading.wall_ms, slowest_ms)
@@ -72,7 +72,7 @@ class ExpiredEntries:
         since_ms = (reading.mono_ns - self._begun_ns) // MS
         return reading.wall_ms - since_ms if since_ms < self._tuning.min_dead_age_ms else 0
 
-    def told_expired(self, key: Key, entry: Entry, reading: Reading) -> bool:
+    def reported_expired(self, key: Key, entry: Entry, reading: Reading) -> bool:
         """Whether subscribers were notified that `entry` has expired. It may die later."""
         return self.overdue.get(key) == entry[TOUCH] and 0 < entry[EXPIRES] <= reading.wall_ms
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import random
 
 from crdtcache.core.clock import MS
-from crdtcache.core.members.correction import ClockLine, line_of
+from crdtcache.core.members.clock_correction import ClockLine, line_of
 from crdtcache.core.members.members import Claim, Member, Members, Standing
 from crdtcache.core.members.redial import AddressBook, Contact, is_localhost
 from crdtcache.core.wire.messages import Hello, MemberRow

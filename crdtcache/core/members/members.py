@@ -9,7 +9,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from crdtcache.core.clock import MS
-from crdtcache.core.members.correction import ClockLine, plausible
+from crdtcache.core.members.clock_correction import ClockLine, plausible
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.tuning import Tuning
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from collections import deque
 
-from crdtcache.core.content import wire_size
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, cleared
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.messages import Answered, Gone, Message, Offer
 
 __all__ = ["Answers", "offer_of"]

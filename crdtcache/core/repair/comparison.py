@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 
-from crdtcache.core.content import wire_size
 from crdtcache.core.entry import DEAD, GHOST, STATE, Entry, Key
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.connection import PeerFault
 from crdtcache.core.table.digest import LEAF, ROOT
+from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.messages import List, Message, Nodes, Turn, Want
 
 __all__ = ["Comparison"]

@@ -180,12 +180,12 @@ class AckBook:
         before = [at - 1 for key, (at, by) in large.awaited.items() if by == origin and large.is_awaited(key)]
         return min([self._map.context.frontier.get(origin, 0), *before])
 
-    def take(self, receipt: Receipt) -> None:
+    def take(self, ack: Receipt) -> None:
         """An ack for this replica, or for another member without a link to its sender. Then it is forwarded.
 
         It is forwarded once. Otherwise members that take each other for the asker would send it round for ever.
         """
-        member, origin, upto = receipt
+        member, origin, upto = ack
         if origin == self._map.origin or origin in self._acks:
             if member in self._members.known:
                 acked = self._acks.setdefault(origin, {})
@@ -199,7 +199,7 @@ class AckBook:
             self._passed[member, origin] = upto
             if len(self._passed) > self._map.tuning.origins:
                 del self._passed[next(iter(self._passed))]
-            self._state.say(link, receipt)
+            self._state.say(link, ack)
 
 
 def _nothing() -> None:

@@ -21,12 +21,12 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from crdtcache.core.clock import MS, NEVER, Reading
-from crdtcache.core.content import part_of, value_of
 from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STATE, VALUE, Key
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.connection import PeerFault
 from crdtcache.core.members.members import Members
+from crdtcache.core.value_bytes import part_of, value_of
 from crdtcache.core.values.transfer import Transfer
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Part, Push

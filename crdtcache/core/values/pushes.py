@@ -16,10 +16,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.content import part_of, value_of
 from crdtcache.core.entry import LIVE, STATE, VALUE, Key
 from crdtcache.core.link_state import Link, Outgoing
 from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.value_bytes import part_of, value_of
 from crdtcache.core.values.fetches import PROMISED
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Part, Push

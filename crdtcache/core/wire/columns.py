@@ -15,8 +15,8 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import Any
 
-from crdtcache.core.content import announced
 from crdtcache.core.entry import DEAD, GHOST, LIVE, LOADING, STAMP, TOUCH, TOUCHER, Entry, Key, Order, Packed
+from crdtcache.core.value_bytes import announced
 from crdtcache.core.wire.fields import (
     FrameError,
     Limits,

@@ -62,7 +62,7 @@ class Barriers:
 
     def changed(self) -> None:
         """Call it when followers come or go. Members wait for this replica's confirmations only while it has any."""
-        self._replica.receipts.set_followed(followed=bool(self._followers or self._expected))
+        self._replica.acks.set_followed(followed=bool(self._followers or self._expected))
 
     def is_ahead(self, reading: Reading) -> bool:
         """Whether the replica has accepted a stamp that a follower's wall clock does not reach within a millisecond."""
@@ -103,22 +103,22 @@ class Barriers:
 
     def is_busy(self) -> bool:
         """Whether a member waits for a confirmation."""
-        return bool(self._confirming or self._replica.receipts.owed)
+        return bool(self._confirming or self._replica.acks.owed)
 
     def advance(self, reading: Reading) -> None:
         """Send confirmations to the waiting members, once the followers show their writes."""
-        receipts = self._replica.receipts
+        acks = self._replica.acks
         if self._expected and reading.mono_ns >= self._expected_ns:
             self._expected.clear()
             self.changed()
         # A large value may still be on its way here.
-        if owed := [each for each in receipts.owed.values() if self._replica.report.has_seen((each.upto, each.origin))]:
+        if owed := [each for each in acks.owed.values() if self._replica.report.has_seen((each.upto, each.origin))]:
             for each in owed:
-                del receipts.owed[each.origin]
+                del acks.owed[each.origin]
             self._confirming.append((self.begin(reading), owed))
         while self._confirming:
             barrier = self._confirming[0][0]
             if self.lagging(barrier, reading) or not self.has_aged(barrier, reading):
                 break
             for each in self._confirming.popleft()[1]:
-                receipts.confirm(each)
+                acks.confirm(each)

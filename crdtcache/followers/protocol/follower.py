@@ -32,7 +32,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.map import loads
 from crdtcache.core.map.counter_value import fits, number_of
 from crdtcache.core.map.keys import register_key, space_key, space_of, text_of
-from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.outcome import Change, Event
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CounterError

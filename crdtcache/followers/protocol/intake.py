@@ -119,7 +119,7 @@ class Intake:
         """N4: count the writes of a follower that it need not send again."""
         while follower.unsafe and not (self.stranded and self.is_stranded(follower)):
             applied, versions, at_ns = follower.unsafe[0]
-            shared = all(self._replica.receipts.acknowledged((stamp, origin)) for origin, stamp in versions)
+            shared = all(self._replica.acks.acknowledged((stamp, origin)) for origin, stamp in versions)
             if not (shared or now_ns - at_ns > _SAFE_NS):
                 return
             follower.unsafe.popleft()

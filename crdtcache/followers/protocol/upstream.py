@@ -78,7 +78,7 @@ class Upstream:
         self._retiring = False
         self._review_ns = 0
         self._now = Reading(0, 0)
-        replica.receipts.on_owed = wake
+        replica.acks.on_owed = wake
 
     # ---- connections ----------------------------------------------------------------------------------------------
 
@@ -146,9 +146,9 @@ class Upstream:
         """Serve no more. In a forked child, the followers go on with the parent."""
         self._stop_watching()
         self._relay.loaders.clear()
-        self._replica.receipts.owed.clear()
-        self._replica.receipts.set_followed(followed=False)
-        self._replica.receipts.on_owed = lambda: None
+        self._replica.acks.owed.clear()
+        self._replica.acks.set_followed(followed=False)
+        self._replica.acks.on_owed = lambda: None
 
     @property
     def listening(self) -> bool:

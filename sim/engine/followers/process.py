@@ -6,7 +6,7 @@ from typing import Protocol
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Version, order_of
-from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.followers.protocol.attachment import Attachment
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.protocol.follower import Follower

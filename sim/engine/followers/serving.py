@@ -163,7 +163,7 @@ class UpstreamProcess:
             self._work(self._turn)
         if self.upstream.is_busy() or self.waits:
             self.wake(_BUSY)
-        elif self.streams or self.replica.receipts.followed:
+        elif self.streams or self.replica.acks.followed:
             self.wake(self.node.tuning.keepalive_ms * MS // 2)
 
     def _work(self, work: Callable[[Reading], object]) -> None:
@@ -277,13 +277,13 @@ class Confirming:
         self._confirmed: set[int] = set()
         reading = server.node.reading()
         self._barrier = server.upstream.barriers.begin(reading, caller)
-        server.replica.receipts.ask(reading, self._version.origin)
+        server.replica.acks.ask(reading, self._version.origin)
 
     def step(self) -> bool:
         """Whether all have confirmed it, or the time is over."""
         server, replica = self._server, self._server.replica
         barriers, reading = server.upstream.barriers, server.node.reading()
-        origins = replica.receipts.acknowledged(self._version, shown=True)
+        origins = replica.acks.acknowledged(self._version, shown=True)
         if not barriers.lagging(self._barrier, reading) and barriers.has_aged(self._barrier, reading):
             origins.append(replica.origin)
         for origin in origins:

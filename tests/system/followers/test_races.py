@@ -19,7 +19,7 @@ from crdtcache.cache.loads import Loads
 from crdtcache.cache.state import State
 from crdtcache.cluster import follower_view
 from crdtcache.core.entry import VALUE
-from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.followers.channel import Channel
 from crdtcache.followers.protocol.calls import Calls
 from crdtcache.network.state import Run

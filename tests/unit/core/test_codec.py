@@ -17,8 +17,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from crdtcache.core.content import announced
 from crdtcache.core.entry import DEAD, GHOST, LIVE, LOADING, Packed, dead_entry, key_bytes, live_entry
+from crdtcache.core.value_bytes import announced
 from crdtcache.core.wire import columns
 from crdtcache.core.wire.frames import FrameError, Limits, decode, encode, frame
 from crdtcache.core.wire.messages import (

@@ -10,7 +10,7 @@ import pytest
 from crdtcache import Tuning
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import DEAD, GHOST, VALUE, Packed, live_entry
-from crdtcache.core.members.correction import Correction
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.table.choice import new_table
 from crdtcache.followers import mirror
 from crdtcache.followers.protocol.follower import Follower

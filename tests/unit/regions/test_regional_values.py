@@ -5,8 +5,8 @@ import os
 import pytest
 
 from crdtcache import MISSING, ConfigError, Node
-from crdtcache.core.content import announced
 from crdtcache.core.entry import VALUE
+from crdtcache.core.value_bytes import announced
 from crdtcache.node import parts_of
 
 

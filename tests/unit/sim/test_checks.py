@@ -107,7 +107,7 @@ def test_an_older_write_in_the_place_of_a_forgotten_one():
 
 def test_a_container_that_grows(world):
     check(world, Flat).final()
-    world.nodes[0].replica.map.lapses.overdue.update(dict.fromkeys(range(100), 0))
+    world.nodes[0].replica.map.expired_entries.overdue.update(dict.fromkeys(range(100), 0))
     expect("I21", check(world, Flat).final)
 
 
@@ -224,7 +224,7 @@ def test_an_uncovered_origin_excuses_only_what_its_own_delete_has_removed(world)
 
 def test_what_a_peer_is_believed_to_have(world):
     one, other = (node.replica for node in world.nodes)
-    one.receipts.known_of(other.origin)[one.origin] = 1 + other.map.context.frontier[one.origin]
+    one.acks.known_of(other.origin)[one.origin] = 1 + other.map.context.frontier[one.origin]
     expect("I5", check(world, Acknowledged).sample)
 
 

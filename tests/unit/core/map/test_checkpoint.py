@@ -379,8 +379,8 @@ def test_expired_entries_of_an_old_disk_die_if_no_member_knows_better():
     world.add("worker")
     world.link("b", "worker")
     world.run(FAST.min_dead_age_ms + 500)
-    assert not world["b"].map.lapses.overdue
-    assert not world["worker"].map.lapses.overdue
+    assert not world["b"].map.expired_entries.overdue
+    assert not world["worker"].map.expired_entries.overdue
 
 
 def test_expired_entries_of_an_old_disk_take_no_room_from_values():
@@ -410,7 +410,7 @@ def test_expired_entries_of_an_old_disk_hold_up_no_later_ones():
     world.run(200)
     world.put("b", "later", 1, ttl_ms=100)
     world.run(700)
-    assert set(world["b"].map.lapses.overdue) == set(disk.entries)
+    assert set(world["b"].map.expired_entries.overdue) == set(disk.entries)
 
 
 def test_an_old_disk_ends_no_touched_entry_if_its_node_is_only_called_by_others():
@@ -425,4 +425,4 @@ def test_an_old_disk_ends_no_touched_entry_if_its_node_is_only_called_by_others(
 def test_expired_entries_of_an_old_disk_die_if_no_node_calls():
     world = back_with_an_old_session()
     world.run(FAST.min_dead_age_ms + 100)
-    assert not world["b"].map.lapses.overdue
+    assert not world["b"].map.expired_entries.overdue

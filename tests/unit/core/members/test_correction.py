@@ -10,7 +10,7 @@ from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import DEAD, STATE, VALUE, live_entry
 from crdtcache.core.map.clock_rewind import rewind
 from crdtcache.core.map.lwwmap import Verdict
-from crdtcache.core.members.correction import ClockLine, Correction
+from crdtcache.core.members.clock_correction import ClockLine, Correction
 from crdtcache.core.replica import Replica
 from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, WALL_MS, Stubborn, World

@@ -132,9 +132,9 @@ def test_who_waits_hears_from_all_at_once_through_the_tree_and_from_those_that_h
         version = world.put(writer, "k", number)
         world.carry()
         before = {name: world[name].report.stats()["frames_sent"] for name in world.nodes}
-        world[writer].receipts.ask(world.reading(writer))
+        world[writer].acks.ask(world.reading(writer))
         world.carry()
-        assert sorted(world[writer].receipts.acknowledged(version)) == sorted(
+        assert sorted(world[writer].acks.acknowledged(version)) == sorted(
             replica.origin for name, replica in world.nodes.items() if name != writer
         )
         sent = sum(world[name].report.stats()["frames_sent"] - before[name] for name in world.nodes)
@@ -150,7 +150,7 @@ def test_who_waits_hears_from_a_member_that_it_cannot_reach() -> None:
     version = world.put("a", "k", 1)
     world.run(200)
     assert world.get("c", "k") == 1
-    assert sorted(world["a"].receipts.acknowledged(version)) == sorted(world[name].origin for name in "bc")
+    assert sorted(world["a"].acks.acknowledged(version)) == sorted(world[name].origin for name in "bc")
 
 
 def test_who_waits_hears_from_a_member_although_their_link_is_lost() -> None:
@@ -162,7 +162,7 @@ def test_who_waits_hears_from_a_member_although_their_link_is_lost() -> None:
     world.run(200)
     world.cut("a", "c")
     world.run(200)
-    assert sorted(world["a"].receipts.acknowledged(version)) == sorted(world[name].origin for name in "bc")
+    assert sorted(world["a"].acks.acknowledged(version)) == sorted(world[name].origin for name in "bc")
 
 
 def test_who_loses_the_link_while_it_fetches_a_value_is_not_counted() -> None:
@@ -177,10 +177,10 @@ def test_who_loses_the_link_while_it_fetches_a_value_is_not_counted() -> None:
         world.carry((name, "a"))
     world.cut("a", "c")
     world.carry(("c", "b"), ("b", "a"))
-    assert not world["a"].receipts.acknowledged(version)
+    assert not world["a"].acks.acknowledged(version)
     world.calm()
     world.run(200)
-    assert sorted(world["a"].receipts.acknowledged(version)) == sorted(world[name].origin for name in "bc")
+    assert sorted(world["a"].acks.acknowledged(version)) == sorted(world[name].origin for name in "bc")
 
 
 def test_a_member_without_a_link_confirms_a_pulled_large_value_only_when_it_has_all_parts() -> None:
@@ -192,7 +192,7 @@ def test_a_member_without_a_link_confirms_a_pulled_large_value_only_when_it_has_
     version = world.put("a", "k", value)
     coming = 0
     while world.get("c", "k") != value:
-        assert world["c"].origin not in world["a"].receipts.acknowledged(version)
+        assert world["c"].origin not in world["a"].acks.acknowledged(version)
         coming += world["c"].report.bytes_here("k") is not None
         world.step()
         world.carry(("a", "b"), ("b", "a"))
@@ -202,18 +202,18 @@ def test_a_member_without_a_link_confirms_a_pulled_large_value_only_when_it_has_
         assert world.now_ms < 10_000
     assert coming > 2
     world.run(200)
-    assert world["c"].origin in world["a"].receipts.acknowledged(version)
+    assert world["c"].origin in world["a"].acks.acknowledged(version)
 
 
 def test_who_has_not_the_write_is_not_counted() -> None:
     world = regions(1, 5)
     first, second, *others = order(world, "r1", "r0n0")
     version = world.put("r0n0", "k", 1)
-    world["r0n0"].receipts.ask(world.reading("r0n0"))
+    world["r0n0"].acks.ask(world.reading("r0n0"))
     world.carry(("r0n0", first), (first, "r0n0"), ("r0n0", second), (second, "r0n0"))
-    assert world["r0n0"].receipts.acknowledged(version) == [world[first].origin]
+    assert world["r0n0"].acks.acknowledged(version) == [world[first].origin]
     world.carry()
-    assert len(world["r0n0"].receipts.acknowledged(version)) == 1 + 1 + len(others)
+    assert len(world["r0n0"].acks.acknowledged(version)) == 1 + 1 + len(others)
 
 
 def test_of_many_that_join_at_once_each_asks_for_what_was_there_and_passes_nothing_on() -> None:
@@ -230,11 +230,11 @@ def test_two_members_that_both_take_the_other_for_the_asker_do_not_send_an_ack_t
     world = World("ab")
     world.link_all()
     world.run(100)
-    receipts: list[Receipt] = []
+    acks: list[Receipt] = []
 
     def watch(_source: str, _target: str, data: bytes) -> None:
-        receipts.extend(each for each in decode(data, Limits(1_024, 32_768))[1] if isinstance(each, Receipt))
-        assert len(receipts) < 10
+        acks.extend(each for each in decode(data, Limits(1_024, 32_768))[1] if isinstance(each, Receipt))
+        assert len(acks) < 10
 
     world.watch = watch
     stamp = world["a"].map.clock.last
@@ -242,7 +242,7 @@ def test_two_members_that_both_take_the_other_for_the_asker_do_not_send_an_ack_t
         world.inject(source, target, Slice(77, 0, stamp, 0, (0, 0), (), [], ack=True))
     world.inject("a", "b", Receipt(5, 77, stamp))
     world.run(200)
-    assert receipts
+    assert acks
 
 
 def test_an_ack_does_not_go_round_for_ever_in_a_ring_of_members_that_have_lost_the_asker() -> None:
@@ -250,11 +250,11 @@ def test_an_ack_does_not_go_round_for_ever_in_a_ring_of_members_that_have_lost_t
     world = World("abcd", tuning=replace(FAST, context_ms=10_000))
     world.link_all()
     world.run(200)
-    receipts: list[Receipt] = []
+    acks: list[Receipt] = []
 
     def watch(_source: str, _target: str, data: bytes) -> None:
-        receipts.extend(each for each in decode(data, Limits(1_024, 32_768))[1] if isinstance(each, Receipt))
-        assert len(receipts) < 30
+        acks.extend(each for each in decode(data, Limits(1_024, 32_768))[1] if isinstance(each, Receipt))
+        assert len(acks) < 30
 
     world.watch = watch
     stamp = world["a"].map.clock.last
@@ -262,4 +262,4 @@ def test_an_ack_does_not_go_round_for_ever_in_a_ring_of_members_that_have_lost_t
         world.inject(source, target, Slice(77, 0, stamp + number, 0, (0, 0), (), [], ack=True))
     world.inject("d", "a", Receipt(world["d"].origin, 77, stamp))
     world.run(200)
-    assert receipts
+    assert acks
