@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -499,7 +500,7 @@ def test_a_value_that_only_a_client_can_tell_is_stale(world):
 def test_every_check_is_made_to_fail_here():
     text = Path(__file__).read_text()
     kinds = [kind for kind in (*SAFETY, *ENDING) if kind not in (*FOLLOWERS, *REGIONS)]  # they have files of their own
-    assert [kind.__name__ for kind in kinds if f", {kind.__name__})" not in text] == []
+    assert [kind.__name__ for kind in kinds if not re.search(rf", {kind.__name__}(, \d+)?\)", text)] == []
 
 
 def test_an_exception_of_the_core_is_a_violation(monkeypatch):
