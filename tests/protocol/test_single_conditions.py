@@ -9,6 +9,7 @@ from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, MAX_KEY_DEPTH, STAT
 from crdtcache.core.follower_relay import FollowerRelay, Record
 from crdtcache.core.map import recovery
 from crdtcache.core.map.lwwmap import Verdict
+from crdtcache.core.map.slices import make_slice
 from crdtcache.core.members.readiness import JoinStage
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.followers.protocol.calls import Calls
@@ -233,3 +234,15 @@ def test_a_follower_cannot_write_a_count_under_a_plain_key():
     for state, is_possible in ((LIVE, True), (COUNT, False)):
         record = Record(7, 0, entry[0], "k", (*entry[:STATE], state, 1))
         assert world["a"].relay.accepts(record, reading) == is_possible
+
+
+def test_a_slice_has_the_forgotten_delete_and_not_the_older_write_that_came_after_it():
+    world = pair()
+    lwwmap = world["a"].map
+    world.delete("a", "k")
+    delete = world.held("a", "k")
+    world.run(3 * FAST.min_dead_age_ms)
+    lwwmap.offer("k", live_entry(delete[0] - 64, 7, 0, "older"), world.reading("a"), None)
+    assert world.get("a", "k") == "older"
+    [item] = make_slice(lwwmap, lwwmap.origin, 0, 4_096).items
+    assert (item.entry[:2], item.entry[STATE]) == (delete[:2], DEAD)
