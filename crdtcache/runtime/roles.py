@@ -282,7 +282,7 @@ class Roles:
 
         self._server, local.progress.upstream, replica.operations.emit = server, upstream, emit
         upstream.barriers.expect(self._expected, state.clock.reading())
-        self._expected = self._expected if self._services else ()  # see `open_to_host`
+        self._expected = self._expected if self._services else ()  # see `make_driver`
         return upstream
 
     def _keep_apart(self, error: Exception) -> None:
@@ -353,6 +353,9 @@ class Roles:
         else:
             assert self.replica is not None
             assert self._local is not None
+            if self._expected and self._server is not None:  # a replica process opens to them only after its disk
+                with self._state.lock:
+                    self.upstream.barriers.expect(self._expected, self._state.clock.reading())
             self._local.progress.restart()
             driver = replica_driver(self.replica, self.settings, self._parts, self.parent, tick, self._take_follower)
             self.machine.become_replica(_now_ns())
@@ -470,8 +473,6 @@ class Roles:
     def open_to_host(self) -> None:
         """Let the workers connect. Raises OSError."""
         assert self._server is not None, self.apart
-        with self._state.lock:  # their time to send their queues begins now, however long the disk has taken
-            self.upstream.barriers.expect(self._expected, self._state.clock.reading())
         self._server.open(self.host_lock)
 
     def close_to_host(self) -> int:
