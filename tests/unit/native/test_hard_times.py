@@ -136,7 +136,7 @@ def test_wrong_arguments_raise_and_never_crash():
     for kind in (compiled.Table, compiled.View, compiled.Budget, compiled.Wheel, compiled.Digest):
         for table in tables:
             target = table if kind is compiled.Table else kind(table)
-            for name in vars(kind).keys() - {"__new__", "__doc__", "watcher"}:
+            for name in sorted(vars(kind).keys() - {"__new__", "__doc__"}):
                 method = getattr(target, name)
                 for _ in range(60 if callable(method) else 0):
                     with contextlib.suppress(TypeError, ValueError, LookupError, OverflowError, RuntimeError):
