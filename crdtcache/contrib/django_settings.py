@@ -27,6 +27,7 @@ _SESSIONS: Final = "django.contrib.sessions.cache"  # the keys of `cached_db` be
 
 #: Django keeps here the settings that were read, until they change. An attribute takes as long as a hit.
 _read_settings = vars(settings)
+_prefixes: dict[str, tuple[str, ...]] = {}  # of session keys, by engine
 
 
 def secret_keys() -> list[str | bytes]:
@@ -77,12 +78,21 @@ def _is_ours(backend: str) -> bool:
 
 def is_session(key: object) -> bool:
     """Whether a session engine has made `key`: one of Django's, or a subclass with a prefix of its own."""
+    prefixes = _prefixes.get(_read_settings.get("SESSION_ENGINE", "")) or _session_prefixes()
+    return isinstance(key, str) and key.startswith(prefixes)
+
+
+def _session_prefixes() -> tuple[str, ...]:
     try:
-        engine = sys.modules.get(_read_settings.get("SESSION_ENGINE") or settings.SESSION_ENGINE)
+        engine = settings.SESSION_ENGINE
     except ImproperlyConfigured:
-        engine = None
-    own = getattr(getattr(engine, "SessionStore", None), "cache_key_prefix", None)
-    return isinstance(key, str) and key.startswith((_SESSIONS, own) if own and isinstance(own, str) else _SESSIONS)
+        return (_SESSIONS,)
+    store = getattr(sys.modules.get(engine), "SessionStore", None)
+    own = getattr(store, "cache_key_prefix", None)
+    found = (_SESSIONS, own) if own and isinstance(own, str) else (_SESSIONS,)
+    if store is not None or engine.startswith("django."):  # another engine may yet be imported
+        _prefixes[engine] = found
+    return found
 
 
 def unknown_session(error: TimeoutError) -> Any:

@@ -162,3 +162,17 @@ def test_djangos_sessions_need_a_crdtcache():
             print(type(error).__name__, error)
     """)
     assert said.startswith("ImproperlyConfigured SESSION_ENGINE 'crdtcache.contrib.django_sessions' needs a crdtcache")
+
+
+def test_an_engine_with_a_prefix_of_its_own_is_known_once_it_is_imported():
+    said = script("""
+        import sys, types
+        from django.conf import settings
+        settings.configure(SESSION_ENGINE="shop.sessions")
+        from crdtcache.contrib.django_settings import is_session
+        print(is_session("visitor:1"))
+        store = types.SimpleNamespace(cache_key_prefix="visitor:")
+        sys.modules["shop.sessions"] = types.SimpleNamespace(SessionStore=store)
+        print(is_session("visitor:1"), is_session("django.contrib.sessions.cache1"), is_session("page:1"))
+    """)
+    assert said.split() == ["False", "True", "True", "False"]
