@@ -14,7 +14,7 @@ from crdtcache.cluster.readiness import ReplicaReadiness
 from crdtcache.cluster.repair import Repairing
 from crdtcache.cluster.view import Trace
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import Key, Value, Version, version_of
+from crdtcache.core.entry import Entry, Key, Value, Version, version_of
 from crdtcache.core.listing import keys_below, keys_in, scan
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer, row_of
@@ -120,7 +120,17 @@ class ReplicaView:
             peers = replica.report.peers(self._clock.reading().mono_ns)
             writer = self.upstream.writer_of(*version_of(entry)) if self.upstream is not None and entry else None
             peers += [writer] if writer is not None else []
-            return Trace(entry, mark, seen, peers, replica.report.journal.evicted, replica.report.bytes_here(key))
+            return Trace(entry, mark, seen, peers, replica.report.journal.evicted, self._bytes_here(key, entry))
+
+    def _bytes_here(self, key: Key, entry: Entry | None) -> int | None:
+        """As `Report.bytes_here`, and 0 for a version that has overtaken its value on a slow link."""
+        report = self._replica.report
+        here = report.bytes_here(key)
+        if here is None and entry is not None:
+            stamp, origin = version_of(entry)
+            if report.frontier.get(origin, 0) < stamp <= report.expected(origin):
+                return 0
+        return here
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:
         """The latest concurrent writes: key, winner, loser."""

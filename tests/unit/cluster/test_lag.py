@@ -54,6 +54,15 @@ def test_a_subscriber_gets_one_event_with_the_value_of_an_overtaken_write(cluste
     assert [(event.kind, event.old, event.value) for event in events] == [("set", "old", "new" * 100)]
 
 
+def test_inspect_says_that_an_overtaken_value_is_on_its_way(cluster):
+    eu, ap = cluster
+    eu.update({number: os.urandom(3_000) for number in range(60)} | {"price": "new" * 100})
+    cluster.advance("1s")
+    assert ap.inspect("price").startswith("'price' is on its way")
+    cluster.advance("5s")
+    assert ap.inspect("price").startswith("'price' is here")
+
+
 def test_a_batch_leaves_in_one_slice():
     with MemoryCluster(2) as cluster:
         node, items = cluster[0], {str(number): number for number in range(300)}
