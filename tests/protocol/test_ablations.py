@@ -65,8 +65,8 @@ def last_ignored(patch: Patch) -> None:
 def absent_items_left_out(patch: Patch) -> None:
     make = outbox_room.make_slice
 
-    def make_slice(held: LWWMap, origin: int, lo: int, budget: int) -> Slice | None:
-        part = make(held, origin, lo, budget)
+    def make_slice(held: LWWMap, *arguments) -> Slice | None:
+        part = make(held, *arguments)
         if part is None:
             return None
         return part._replace(items=[item for item in part.items if item.key in held.table.entries])
