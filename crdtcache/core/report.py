@@ -138,18 +138,17 @@ class Report:
         return peers
 
     def _relayed_lag_ms(self, link: Link, clock_ms: int, missed: dict[int, int], now_ns: int) -> int:
-        """The lag of the writes that a member of another region has of processes without a link, such as followers."""
+        """The lag of the writes that a member of another region has of followers and other unlinked processes."""
         if link.hello.region == self._state.region:
             return 0
         reach, known = self._map.context.reach, self._members.known
-        values = [
-            clock_ms - stamp_ms(at) for origin, at in missed.items() if origin not in known and origin in link.rows
-        ]
+        unlinked = {origin for origin in link.rows if origin not in known or known[origin].link is None}
+        values = [clock_ms - stamp_ms(at) for origin, at in missed.items() if origin in unlinked]
         # An idle follower announces no time, so the age of the gap bounds its lag.
         versions = [
-            min(open_ms, stamp_ms(link.rows.get(origin, 0)) - stamp_ms(reach(origin)))
+            min(open_ms, clock_ms - stamp_ms(reach(origin)))
             for origin, open_ms in self._state.gaps.ages_ms(now_ns).items()
-            if origin not in known
+            if origin in unlinked and link.rows[origin] > reach(origin)
         ]
         return max([0, *values, *versions])
 

@@ -417,3 +417,17 @@ def test_a_joiner_does_not_fetch_the_values_of_a_backlog():
 )
 def test_what_sweeps_have_found(seed, until_ms):
     assert run(find("slow-link-crashes").draw(seed, None), SLOW_LINKS, until_ms=until_ms).violation is None
+
+
+def test_the_lag_stays_visible_when_the_writer_is_killed():
+    ocean = Ocean(4, mbit=1)
+    ocean.burst(0, 1_000, 3_000)
+    ocean.run(5_000)
+    ocean.world.nodes[0].stop()
+    ocean.run(9_000)
+    assert not ocean.has(1_000, 1)()
+    assert 10_000 < ocean.peer(1, 2).lag_ms < 15_000
+    assert 10_000 < ocean.peer(3, 2).lag_ms < 15_000
+    ocean.until(ocean.has(1_000, 1, 3))
+    ocean.run(2_000)
+    assert ocean.peer(1, 2).lag_ms == ocean.peer(3, 2).lag_ms == 0
