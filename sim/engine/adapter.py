@@ -280,7 +280,7 @@ class SimNode:
         self._key(_LOCAL)
         saved = self._disk.evicted(key)
         if (saved is None or not replica.persistence.take_back(key, saved, self.reading())) and wanted:
-            replica.operations.bring(key, self.reading())
+            replica.operations.bring(key, self.reading(), within_ms=None)
         replica.persistence.recalled(key)
         self._after(replica)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from itertools import cycle
 
 import pytest
@@ -431,3 +432,17 @@ def test_the_lag_stays_visible_when_the_writer_is_killed():
     ocean.until(ocean.has(1_000, 1, 3))
     ocean.run(2_000)
     assert ocean.peer(1, 2).lag_ms == ocean.peer(3, 2).lag_ms == 0
+
+
+def test_values_arrive_although_their_region_has_restarted_from_its_disks():
+    """The disk keeps no replication log, so the far region has only the versions, and must fetch the values."""
+    ocean = Ocean(4, mbit=1, machine=lambda each: dataclasses.replace(each, disk="good"))
+    ocean.burst(0, 600, 4_000)
+    for index in (0, 2):
+        ocean.run(3_000)
+        ocean.world.nodes[index].stop(leave=False)
+        ocean.run(500)
+        ocean.world.nodes[index].start()
+    assert ocean[1].table.budget.live < 300
+    ocean.until(ocean.has(600, 1, 3))
+    assert ocean.crossed() < 2 * 600 * 4_000

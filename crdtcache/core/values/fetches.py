@@ -84,6 +84,12 @@ class Fetches:
         transfer = self._transfers.get(key)
         return transfer.got if transfer is not None else None
 
+    def is_crossing(self, key: Key) -> bool:
+        """Whether a member of another region is being asked for the value of `key`."""
+        transfer = self._transfers.get(key)
+        link = self._links.get(transfer.source or 0) if transfer is not None else None
+        return link is not None and link.hello.region != self.region
+
     # ---- which values, and from which member ----------------------------------------------------------------------
 
     def announced(self, link: Link, now_ns: int) -> None:
@@ -220,7 +226,8 @@ class Fetches:
         if transfer.source is None:
             return transfer.due_ns
         link = self._links[transfer.source]
-        if transfer.announcer:
+        # Without a caller, a request may wait behind others for as long as a slow link delivers them.
+        if transfer.announcer or (transfer.within_ms is None and link.hello.region != self.region):
             pace = link.values.pace
             return pace.heard_ns + self._map.tuning.session_idle_ms * MS if pace.owed else NEVER
         last = bool(transfer.got) or transfer.patient or len(self._links) <= len(transfer.refused) + 1

@@ -61,7 +61,7 @@ class Refetch:
         self._unread.pop(key, None)
 
     def look(self, now_ns: int, target: Callable[[int], int]) -> None:
-        """Ask for the next batch if the last one has come, or has had its time.
+        """Ask for the next batch if the last one has come, or has had its time. Another region has as long as it needs.
 
         `target`: the stamp up to which slices of an origin are expected. A bootstrap during a backlog delivers the
         ghosts of overtaken values (X4). Fetching these would make them cross twice.
@@ -69,7 +69,7 @@ class Refetch:
         lacking, table = self._map.journal.lacking, self._map.table
         missed = [key for key in self._asked if self._is_evicted(key)]
         coming = any(key in self._unread or self._fetches.asks(key, now_ns) for key in missed)
-        if missed and coming and now_ns < self._until_ns:
+        if coming and (now_ns < self._until_ns or any(map(self._fetches.is_crossing, missed))):
             return
         self._map.journal.missed += missed
         self._rests = self._rests or len(missed) == _BATCH
