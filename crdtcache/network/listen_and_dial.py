@@ -57,7 +57,8 @@ class Listener:
     """The listeners, the calls and the resolved names of one node. Belongs to the thread of the driver.
 
     `listen`, `peers` and `compress` are as in `Node`, `exposed` as in `transport.bind`. `parent`: in a forked child,
-    where its parent listens. Raises `ConfigError` for errors that show without the network.
+    where its parent listens; after a takeover, where the former replica does. Raises `ConfigError` for errors that
+    show without the network.
     """
 
     def __init__(
@@ -285,7 +286,16 @@ class Listener:
     def only_itself(self) -> bool:
         """Whether every address of every seed turned out to be this node, and no other node is expected to call."""
         with self._lock:
-            return bool(self.found) and self._replica.joining.ready and not self._replica.links.directory.book.seeds()
+            return bool(self.found) and self._replica.joining.ready and not self._other_seeds()
+
+    def _other_seeds(self) -> set[str]:
+        """The seeds that are not this node. Call it with the lock.
+
+        A parent does not count beside another seed: it may have ended for good, as the former replica of a host has.
+        """
+        seeds = set(self._replica.links.directory.book.seeds())
+        is_extra = len(self.found) > 1 and self.found.count(self._parent) == 1  # twice: it is also a given seed
+        return seeds - {self._parent} if is_extra else seeds
 
     def look_for_neighbours(self) -> None:
         """If this node is about to found a cluster, first look for other nodes on this machine."""
@@ -347,7 +357,7 @@ class Listener:
             self._note_alone(address, admitted)
             return
         with self._lock:
-            others = {*self._replica.links.directory.book.seeds()} - {address}
+            others = self._other_seeds() - {address}
         if admitted.hello.origin == self._replica.origin and not others:
             self.conditions.end("alone", "peers= names only this node now")
         self._on_link(admitted, address)

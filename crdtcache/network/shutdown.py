@@ -26,11 +26,12 @@ async def hand_over(
     clock: TimeSource,
     wake: Callable[[], None],
     seconds: float,
+    is_only_seed: Callable[[], bool],
 ) -> None:
     """Wait for less than `seconds`, and log what could not be handed over. `wake` wakes the writers.
 
     Up to 0.6 s are spent waiting for a first link, because a process may write and end at once. If all dials have
-    failed for a second, it does not wait.
+    failed for a second, it does not wait. A node that `is_only_seed`, and misses no member, has no peer to warn of.
     """
 
     def owes(*, expected: bool = False) -> bool:
@@ -51,7 +52,9 @@ async def hand_over(
     with trio.move_on_at(end):
         while not is_done():  # noqa: ASYNC110 - as above
             await trio.sleep(_LOOK_S)
-    if owes():
+    with lock:
+        has_members = any(peer.standing != "left" for peer in replica.report.peers(clock.reading().mono_ns))
+    if owes() and (has_members or not is_only_seed()):
         _log.warning("closing with unsent writes: peers may lack the latest changes")
     if not is_done():
         with lock:

@@ -287,6 +287,32 @@ def test_the_last_worker_inherits_the_port_of_its_seed_and_misses_no_other_node(
         eventually(lambda: second.status()["conditions"] == alone)
 
 
+@pytest.mark.slow
+def test_a_successor_on_a_lone_host_does_not_miss_its_predecessor():
+    """As after two reloads: the predecessor had a port of its own, at which no node will ever listen again."""
+    own = f"127.0.0.1:{free_port()}"
+    with make([own], listen=own) as first, make([own], listen=own) as predecessor:
+        assert predecessor.wait_ready()
+        successor = make([own], listen=own)
+        successor._parts.roles.parent = address(predecessor)
+        with successor:
+            assert successor.wait_ready()
+            predecessor.close()
+            first.close()
+            alone = ["peers= names only this node: working alone until another one calls"]
+            eventually(lambda: successor.status()["conditions"] == alone)
+
+
+def test_a_node_that_is_its_only_seed_closes_without_a_warning_of_unsent_writes(caplog):
+    own = f"127.0.0.1:{free_port()}"
+    with make([own], listen=own) as node:
+        assert node.wait_ready()
+        eventually(lambda: node._lifecycle.driver.names_only_itself)
+        node["a"] = 1
+    assert "unsent writes" not in caplog.text
+    assert "1 entries are lost" in caplog.text
+
+
 def test_what_keeps_it_from_being_ready_is_said_at_once():
     lonely = make(["127.0.0.1:1"])
     assert lonely.wait_ready(0) is False
