@@ -166,7 +166,8 @@ def test_after_a_kill_no_worker_reads_an_old_session_that_another_is_about_to_se
         writer.freeze()
         os.kill(killed, signal.SIGKILL)
         began = time.monotonic()
-        eventually(lambda: reader(f"cache.wait_ready(1) and not cache.peers[0].name.endswith('-{killed}')"))
+        # In this order: until the reader has noticed the kill, it is still ready.
+        eventually(lambda: reader(f"not cache.peers[0].name.endswith('-{killed}') and cache.wait_ready(1)"))
         assert time.monotonic() - began > Tuning().silent_ms / 1_000  # it has waited for the writer's lease
         writer.process.send_signal(signal.SIGCONT)
         eventually(lambda: reader("cache.fetch('s')") == 2)

@@ -967,9 +967,8 @@ def test_a_block_in_asyncio_works_without_a_thread_and_joins_when_there_is_one(m
             assert not two.running, "closed without a thread"
             await two.__aenter__()
             two["b"] = 2
-        await asyncio.sleep(0.1)
-        two["c"] = 3
-        while one.get("c") != 3:  # noqa: ASYNC110 - nothing tells of it
+        while one.get("c") != 3:
+            two["c"] = 3  # the first write after the pause starts the thread
             await asyncio.sleep(0.01)
         assert one["a"] == 1
         await two.aclose()
