@@ -70,14 +70,17 @@ class Faults:
         return self.node(seed.status()["address"], secret="pXq3mV8s0LrT5yKd9WbN2cZh7GfA4eJv")
 
     def link(self):
-        writer = self.node(region="eu")
-        reader = self.node(self.thin_link_to(writer.status()["address"]), region="us", listen=None)
+        """The writer advertises the thin link. So a reader that redials after a stall finds no faster way."""
+        port = free_port()
+        thin = self.thin_link_to(port)
+        writer = self.node(region="eu", listen=f"127.0.0.1:{port}", advertise=thin)
+        reader = self.node(thin, region="us", listen=None)
         assert reader.wait_ready(60)
-        writer.set_many({number: os.urandom(500) for number in range(12_000)})  # two minutes of that link
+        writer.set_many({number: os.urandom(500) for number in range(18_000)})  # three minutes of that link
         return writer
 
-    def thin_link_to(self, address):
-        """Another address of that node, for one connection of 50 kB/s."""
+    def thin_link_to(self, port):
+        """Another address of that port, at 50 kB/s for each connection."""
         listener = self.running.enter_context(socket.create_server(("127.0.0.1", 0)))
 
         def carry(source, target):
@@ -88,7 +91,8 @@ class Faults:
 
         def serve():
             with suppress(OSError), listener.accept()[0] as caller, socket.socket() as called:
-                called.connect(("127.0.0.1", int(address.rpartition(":")[2])))
+                threading.Thread(target=serve, daemon=True).start()  # for the next connection
+                called.connect(("127.0.0.1", port))
                 threading.Thread(target=carry, args=(called, caller), daemon=True).start()
                 carry(caller, called)
 
