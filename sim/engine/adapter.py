@@ -280,8 +280,8 @@ class SimNode:
         self._key(_LOCAL)
         saved = self._disk.evicted(key)
         if (saved is None or not replica.persistence.take_back(key, saved, self.reading())) and wanted:
-            no_caller = {"within_ms": None} if type(replica) is Replica else {}  # a release has no such argument
-            replica.operations.bring(key, self.reading(), **no_caller)
+            is_current = isinstance(replica, Replica)  # a release has no `within_ms`
+            replica.operations.bring(key, self.reading(), **({"within_ms": None} if is_current else {}))
         replica.persistence.recalled(key)
         self._after(replica)
 
