@@ -970,7 +970,7 @@ def test_a_block_in_asyncio_works_without_a_thread_and_joins_when_there_is_one(m
         while one.get("c") != 3:
             two["c"] = 3  # the first write after the pause starts the thread
             await asyncio.sleep(0.01)
-        assert one["a"] == 1
+        await aeventually(lambda: one.get("a") == 1)  # a write from before the close comes by anti-entropy
         await two.aclose()
         assert not two.running
 
