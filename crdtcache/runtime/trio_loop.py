@@ -24,6 +24,10 @@ __all__ = ["TrioLoop"]
 
 _log = logging.getLogger("crdtcache")
 
+# The main task of each run that has not ended. If trio gives up a run, its tasks stay here for good. The garbage
+# collector would run their `finally` inside some task of a later run, and corrupt the cancel scopes of that task.
+_unfinished: set[trio.lowlevel.Task] = set()
+
 
 class TrioLoop:
     """Each start has a new one, so a thread that was left behind cannot disturb the next. It calls no other object."""
@@ -47,10 +51,13 @@ class TrioLoop:
     def open_scope(self) -> Iterator[None]:
         """The scope that a stop cancels when its time is over."""
         self._scope, self.token = trio.CancelScope(), trio.lowlevel.current_trio_token()
+        task = trio.lowlevel.current_task()
+        _unfinished.add(task)
         try:
             with self._scope:
                 yield
         finally:
+            _unfinished.discard(task)
             self._stopped.set()
 
     @property

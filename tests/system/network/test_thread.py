@@ -259,9 +259,12 @@ def test_a_node_without_file_descriptors_starts_when_there_are_some(monkeypatch)
 
 
 def test_a_run_that_trio_gives_up_half_way_is_left_behind():
-    """Without memory in trio's own loop no task comes to its `finally`: sockets stay open, and state as it was."""
+    """Without memory in trio's own loop no task comes to its `finally`: sockets stay open, and state as it was.
+
+    The garbage collector must not end those tasks either: their `finally` would run inside a task of the next run.
+    """
     script = """
-        import time, trio
+        import gc, trio, weakref
         from tests.system.network.support import Party
         from tests.system.network.test_thread import started, started_at_any_port
         from tests.waiting import eventually
@@ -271,21 +274,25 @@ def test_a_run_that_trio_gives_up_half_way_is_left_behind():
             second = Party("b", peers=[address])
             with started(second):
                 eventually(lambda: first.links() == second.links() == 1)
-                real, failures = trio._core._run.Deadlines.expire, [MemoryError(), MemoryError()]
+                real, failures, tasks = trio._core._run.Deadlines.expire, [MemoryError, MemoryError], []
 
                 def expire(*args):
                     if failures:
-                        raise failures.pop()
+                        failure = failures.pop()
+                        tasks.append(weakref.ref(trio.lowlevel.current_root_task().coro))
+                        raise failure
                     return real(*args)
 
                 trio._core._run.Deadlines.expire = expire
-                eventually(lambda: not failures)
+                eventually(lambda: len(tasks) == 2)
                 first.set("x", 1)
                 eventually(lambda: second.get("x") == 1)
+                gc.collect()
+                assert all(task() is not None for task in tasks)
                 assert first.driver.address == address
                 assert "MemoryError" in str(first.driver.conditions.texts() + second.driver.conditions.texts())
         """
-    # Its stderr is trio's: it complains of each task that is collected later.
+    # Its stderr is trio's: it complains of each such task when the interpreter ends.
     done = subprocess.run([sys.executable, "-c", textwrap.dedent(script)], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
 
