@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from crdtcache.cache.arguments import Forms
-from crdtcache.cache.backend import Backend, Front
+from crdtcache.cache.backend import Backend, NodeMapping
 from crdtcache.cache.events import Handler, Kind, Prefix
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.reading import Reader
@@ -50,7 +50,7 @@ speak_on_stderr()
 _ELECTION_S = 1.0  # for a confirmed SET NX, as for `add` by default
 
 
-class Answering(Front, Protocol):
+class Answering(NodeMapping, Protocol):
     """The node, as far as its ports call it."""
 
     def on(self, *kinds: Kind, prefix: Prefix = ..., call: Handler | None = ...) -> Subscription:
@@ -116,9 +116,9 @@ class Assembly:
 
     def _tick(self) -> None:
         self.reader.sample_lookups()
-        self._condition_log.look()
+        self._condition_log.poll()
         if (disk := self.roles.disk) is not None:
-            disk.look()
+            disk.poll()
 
     def control(self, origin: int) -> Control | None:
         """The socket for the `crdtcache` command, unless it is switched off."""

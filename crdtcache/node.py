@@ -362,7 +362,7 @@ class Node(MutableMapping[K, V]):
         >>> cache.peek("a"), cache.stats()["hits"]
         (1, 0)
         """
-        value = self._reader.look(key)
+        value = self._reader.peek(key)
         return default if value is MISSING else value
 
     def get_many(self, keys: Iterable[K]) -> dict[K, V]:
@@ -1326,12 +1326,12 @@ class Node(MutableMapping[K, V]):
         (True, ['a'])
         """
         refuse_loop("wait_handled()", "await node.ahandled()")
-        self._state.inquire("sync")  # the events of a follower come from its upstream
+        self._state.rpc("sync")  # the events of a follower come from its upstream
         return wait_until(self._state.subscriptions.thread.caught_up(), seconds(timeout), _REQUEST_S)
 
     async def ahandled(self, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
         """Wait in trio or asyncio until the handlers have run. See `wait_handled`."""
-        self._state.inquire("sync")
+        self._state.rpc("sync")
         return await await_until(self._state.subscriptions.thread.caught_up(), seconds(timeout), _REQUEST_S)
 
     def watch(self, *kinds: Kind, prefix: Prefix = "", buffer: int = 1_000) -> Watch:
@@ -1504,7 +1504,7 @@ class Node(MutableMapping[K, V]):
         "'user:42' is here: written ... ago by this node, expires in ... s, no peer is connected, version ..."
         """
         own_key = self._parts.forms.as_key(key)
-        self._state.recall(own_key)
+        self._state.fetch_entry(own_key)
         reading = self._state.clock.reading()
         entry, mark, seen, peers, evicted, here = self._parts.roles.cluster.trace(own_key)
         if entry is None and self._parts.roles.cluster.readiness() is Readiness.SILENT:

@@ -82,7 +82,7 @@ def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
                 running.callback(self.start(60).close)
                 assert self._parts.waiting.wait(self._parts.roles.cluster.ready(None, 1.0), 20)
                 if tick := getattr(settings.get("clock"), "tick", None):  # no write is on its way for hours
-                    settings["clock"].tick = lambda seconds: (self._parts.state.inquire("sync"), tick(seconds))
+                    settings["clock"].tick = lambda seconds: (self._parts.state.rpc("sync"), tick(seconds))
 
         if kind == "follower":
             monkeypatch.setattr(request.module, "Node", Follower)

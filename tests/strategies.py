@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from crdtcache.core.entry import DEAD, GHOST, LIVE, Entry, Packed
 from crdtcache.core.table.digest import apart
 from crdtcache.core.wire.messages import (
+    Ack,
     Ahead,
     Answer,
     Answered,
@@ -40,7 +41,6 @@ from crdtcache.core.wire.messages import (
     Question,
     Reached,
     Ready,
-    Receipt,
     Routes,
     Row,
     Slice,
@@ -167,7 +167,7 @@ messages = st.one_of(
     st.builds(Claims, st.lists(st.builds(Statement, origins, words64, words64, st.integers(0, 5), st.booleans()))),
     st.builds(Probe, origins),
     st.builds(Heard, origins, words64),
-    st.builds(Receipt, origins, origins, words64),
+    st.builds(Ack, origins, origins, words64),
     st.builds(Fetch, keys, stamps, origins, words64, words64),
     st.builds(Part, keys, stamps, origins, words64, words64, words64, st.binary(max_size=20)),
     st.builds(Question, keys, words64, st.lists(st.tuples(stamps, origins), max_size=3)),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Any
 
-from crdtcache.cache.backend import Front
+from crdtcache.cache.backend import NodeMapping
 from crdtcache.config.units import Default, Seconds
 from crdtcache.process.forks import free, in_children
 
@@ -25,7 +25,7 @@ class Counter:
 
     __slots__ = ("_cache", "_ttl", "key")
 
-    def __init__(self, cache: Front, key: Any, ttl: Seconds | Default | None) -> None:
+    def __init__(self, cache: NodeMapping, key: Any, ttl: Seconds | Default | None) -> None:
         self.key = key
         self._cache = cache
         self._ttl = ttl

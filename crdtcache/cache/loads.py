@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from crdtcache.cache import tags as tagging
 from crdtcache.cache.arguments import Forms
-from crdtcache.cache.backend import Front
+from crdtcache.cache.backend import NodeMapping
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.cache.writing import Writer
@@ -61,7 +61,7 @@ class Loads:
     other rows than others see.
     """
 
-    def __init__(self, mapping: Front, state: State, forms: Forms, reader: Reader, writer: Writer) -> None:
+    def __init__(self, mapping: NodeMapping, state: State, forms: Forms, reader: Reader, writer: Writer) -> None:
         self.mapping, self.forms, self.reader, self.writer = mapping, forms, reader, writer
         self.interrupts = state.interrupts
         self.unstored = self.unstored_in_transaction = 0
@@ -201,7 +201,7 @@ class Loads:
         if home_of(key) is not None or self.is_guard(key):
             self._invalidate(others or [own], keep_stale=True)
             return was_visible
-        self._state.recall(own)
+        self._state.fetch_entry(own)
 
         def hide(reading: Reading) -> None:
             backend = self._state.backend
@@ -224,7 +224,7 @@ class Loads:
 
     def _invalidate(self, keys: list[Key], *, keep_stale: bool) -> None:
         for key in keys:
-            self._state.recall(key)
+            self._state.fetch_entry(key)
         if keys:
             state = self._state
             state.change(lambda reading: tagging.invalidate(state.backend, keys, reading, keep_stale=keep_stale), None)
@@ -233,7 +233,7 @@ class Loads:
         """The marks that the tags with these keys have now; a void one if no value can be stored with them."""
         if not tags:
             return ()
-        state, known = self._state, self.writer.recall_tags(tags)
+        state, known = self._state, self.writer.fetch_tags(tags)
         if state.interrupts():
             return (tagging.VOID,)
         lag_ms = self.forms.longest_lag_ms
@@ -251,7 +251,7 @@ class Loads:
         from half of `max_drift` earlier.
         """
         state, (wall_ms, written) = self._state, since
-        state.recall(tag)
+        state.fetch_entry(tag)
         with state.lock:
             backend = state.backend
             entry, latest = backend.table.entries.get(tag), backend.latest(tag)
@@ -271,7 +271,7 @@ class Loads:
         beside: Key = _RENEWAL, hashlib.blake2b(key_bytes(self.forms.as_key(key)), digest_size=16).digest()
         if (home := home_of(key)) is not None:
             beside = regional_key(home, beside)
-        self._state.recall(beside, patient=False)
+        self._state.fetch_entry(beside, patient=False)
         if not is_gone:
             return beside
         with self._state.lock:
@@ -289,7 +289,7 @@ class Loads:
         """The time of a load of `key` that begins now, for `put_loaded`; or of a function that `writes` the source."""
         own = self.forms.as_key(key)
         if self._state.connection is not None:
-            self._state.recall(own, patient=False)
+            self._state.fetch_entry(own, patient=False)
         with self._state.lock:
             return self._state.backend.began(own, self._state.clock.reading(), writes=writes)
 
@@ -347,11 +347,11 @@ class Loads:
         `within_s`: how long the caller waits for another region; 0 to stay in the own one.
         """
         own, within_ms = self.forms.as_key(key), int(min(1_000 * within_s, NEVER))
-        if (overflow := self._state.overflow) is not None and overflow.bring(own, within_ms):
+        if (overflow := self._state.overflow) is not None and overflow.fetch_value(own, within_ms):
             return True
         if own not in self._state.table.entries and self._state.connection is None:
             return False  # the usual miss, without waking the driver
-        return self._state.change_now(lambda now: self._state.backend.bring(own, now, within_ms), False)
+        return self._state.change_now(lambda now: self._state.backend.fetch_value(own, now, within_ms), False)
 
     def is_fetching(self, key: Any, within_s: float = inf) -> bool:
         """Whether the value of `key` may still come from the disk or another node. `within_s`: as in `begin_fetch`."""
@@ -391,7 +391,7 @@ class Loads:
         if marks:
             stored = wrap(stored, marks)
         if state.connection is not None:
-            state.recall(own, patient=False)
+            state.fetch_entry(own, patient=False)
         reading, version = state.clock.reading(), None
         if expires := forms.expiry(ttl, None, reading.wall_ms):
             has_jitter = forms.ttl_jitter and ttl is not DEFAULT  # the default has it already

@@ -90,16 +90,16 @@ class Reader:
             own = self._forms.as_key(key)
             if own is not key:
                 return self.find(own)
-            return self._recall_live(own) if state.connection is not None else None
+            return self._fetch_live(own) if state.connection is not None else None
         return entry
 
-    def _recall(self, key: Key) -> Entry | None:
+    def _fetch(self, key: Key) -> Entry | None:
         """In a follower: the visible entry of `key`, from the shared memory of the host or from the upstream."""
-        return self._state.shared(key) or self._state.recall(key, patient=False)
+        return self._state.shared(key) or self._state.fetch_entry(key, patient=False)
 
-    def _recall_live(self, key: Key) -> Entry | None:
+    def _fetch_live(self, key: Key) -> Entry | None:
         """In a follower: the visible entry of `key`, but only if it has its value."""
-        entry = self._recall(key)
+        entry = self._fetch(key)
         return entry if entry is not None and entry[STATE] == LIVE else None
 
     def shown(self, key: object) -> Entry | None:
@@ -115,10 +115,10 @@ class Reader:
                     entry = state.table.shown(cast("Key", key))
             if entry is None:
                 own = self._forms.as_key(key)
-                return self.shown(own) if own is not key else self._recall_live(own)
+                return self.shown(own) if own is not key else self._fetch_live(own)
         return None if 0 < entry[EXPIRES] <= state.wall_ms() else entry
 
-    def look(self, key: object) -> object:
+    def peek(self, key: object) -> object:
         """The value of `key`, or MISSING. It does not count as a use."""
         entry = self.shown(key)
         return MISSING if entry is None else self.open(entry[VALUE], key)
@@ -131,7 +131,7 @@ class Reader:
             entry = self._state.backend.entry(cast("Key", key), reading) if not self._state.disabled else None
         if entry is None:
             own = self._forms.as_key(key)
-            return self.visible(own) if own is not key else self._recall(own)
+            return self.visible(own) if own is not key else self._fetch(own)
         return entry
 
     def prefetch(self, keys: Iterable[object]) -> None:
@@ -188,7 +188,9 @@ class Reader:
                 and tag not in self._state.table.entries
                 and not self._state.shared(tag)
             ):
-                self._state.recall(self._forms.as_key(tag))  # or `afetch` would miss a value that it has waited for
+                self._state.fetch_entry(
+                    self._forms.as_key(tag)
+                )  # or `afetch` would miss a value that it has waited for
             entry = self.find(tag) or self.visible(tag)
         except KeyTypeError:
             return False
@@ -214,7 +216,7 @@ class Reader:
     def count(self) -> int:
         """The number of values in memory; for a follower, in that of its upstream."""
         self._state.keep_house()
-        if (count := self._state.inquire("count")) is not None:
+        if (count := self._state.rpc("count")) is not None:
             return int(count)
         with self._state.lock:  # between two steps of an eviction the generations overlap
             return self._state.table.budget.live
@@ -222,7 +224,7 @@ class Reader:
     def snapshot(self) -> list[Any]:
         """The keys of the values in memory; for a follower, in that of its upstream."""
         self._state.keep_house()
-        if (keys := self._state.inquire("keys", "", False)) is not None:
+        if (keys := self._state.rpc("keys", "", False)) is not None:
             return list(keys)
         with self._state.lock:
             return cast("list[Any]", self._state.table.keys())
@@ -230,7 +232,7 @@ class Reader:
     def known_keys(self, below: str = "") -> list[Any]:
         """The keys that begin with `below`, including those of evicted values. Some may have expired a moment ago."""
         self._state.use()
-        if (reply := self._state.inquire("keys", below, True)) is not None:
+        if (reply := self._state.rpc("keys", below, True)) is not None:
             return list(reply)
         entries, counted = self._state.table.entries, self._state.table.sums
         keys = [key for key in self._keys_below(below) if not is_note(key)]
@@ -248,7 +250,7 @@ class Reader:
     def keys_below(self, below: str) -> list[Any]:
         """The keys of the values in memory that begin with `below`. A tuple begins with its first item and a colon."""
         self._state.keep_house()
-        if (reply := self._state.inquire("keys", below, False)) is not None:
+        if (reply := self._state.rpc("keys", below, False)) is not None:
             return list(reply)
         keys = self._keys_below(below)
         with self._state.lock:

@@ -77,7 +77,7 @@ class Leased(dict[Any, Entry]):
 class OverflowLookup(Protocol):
     """The evicted values on disk (`crdtcache.storage.overflow`)."""
 
-    def bring(self, key: Key, within_ms: int) -> bool:
+    def fetch_value(self, key: Key, within_ms: int) -> bool:
         """Request the value of `key`. Returns whether it is being read from the disk."""
         ...
 
@@ -285,7 +285,7 @@ class State:
                 return
             time.sleep(0.0001)  # otherwise no thread that waits for the lock gets it
 
-    def recall(self, key: Key, *, patient: bool = True) -> Entry | None:
+    def fetch_entry(self, key: Key, *, patient: bool = True) -> Entry | None:
         """In a follower: the visible entry of `key`, from the upstream unless it is cached. None in a replica.
 
         Call it before a change that depends on the entry. It is then cached here in nearly all cases. `patient`: wait
@@ -309,12 +309,12 @@ class State:
         with self.lock:
             return connection.follower.shared(key, self.wall_ms(), with_value=with_value)
 
-    def inquire(self, name: str, *arguments: object) -> Any:
+    def rpc(self, name: str, *arguments: object) -> Any:
         """In a follower: the upstream's answer to a call about all keys. None in a replica, and without an answer."""
         connection = self.connection
         if connection is None or self.disabled or self.interrupts():
             return None
-        return connection.inquire(name, *arguments, lists=True)
+        return connection.rpc(name, *arguments, lists=True)
 
     # ---- the driver, and what stands in its place until the first use ---------------------------------------------
 
@@ -369,7 +369,7 @@ class State:
             before = self.listening
             self.backend.listening = self.listening = self.subscriptions.hears_changes or self.is_heard()
         if self.listening and not before:
-            self.inquire("sync")
+            self.rpc("sync")
 
 
 def _advance(replica: Replica, reading: Reading) -> bool:

@@ -132,8 +132,8 @@ def marks_of(
     ever. A guard is created for longer than that, because a touch would cross to all regions.
     """
     marks = []
-    for key, recalled in tags.items():
-        entry = backend.entry(key, reading) or recalled
+    for key, fetched in tags.items():
+        entry = backend.entry(key, reading) or fetched
         if entry is not None:
             version: Version | None = version_of(entry)
         else:

@@ -19,7 +19,7 @@ from crdtcache.process.event_loops import refuse_loop, sleeper
 
 __all__ = ["Watch"]
 
-_LOOK_S = 0.5  # how often a thread that waits checks whether the process ends
+_POLL_S = 0.5  # how often a thread that waits checks whether the process ends
 
 
 class _Inbox:
@@ -131,7 +131,7 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
         """Wait for an event or the end. A process that ends waits for its threads, and closes its nodes only then."""
         while threading.main_thread().is_alive():
             with suppress(Empty):
-                came.get(timeout=_LOOK_S)
+                came.get(timeout=_POLL_S)
                 return
         self.close()
 

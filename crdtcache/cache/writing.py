@@ -101,7 +101,7 @@ class Writer:
             notice()
         if state.connection is not None:
             state.use()  # a fork attaches first, so that it can write as an origin that is lent to it
-        recalled = self.recall_tagged(key) if if_absent or if_present or keep_ttl else None
+        fetched = self.fetch_tagged(key) if if_absent or if_present or keep_ttl else None
         with state.lock:
             backend, now = state.backend, state.wall_ms()
             if ttl is DEFAULT and expires_at is None and not forms.ttl_jitter:
@@ -111,7 +111,7 @@ class Writer:
             else:
                 expires = forms.expiry(ttl, expires_at, now)
             if if_absent or if_present or keep_ttl:
-                found = self._present(key, recalled, Reading(now, 0))
+                found = self._present(key, fetched, Reading(now, 0))
                 if not _allowed(found is not None, if_absent, if_present, keep_ttl):
                     return None
                 expires = found[EXPIRES] if keep_ttl and found is not None else expires
@@ -144,10 +144,10 @@ class Writer:
         """Write a value with tags or a guard. `conditions`: `if_absent`, `if_present` and `keep_ttl`."""
         own, keys = self._forms.as_key(key), self._forms.guards(key, tags)
         stored = self._forms.pack(value, self._forms.largest - overhead(keys), own)
-        known, recalled = self.recall_tags(keys), self.recall_tagged(own) if any(conditions) else None
+        known, fetched = self.fetch_tags(keys), self.fetch_tagged(own) if any(conditions) else None
 
         def put(reading: Reading) -> Version | None:
-            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._present(own, recalled, reading)
+            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._present(own, fetched, reading)
             if not _allowed(found is not None, *conditions):
                 return None
             expires = found[EXPIRES] if conditions[2] and found is not None else expires
@@ -180,11 +180,11 @@ class Writer:
         state, own = self._state, self._forms.as_key(key)
         stored = self._forms.pack(value, self._forms.largest, own)
         state.use()
-        recalled = self.recall_tagged(own) if any(conditions) else None
-        is_refused = state.inquire("admits_pin", own, weight(stored)) is False
+        fetched = self.fetch_tagged(own) if any(conditions) else None
+        is_refused = state.rpc("admits_pin", own, weight(stored)) is False
 
         def put(reading: Reading) -> Version | None:
-            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._present(own, recalled, reading)
+            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._present(own, fetched, reading)
             if not _allowed(found is not None, *conditions):
                 return None
             expires = found[EXPIRES] if conditions[2] and found is not None else expires
@@ -200,16 +200,16 @@ class Writer:
 
         return state.change(put, None)
 
-    def recall_tagged(self, key: Key) -> Entry | None:
+    def fetch_tagged(self, key: Key) -> Entry | None:
         """Fetch the entry of `key` and those of its tags in a follower, because nothing is fetched under the lock."""
-        entry = self._state.recall(key)
+        entry = self._state.fetch_entry(key)
         for tag, _, _ in self._reader.marks_in(entry):
-            self._state.recall(tag)
+            self._state.fetch_entry(tag)
         return entry
 
-    def _present(self, key: Key, recalled: Entry | None, reading: Reading) -> Entry | None:
+    def _present(self, key: Key, fetched: Entry | None, reading: Reading) -> Entry | None:
         """The entry that a condition finds. A value with an invalidated tag counts as missing."""
-        entry = self._state.backend.entry(key, reading) or recalled
+        entry = self._state.backend.entry(key, reading) or fetched
         return entry if self._reader.invalid_tag(entry) is None else None
 
     def set_many(
@@ -252,8 +252,8 @@ class Writer:
         return visible
 
     def _delete(self, keys: list[Key]) -> bool:
-        recalled = self._state.recall(keys[0], patient=False) is not None
-        return self._state.change_now(lambda reading: self._delete_all(keys, reading) or recalled, False)
+        fetched = self._state.fetch_entry(keys[0], patient=False) is not None
+        return self._state.change_now(lambda reading: self._delete_all(keys, reading) or fetched, False)
 
     def _delete_all(self, keys: list[Key], reading: Reading) -> bool:
         """Delete the result of `as_keys`. Returns whether the first key was visible."""
@@ -275,10 +275,10 @@ class Writer:
         keys = self._forms.as_keys(key)  # refuses a key that is only equal to a stored one (True, 1.0)
         own = keys[0]
         is_regional = home_of(own) is not None
-        recalled = self.recall_tagged(own) if is_regional else self._state.recall(own)
+        fetched = self.fetch_tagged(own) if is_regional else self._state.fetch_entry(own)
 
         def take(reading: Reading) -> object:
-            entry = self._state.backend.entry(own, reading) or recalled
+            entry = self._state.backend.entry(own, reading) or fetched
             if entry is not None and entry[STATE] != LIVE:
                 entry = self._state.table.former.get(own)  # shown while a large value is on its way
             stored = MISSING if entry is None else entry[VALUE]
@@ -287,7 +287,7 @@ class Writer:
             self._delete_all(keys, reading)  # other nodes may have a value that this one has evicted
             return stored
 
-        seen: object = self._reader.look(key) if self._state.interrupts() else MISSING  # it is deleted a moment later
+        seen: object = self._reader.peek(key) if self._state.interrupts() else MISSING  # it is deleted a moment later
         return self._reader.open(self._state.change(take, seen), own)
 
     def oldest(self, but: Container[object]) -> list[Any]:
@@ -295,7 +295,7 @@ class Writer:
         self._state.keep_house()
         with self._state.lock:
             found = [self._state.table.oldest()] if self._state.table.budget.live else []
-        return found or [key for key in self._state.inquire("keys", "", False) or () if key not in but][:1]
+        return found or [key for key in self._state.rpc("keys", "", False) or () if key not in but][:1]
 
     def evict(self, key: Any) -> bool:
         """Drop the value of `key` from this node's memory only."""
@@ -341,15 +341,15 @@ class Writer:
             self._state.writes += 1
             return total
 
-        self._state.recall(own)
-        seen: Any = self._reader.look(key) if self._state.interrupts() else 0  # it is added a moment later
+        self._state.fetch_entry(own)
+        seen: Any = self._reader.peek(key) if self._state.interrupts() else 0  # it is added a moment later
         return self._state.change(add, (number_of(seen) or 0) + delta)
 
     def touch(self, key: Any, ttl: Seconds | Default | None = DEFAULT) -> bool:
         """Give `key` a new expiry. Returns whether it was visible."""
         own = self._forms.as_key(key)
         expires = self._forms.expiry(ttl, None, self._state.wall_ms())
-        self.recall_tagged(own)
+        self.fetch_tagged(own)
 
         def renew(reading: Reading) -> bool:
             if marks := self._reader.marks_in(self._state.backend.entry(own, reading)):
@@ -369,7 +369,7 @@ class Writer:
         while more:  # the lock is held for one step
             hidden, more = self._state.change(self._expire_step, nothing)
             found += hidden
-        self._state.inquire("sync")  # the events of a follower come from its upstream
+        self._state.rpc("sync")  # the events of a follower come from its upstream
         return cast("list[Any]", found if own is None else [each for each in found if each == own])
 
     def _expire_step(self, reading: Reading) -> tuple[list[Key], bool]:
@@ -377,15 +377,15 @@ class Writer:
 
     # ---- tags -----------------------------------------------------------------------------------------------------
 
-    def recall_tags(self, keys: Iterable[Key]) -> dict[Key, Entry | None]:
-        """In a follower, fetch the entries of tags. See `State.recall`."""
-        return {key: self._state.recall(key) for key in keys}
+    def fetch_tags(self, keys: Iterable[Key]) -> dict[Key, Entry | None]:
+        """In a follower, fetch the entries of tags. See `State.fetch_entry`."""
+        return {key: self._state.fetch_entry(key) for key in keys}
 
     def marks(self, tags: Iterable[str]) -> Marks | None:
         """The versions that `tags` have now, for `put_loaded`. None if no value can be stored with them."""
         if not tags:
             return ()
-        known = self.recall_tags(self._forms.tag_keys(tags))
+        known = self.fetch_tags(self._forms.tag_keys(tags))
         if self._state.interrupts():
             return None
         lag_ms = self._forms.longest_lag_ms

@@ -46,7 +46,7 @@ class FollowerView:
     def peers(self, *, fresh: bool = True) -> list[Peer]:
         """The upstream, its peers, and the other followers of its host. Only the upstream is linked."""
         attachment = self.connection.attachment
-        reply = self.connection.inquire("peers") if fresh and attachment.welcomed else None
+        reply = self.connection.rpc("peers") if fresh and attachment.welcomed else None
         peers = [*map(peer_of, reply)] if reply else attachment.peers
         others = [peer for peer in peers if peer.origin != attachment.identity.number]
         if attachment.welcomed:
@@ -62,31 +62,31 @@ class FollowerView:
 
     def digest(self) -> int:
         """The upstream's digest, after the writes of this process; 0 without an upstream."""
-        return int(self.connection.inquire("digest") or 0)
+        return int(self.connection.rpc("digest") or 0)
 
     def count(self) -> int:
         """The upstream's number of values; without an upstream, the number cached here."""
-        reply = self.connection.inquire("count", lists=True)
+        reply = self.connection.rpc("count", lists=True)
         return len(self._cached_keys("")) if reply is None else int(reply)
 
     def keys(self) -> list[Key]:
         """The upstream's keys; without an upstream, those cached here."""
-        reply = self.connection.inquire("keys", "", False, lists=True)
+        reply = self.connection.rpc("keys", "", False, lists=True)
         return self._cached_keys("") if reply is None else list(reply)
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
         """Those of `keys` that begin with one of `prefixes`."""
-        reply = self.connection.inquire("keys_in", *prefixes, lists=True)
+        reply = self.connection.rpc("keys_in", *prefixes, lists=True)
         return self._cached_keys(prefixes) if reply is None else list(reply)
 
     def known_keys(self) -> list[Key] | None:
         """The upstream's keys, with those of evicted values; None without an upstream."""
-        reply = self.connection.inquire("keys", "", True, lists=True)
+        reply = self.connection.rpc("keys", "", True, lists=True)
         return None if reply is None else list(reply)
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
         """All replicas have the same cursors, so a scan goes on after a change of upstream."""
-        reply = self.connection.inquire("scan", cursor, count, prefix, lists=True)
+        reply = self.connection.rpc("scan", cursor, count, prefix, lists=True)
         return (0, self._cached_keys(prefix)) if reply is None else (reply[0], list(reply[1]))
 
     def _cached_keys(self, prefixes: str | tuple[str, ...]) -> list[Key]:
@@ -97,7 +97,7 @@ class FollowerView:
 
     def trace(self, key: Key) -> Trace:
         """The state of `key` at the upstream; without one, the entry that is cached here."""
-        reply = self.connection.inquire("trace", key)
+        reply = self.connection.rpc("trace", key)
         if reply is None:
             entry = self.connection.follower.table.entries.get(key)
             return Trace(entry if entry and entry[0] else None, Version(0, 0), 0, self.peers(fresh=False), 0, None)
@@ -106,7 +106,7 @@ class FollowerView:
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:
         """The conflicts that the upstream has recorded."""
-        return [(key, Version(*kept), Version(*lost)) for key, kept, lost in self.connection.inquire("conflicts") or ()]
+        return [(key, Version(*kept), Version(*lost)) for key, kept, lost in self.connection.rpc("conflicts") or ()]
 
     def conditions(self) -> list[str]:
         """None: a follower that is full forgets keys, and asks for them again."""

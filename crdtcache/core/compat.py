@@ -127,7 +127,7 @@ class PartialMembers:
             question, behind = link.compat.questions.popleft()
             notified = self._answer(question, reading)
             entries = [(key, self._map.large.as_sent(key, entry)) for key, entry in notified.entries]
-            link.say(encode(notified._replace(behind=behind, entries=entries)))
+            link.send(encode(notified._replace(behind=behind, entries=entries)))
 
     def _answer(self, question: Question, reading: Reading) -> Answer:
         """The entries of a key, with the clears of its namespaces, and whether the asker may know of newer ones."""
@@ -146,7 +146,7 @@ class PartialMembers:
         """Pass on versions that have died here by GONE or in a session. No log has that."""
         for link in self._links.values() if gone else ():
             if link.hello.partial:
-                link.say_gone(gone, self._map.table.entries)
+                link.send_gone(gone, self._map.table.entries)
                 self._ready[link.number] = None
 
     def not_logged(self, versions: Iterable[tuple[int, int]]) -> None:
@@ -163,7 +163,7 @@ class PartialMembers:
         for origin, last in self._unlogged.items() if link.hello.partial else ():
             if link.compat.lost.get(origin, 0) < last and self._members.has_ended(origin):
                 link.compat.lost[origin] = last
-                link.say(encode(TooOld(origin, last)))
+                link.send(encode(TooOld(origin, last)))
 
     def clear(self) -> None:
         """The replica begins again with an empty context."""

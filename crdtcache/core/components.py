@@ -28,7 +28,7 @@ class Exchange:
         self.backlog = backlog = Backlog(state)
         self.outbox = Outbox(state, Pushes(state))
         self.joining = Joining(
-            state.directory, state.links, backlog.has_all, self.outbox.say_after_rows, backlog.missing
+            state.directory, state.links, backlog.has_all, self.outbox.send_after_rows, backlog.missing
         )
         self.forwarding = Forwarding(state, self.outbox.deferral)
         self.acks = AckBook(state, self.forwarding)

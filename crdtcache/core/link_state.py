@@ -199,14 +199,14 @@ class Link(ControlLink):
         """Whether one side lacks writes that the other one's log does not have any more."""
         return bool(self.too_old) or self.repairs.compared < self.repairs.owed
 
-    def say_gone(self, gone: list[tuple[Key, int, int]], stored: Container[Key]) -> None:
+    def send_gone(self, gone: list[tuple[Key, int, int]], stored: Container[Key]) -> None:
         """O3's answer: GONE, then the current entries of those keys that are in `stored`.
 
         The entries are looked up when the link can take them, because they may be a thousand times as large as the
         slice that is answered.
         """
         for start in range(0, len(gone), 512):
-            self.say(encode(Gone(gone[start : start + 512])))
+            self.send(encode(Gone(gone[start : start + 512])))
         self.feed.better.update((key, None) for key, _, _ in gone if key in stored)
 
     @property

@@ -158,12 +158,12 @@ class Operations:
         return entry is not None and not is_pinned(entry) and self._map.evict(key, reading)
 
     @recovering
-    def bring(self, key: Key, reading: Reading, within_ms: int | None = NEVER) -> bool:
+    def fetch_value(self, key: Key, reading: Reading, within_ms: int | None = NEVER) -> bool:
         """Ask other members for a value that was evicted here. Returns whether one was asked.
 
         `within_ms`: how long the caller waits for another region (L7); None if no caller waits.
         """
-        return self._state.fetches.bring(key, reading.mono_ns, within_ms=within_ms)
+        return self._state.fetches.fetch_value(key, reading.mono_ns, within_ms=within_ms)
 
     @recovering
     def asks(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:

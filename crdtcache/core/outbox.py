@@ -312,15 +312,15 @@ class Outbox:
         members = self._members.rows(reading.mono_ns, fresh + others)
         root, pruned = self._map.table.digest.root(), self._map.context.prune_mark
         context = ContextMessage(rows, clock_ms, mark, members, root, *self._clocks(link, reading), pruned)
-        link.say(encode(context))
+        link.send(encode(context))
         self._compat.notify_gaps(link)
         link.gossip.context_sent_ns = reading.mono_ns
         self._counts["contexts_sent"] += 1
 
-    def say_after_rows(self, number: int, message: bytes, reading: Reading) -> None:
+    def send_after_rows(self, number: int, message: bytes, reading: Reading) -> None:
         """Queue a context message on a link, and then `message`."""
         self.send_context(self._links[number], reading)
-        self._links[number].say(message)
+        self._links[number].send(message)
         self._ready[number] = None
 
     def _rows(self, origins: list[int], link: Link, reading: Reading) -> ContextMessage:

@@ -109,16 +109,16 @@ class Persistence:
         """Call `spill` with each value that is evicted for lack of memory. It returns whether a disk will keep it.
 
         `ask` is called with the key of such a value when it is wanted, and with True if this replica wants it rather
-        than a peer. Call `recalled` when the disk has answered.
+        than a peer. Call `disk_answered` when the disk has answered.
         """
         self._map.journal.spill = spill
         self._state.disk_reads.ask = ask
 
     @recovering
-    def recalled(self, key: Key) -> None:
+    def disk_answered(self, key: Key) -> None:
         """The disk was asked for `key`. If it had the value, `take_back` was called."""
         self._state.disk_reads.answer(key)
-        self._state.refetch.recalled(key)
+        self._state.refetch.disk_answered(key)
 
     @recovering
     def take_back(self, key: Key, saved: Entry, reading: Reading) -> bool:

@@ -107,9 +107,9 @@ class ReplicaState:
             recover(self.map, self.dirty_ns)
             self.dirty_ns = None
 
-    def say(self, link: Link, message: Message) -> None:
+    def send(self, link: Link, message: Message) -> None:
         """Queue a control message, and wake its link."""
-        link.say(encode(message))
+        link.send(encode(message))
         self.ready[link.number] = None
 
     def link_to(self, origin: int) -> Link | None:

@@ -17,7 +17,7 @@ from crdtcache.core.compat import full_members
 from crdtcache.core.components import Exchange
 from crdtcache.core.links import Links
 from crdtcache.core.map import forgetting
-from crdtcache.core.members.clock_correction import line_of
+from crdtcache.core.members.clock_correction import offset_of
 from crdtcache.core.operations import Operations
 from crdtcache.core.outcome import Dial
 from crdtcache.core.replica_state import ReplicaState
@@ -86,14 +86,14 @@ def _clear(up: Timers, reading: Reading) -> None:
 
 
 def _keep_limits(up: Timers, reading: Reading) -> None:
-    up.sweeper.lead_ms = line_of(*reading)
+    up.sweeper.lead_ms = offset_of(*reading)
     up.memory.keep(reading)
     if up.sweeper.refetches():
-        up.state.refetch.look(reading.mono_ns, up.state.gaps.target)
+        up.state.refetch.advance(reading.mono_ns, up.state.gaps.target)
 
 
 def _detect(up: Timers, reading: Reading) -> None:
-    up.state.detector.look(reading.mono_ns)
+    up.state.detector.advance(reading.mono_ns)
     up.links.judge(reading)
 
 
@@ -120,7 +120,7 @@ def _pull(up: Timers, reading: Reading) -> None:
         return
     patience_ms = partial(_patience_ms, up, reading.mono_ns)
     for link, pull in state.gaps.pulls(reading, up.lwwmap.context.reach, state.links.values(), patience_ms):
-        link.say(encode(pull))
+        link.send(encode(pull))
         state.counts["pulls"] += 1
 
 
@@ -172,14 +172,14 @@ _TIMERS: Final = (
     # Links. Without one, none of these wakes the process.
     _Chore(
         lambda up: up.forwarding.due_ns if up.state.links else NEVER,
-        lambda up, now: up.forwarding.look(now),
+        lambda up, now: up.forwarding.advance(now),
         eager=True,
     ),
     _Chore(lambda up: up.outbox.deferral.due_ns, lambda up, _: up.outbox.deferral.release()),
     _Chore(lambda up: up.links.due_ns if up.state.links else NEVER, lambda up, now: up.links.watch(now)),
     _Chore(
         lambda up: up.state.fetches.due_ns if up.state.links else NEVER,
-        lambda up, now: up.state.fetches.look(now.mono_ns),
+        lambda up, now: up.state.fetches.advance(now.mono_ns),
         eager=True,
     ),
     _Chore(lambda up: up.state.detector.due_ns, _detect, eager=True),
@@ -193,7 +193,7 @@ _TIMERS: Final = (
     # Members
     _Chore(
         lambda up: min(up.joining.due_ns, up.joining.pauses.due_ns),
-        lambda up, now: up.joining.look(now),
+        lambda up, now: up.joining.advance(now),
         eager=True,
     ),
     _Chore(lambda up: up.state.directory.book.next_call_ns, _dial),

@@ -216,7 +216,7 @@ class Connection:
         if calls:
             self.wait(calls[-1], patient=patient)
 
-    def inquire(self, name: str, *arguments: object, lists: bool = False) -> Any:
+    def rpc(self, name: str, *arguments: object, lists: bool = False) -> Any:
         """The result of a call that the upstream answers at once; None without an answer.
 
         `lists`: the call scans all keys, so even an event loop waits for as long as that takes.

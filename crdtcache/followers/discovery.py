@@ -25,7 +25,7 @@ from crdtcache.followers.channel import ANY_LENGTH, Channel
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.sources import FIRST_PAUSE_S, Source
 from crdtcache.network.framing import LinkLost
-from crdtcache.network.handshake import WRONG_SECRET, NotAPeer, Refused, check_hello, greet
+from crdtcache.network.handshake import WRONG_SECRET, NotAPeer, Refused, check_hello, shake_hands
 from crdtcache.network.tls import NONE, Credentials, CredentialSource, TlsStream
 from crdtcache.process.forks import close_in_children, rng
 from crdtcache.process.platforms import now
@@ -214,7 +214,7 @@ class PeerSource(Source):
             try:
                 stream: Any = _BlockingStream(connection, self._patience * tuning.silent_ms / 1_000)
                 try:
-                    greet(stream, self._hello, credentials, caller=True, excuses=excuses).send(None)
+                    shake_hands(stream, self._hello, credentials, caller=True, excuses=excuses).send(None)
                     raise AssertionError("the handshake has suspended")
                 except StopIteration as done:
                     link, _, hello = done.value

@@ -26,7 +26,7 @@ from crdtcache.followers.protocol.messages import FRAME_BYTES, Broken
 from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.platforms import now, other_user
-from crdtcache.process.socket_folder import LOOK_S, listen_at
+from crdtcache.process.socket_folder import RECHECK_S, listen_at
 
 __all__ = ["Server"]
 
@@ -183,7 +183,7 @@ class Server:
             self._active_s = at_s
         if self._awake or busy:
             return 0.0 if self._awake else min(max(_BUSY_S[0], (at_s - self._active_s) / 4), _BUSY_S[1])
-        return _TICK_S if self._channels else LOOK_S
+        return _TICK_S if self._channels else RECHECK_S
 
     def _advance(self, at_s: float, reading: Reading) -> None:
         if at_s >= self._tick_s:
@@ -263,7 +263,7 @@ class Server:
 
     def _restore_files(self, at_s: float) -> None:
         """Recreate the host lock and the socket if a cleaner of temporary files has removed them."""
-        self._check_s = at_s + LOOK_S
+        self._check_s = at_s + RECHECK_S
         with self._binding, contextlib.suppress(OSError):
             if self._host_lock is not None and self._host_lock.keep() and not self._host_lock.socket.exists():
                 self._listen(self._host_lock)

@@ -89,7 +89,7 @@ class Call(Execution):
         """Sort out the hits, and the old values whose source is in a pause."""
         source, cache, key = self._source, self._cache, load.key
         if found is not MISSING or not cache.is_unknown(key):
-            self._look(load, found)
+            self._read_cached(load, found)
         if transactions:
             tags = [*cache.forms.guards(key, load.tags), *(mark[0] for mark in load.marks or load.old_marks)]
             if has_changed(cache, (key, source, *tags)):
@@ -109,7 +109,7 @@ class Call(Execution):
         load.serve_old()
         return False
 
-    def _look(self, load: Load, found: object = MISSING) -> None:
+    def _read_cached(self, load: Load, found: object = MISSING) -> None:
         """Give `load` the value that is here now: as its value if that is fresh, and else as its old one."""
         source, cache = self._source, self._cache
         value, marks, is_valid = cache.value_with_marks(load.key, found)
@@ -174,7 +174,7 @@ class Call(Execution):
             if flight.began_s > load.joined_s or all(cache.reader.accepts(*mark) for mark in flight.learned):
                 load.value, load.marks = flight.read(), (*(flight.marks or ()), *flight.learned)
         elif (error := flight.error()) is None:
-            self._look(load)
+            self._read_cached(load)
             if load.value is MISSING and load.old is not MISSING:
                 self._may_try(load)
         elif load.old is not MISSING and is_outage(error, self._source.rule.stale_on):
@@ -226,7 +226,7 @@ class Call(Execution):
         """Those of `loads` whose value has not arrived since the caller missed it."""
         for load in loads:
             if not (load.is_private or self._cache.is_unknown(load.key)):
-                self._look(load)
+                self._read_cached(load)
                 if load.value is not MISSING:
                     self._release(load)
         return [load for load in loads if load.value is MISSING]

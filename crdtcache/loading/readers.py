@@ -16,14 +16,14 @@ from crdtcache.loading.cached import Cached
 from crdtcache.loading.keys import Call, KeyOf, by_name
 from crdtcache.loading.results import Rule
 
-__all__ = ["Readers", "Terms"]
+__all__ = ["Readers", "StoreOptions"]
 
 C = TypeVar("C", bound=Cached[Any, Any])
 
 _MOST_NAMESPACES = 1_000
 
 
-class Terms(NamedTuple):
+class StoreOptions(NamedTuple):
     """How one reader stores its results. `tags`: None if it has tags that the call of the writer does not tell."""
 
     rule: Rule
@@ -49,11 +49,11 @@ class Readers:
         if rule.home is not None or (has_times and len(self._namespaces) < _MOST_NAMESPACES):
             self._namespaces[name] = rule
 
-    def of(self, key: Hashable, writer: KeyOf, call: Call) -> list[Terms]:
+    def of(self, key: Hashable, writer: KeyOf, call: Call) -> list[StoreOptions]:
         """The terms of the functions that read `key`, which `writer` made of `call`; else those of its namespace."""
         return list(self._of_functions(key, writer, call)) or list(self._of_namespaces(key))
 
-    def _of_functions(self, key: Hashable, writer: KeyOf, call: Call) -> Iterator[Terms]:
+    def _of_functions(self, key: Hashable, writer: KeyOf, call: Call) -> Iterator[StoreOptions]:
         for reference in list(self._functions.values()):
             reader = reference()
             if reader is None or not reader.key_of.may_make(key):
@@ -64,9 +64,9 @@ class Readers:
                 is_same = reader.key_of(*theirs) == key
                 tags = reader.tags_of(*theirs) if is_same and reader.tags_of else None
             if is_same or reader.key_of.fits(key, writer):
-                yield Terms(reader.rule, tags if reader.tags_of else [])
+                yield StoreOptions(reader.rule, tags if reader.tags_of else [])
 
-    def _of_namespaces(self, key: Hashable) -> Iterator[Terms]:
+    def _of_namespaces(self, key: Hashable) -> Iterator[StoreOptions]:
         for name, rule in list(self._namespaces.items()):
             if key.startswith(f"{name}:") if isinstance(key, str) else isinstance(key, tuple) and key[:-1] == (name,):
-                yield Terms(rule, [])
+                yield StoreOptions(rule, [])

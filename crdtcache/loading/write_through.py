@@ -29,7 +29,7 @@ from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.cached import Cached, check_function
 from crdtcache.loading.django_transactions import follow_django
 from crdtcache.loading.keys import Call, KeyOf, Tags, TagsOf, Variants, explicit_key, tag_maker
-from crdtcache.loading.readers import Readers, Terms
+from crdtcache.loading.readers import Readers, StoreOptions
 from crdtcache.loading.results import Rule, forgiven, invalidate, remove
 from crdtcache.loading.saving import Saving
 from crdtcache.loading.transactions import at_end, current
@@ -138,10 +138,10 @@ def _begin_at(
     return _Begun(Saving(cache, key_of.name, at, marks), rules)
 
 
-def _as_replaced(cache: Loads, key: Hashable) -> Terms:
+def _as_replaced(cache: Loads, key: Hashable) -> StoreOptions:
     """If the reader of `key` is in another program, the entry that it has loaded tells its terms."""
     ttl, tags = cache.loaded_with(key)
-    return Terms(Rule("writes", ttl), tags)
+    return StoreOptions(Rule("writes", ttl), tags)
 
 
 def _save(cache: Loads, begun: _Begun, result: object, arguments: tuple[object, ...]) -> bool:

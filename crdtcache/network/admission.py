@@ -20,7 +20,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.network.compression import Compression
 from crdtcache.network.conditions import PASSING_S, Conditions
-from crdtcache.network.handshake import FOREIGN, WRONG_SECRET, NotAPeer, Refused, check_opening, greet
+from crdtcache.network.handshake import FOREIGN, WRONG_SECRET, NotAPeer, Refused, check_opening, shake_hands
 from crdtcache.network.link import FrameStream, LinkLost, hung_up, tune
 from crdtcache.network.tls import Credentials, CredentialSource
 from crdtcache.network.transport import ends
@@ -318,7 +318,7 @@ class Admission:
             return self._hello(stream)
 
         tune(stream)
-        admitted = _checked(*await greet(stream, introduce, credentials, caller=False), where)
+        admitted = _checked(*await shake_hands(stream, introduce, credentials, caller=False), where)
         # On a busy machine the caller may have given up before the answer. This node may have dialled it meanwhile.
         # A dead link would replace that new one, again and again.
         if await hung_up(stream):
@@ -362,7 +362,7 @@ async def knock(
         try:
             tune(stream)
             expected = [*excuses, WRONG_SECRET] if untried else excuses
-            return await greet(stream, partial(introduce, stream), choice, caller=True, excuses=expected)
+            return await shake_hands(stream, partial(introduce, stream), choice, caller=True, excuses=expected)
         except BaseException as error:
             await _close(stream)
             if not (untried and isinstance(error, Refused) and error.code == WRONG_SECRET):

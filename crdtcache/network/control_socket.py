@@ -28,7 +28,7 @@ from typing import Any, TypeAlias
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.forks import close_in_children
 from crdtcache.process.platforms import Unsupported, close_here, now
-from crdtcache.process.socket_folder import LOOK_S, listen_at, own_directory, remove_if_left
+from crdtcache.process.socket_folder import RECHECK_S, listen_at, own_directory, remove_if_left
 
 __all__ = ["Control", "is_answering"]
 
@@ -63,7 +63,7 @@ class Control:
     def open(self, conditions: Conditions) -> bool:
         """Open the socket, and return whether it is open. A failure becomes a condition."""
         self.abandon()
-        self._check_s = now() + LOOK_S
+        self._check_s = now() + RECHECK_S
         try:
             folder = own_directory()
             for other in folder.glob("*.sock"):
@@ -83,7 +83,7 @@ class Control:
     def maintain(self, conditions: Conditions) -> None:
         """Open the socket again if a cleaner of temporary files has removed it. Cheap, so call it often."""
         if now() >= self._check_s:
-            self._check_s = now() + LOOK_S
+            self._check_s = now() + RECHECK_S
             if self.listener is None or not os.path.lexists(self._path):
                 self.open(conditions)
 
@@ -94,7 +94,7 @@ class Control:
         own = self.listener
         try:
             while True:
-                with trio.move_on_after(LOOK_S):
+                with trio.move_on_after(RECHECK_S):
                     if own is None:
                         await trio.sleep_forever()
                     await trio.lowlevel.wait_readable(own)

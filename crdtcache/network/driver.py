@@ -264,7 +264,7 @@ class Driver:
             with self._lock:
                 reading = self._clock.reading()
                 reason = self._replica.links.connected(
-                    connection.number, hello, reading, dialed=dialed, greeted_as=own.origin
+                    connection.number, hello, reading, dialed=dialed, own_origin=own.origin
                 )
                 events = self._replica.take_events()
             if reason is None:

@@ -41,7 +41,7 @@ __all__ = [
     "Refused",
     "check_hello",
     "check_opening",
-    "greet",
+    "shake_hands",
     "pack",
     "unpack",
 ]
@@ -105,7 +105,7 @@ def check_hello(own: Hello) -> None:
             raise ConfigError(f"{field}={text!r} holds a character that cannot be printed; others would refuse it")
 
 
-async def greet(
+async def shake_hands(
     stream: trio.abc.Stream,
     introduce: Callable[[], Hello],
     credentials: Credentials,
@@ -156,7 +156,7 @@ async def _call(
 
 
 async def check_opening(stream: trio.abc.Stream, credentials: Credentials) -> Credentials:
-    """Read the first bytes of an accepted connection. Raises the same exceptions as `greet`, which comes next.
+    """Read the first bytes of an accepted connection. Raises the same exceptions as `shake_hands`, which comes next.
 
     Returns the credentials that show the caller's own secret: it may know no other.
     """

@@ -15,7 +15,7 @@ __all__ = ["GOODBYE_S", "STOP_S", "hand_over", "warn_if_last"]
 
 GOODBYE_S = 0.8  # a stop takes at most this time if no peer is connected; so an exit stays below 1 s
 STOP_S = 8.8  # and at most this time if one is
-_LOOK_S = 0.005
+_POLL_S = 0.005
 
 _log = logging.getLogger("crdtcache")
 
@@ -48,10 +48,10 @@ async def hand_over(
     end = trio.current_time() + seconds - last_s
     with trio.move_on_after(3 * last_s):
         while owes(expected=True):  # noqa: ASYNC110 - there is no event for it, and this runs only once
-            await trio.sleep(_LOOK_S)
+            await trio.sleep(_POLL_S)
     with trio.move_on_at(end):
         while not is_done():  # noqa: ASYNC110 - as above
-            await trio.sleep(_LOOK_S)
+            await trio.sleep(_POLL_S)
     with lock:
         has_members = any(peer.standing != "left" for peer in replica.report.peers(clock.reading().mono_ns))
     if owes() and (has_members or not is_only_seed()):

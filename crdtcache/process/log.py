@@ -21,7 +21,7 @@ __all__ = ["ConditionLog", "HarmlessFormatter", "harmless", "span", "speak_on_st
 
 _AGAIN_S: Final = 3_600.0  # a cause is printed again after this time
 _MOST_CAUSES: Final = 1_024
-_LOOK_S: Final = 1.0
+_POLL_S: Final = 1.0
 _OVER_S: Final = 30.0  # a condition that returns sooner is not logged again
 # Control characters, separators of lines, and the marks that turn the direction of the following text.
 _STEERING: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
@@ -86,14 +86,14 @@ class ConditionLog:
     def __init__(self, current: Callable[[], list[str]]) -> None:
         self._current = current
         self._seen: dict[str, tuple[str, float]] = {}  # by cause: the line, and when it last held
-        self._looked_s = -inf
+        self._polled_s = -inf
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Log the conditions that have begun or ended. Call it often, without the lock of the node."""
         now = time.monotonic()
-        if now - self._looked_s < _LOOK_S:
+        if now - self._polled_s < _POLL_S:
             return
-        self._looked_s = now
+        self._polled_s = now
         for line in self._current():
             cause = _cause(re.sub(r"\(.*\)", "", line))
             if cause not in self._seen:

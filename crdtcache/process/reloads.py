@@ -35,8 +35,8 @@ _SUPERVISORS: Final = {  # module -> the function in which its main thread waits
     "uvicorn.supervisors.basereload": "run",
 }
 _INNER: Final = ("<listcomp>", "<dictcomp>", "<setcomp>", "<genexpr>")  # code inside of other code
-_LOOK_S: Final = 0.2
-_LOOKS: Final = 100  # 20 s from `start()` until the server runs
+_POLL_S: Final = 0.2
+_MOST_POLLS: Final = 100  # 20 s from `start()` until the server runs
 
 
 class Closable(Protocol):
@@ -94,8 +94,8 @@ def _top_level() -> tuple[str, str, CodeType] | None:
 
 
 def _watch(found: weakref.ref[Closable]) -> None:
-    for _ in range(_LOOKS):
-        time.sleep(_LOOK_S)
+    for _ in range(_MOST_POLLS):
+        time.sleep(_POLL_S)
         node = found()
         if node is None or not node.running:
             return

@@ -17,7 +17,7 @@ from typing import Final
 from crdtcache.process.platforms import unix_user
 
 __all__ = [
-    "LOOK_S",
+    "RECHECK_S",
     "check_own",
     "directory",
     "is_stale",
@@ -27,7 +27,7 @@ __all__ = [
     "remove_if_left",
 ]
 
-LOOK_S: Final = 3.0
+RECHECK_S: Final = 3.0
 """The interval between checks that the files of a running node are still in the folder."""
 
 
@@ -70,7 +70,7 @@ def remove_if_left(path: Path, *, refused: bool) -> None:
     A socket also refuses connections between `bind` and `listen`. So a new one stays while its process exists.
     """
     with suppress(FileNotFoundError):
-        old = refused and time.time() - path.stat().st_mtime > LOOK_S
+        old = refused and time.time() - path.stat().st_mtime > RECHECK_S
         if (old or not _exists(path.name.partition("-")[0])) and is_stale(path):
             path.unlink()
 

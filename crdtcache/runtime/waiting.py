@@ -185,13 +185,13 @@ class Waiting:
                 cast("int", value) if counter else self._forms.encoded(value, key=key),
             )
             expires = self._forms.expiry(ttl, None, state.wall_ms())
-            if state.recall(own) is not None or state.disabled:
+            if state.fetch_entry(own) is not None or state.disabled:
                 return Done(False)
             if patience_s is not None:
                 return self._roles.cluster.elect(own, stored, expires, patience_s, counter=counter, pin=pin)
             if not counter and not (self._is_sure(strict=True) and self._knows(key)):  # it may be an adapter's lock
                 return Done(False)
-            pins = pin and not counter and state.inquire("admits_pin", own, weight(stored)) is not False
+            pins = pin and not counter and state.rpc("admits_pin", own, weight(stored)) is not False
             add = partial(add_here, counter=counter, pin=pins)
             return Done(state.change(lambda at: add(state.backend, own, stored, expires, at), False))
 

@@ -1,7 +1,7 @@
 """The thread that keeps evicted values on disk, and reads them when a lookup wants them again.
 
-No event loop waits for the disk. A lookup leaves its key here (`bring`), and looks again a moment later (`is_reading`),
-as it does while another node is asked. If the disk does not have the value, this thread asks the other nodes.
+No event loop waits for the disk. A lookup leaves its key here (`fetch_value`), and polls (`is_reading`), as it does
+while another node is asked. If the disk does not have the value, this thread asks the other nodes.
 
 Decision: a thread and a file of its own. Values here may be lost, so nothing waits until the disk has them. In one file
 with the entries, a read would wait for each `fsync` of theirs.
@@ -81,7 +81,7 @@ class Overflow:
 
     # ---- lookups --------------------------------------------------------------------------------------------------
 
-    def bring(self, key: Key, within_ms: int = NEVER) -> bool:
+    def fetch_value(self, key: Key, within_ms: int = NEVER) -> bool:
         """A caller wants an evicted value. Returns whether the disk is asked for it now. `within_ms`: as in L7."""
         entry = self._replica.table.entries.get(key)
         if not self._open or entry is None or entry[STATE] != GHOST:
@@ -91,7 +91,7 @@ class Overflow:
         self._wake.set()
         return True
 
-    def _recall(self, key: Key, wanted: bool) -> None:
+    def _read_evicted(self, key: Key, wanted: bool) -> None:
         """A peer wants an evicted value, or (`wanted`) this node has room for it again."""
         self._wanted[key] = wanted or self._wanted.get(key, False)
         self._wake.set()
@@ -216,7 +216,7 @@ class Overflow:
     ) -> None:
         """Read and write until `closing`, and then write once more."""
         with self._lock:
-            self._replica.persistence.keep_evicted(self._keep, self._recall)
+            self._replica.persistence.keep_evicted(self._keep, self._read_evicted)
         self._open = True
         begun.set()
         self._forgets = True
@@ -286,8 +286,8 @@ class Overflow:
             found = saved is not None and self._replica.persistence.take_back(key, saved, reading)
             within_ms = self._within_ms.pop(key, None)
             if self._wanted.pop(key, False) and not found:
-                self._replica.operations.bring(key, reading, within_ms)
-            self._replica.persistence.recalled(key)
+                self._replica.operations.fetch_value(key, reading, within_ms)
+            self._replica.persistence.disk_answered(key)
         self._changed()
 
     def _current(self, key: Key) -> Entry | None:

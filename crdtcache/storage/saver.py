@@ -144,7 +144,7 @@ class Saver:
         self._ended = threading.Event()  # of the last thread that was started; a slow disk may keep it
         self._ended.set()
         self._lock_file = -1
-        self._stalled_s = self._looked_s = 0.0  # since the last progress of the thread; when `look` last added to that
+        self._stalled_s = self._polled_s = 0.0  # since the last progress of the thread; when `poll` last added to that
         self._commits = Commits()
         self._waiting: dict[int, None] = {}  # threads that wait for a commit
 
@@ -177,10 +177,10 @@ class Saver:
         done = self._commits.ask()
         return lambda: self.state != "saving" or done()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Report a disk that hangs, which raises no error. Call it often. A pause of the process counts as a second."""
-        before_s, self._looked_s = self._looked_s, time.monotonic()
-        self._stalled_s += min(self._looked_s - before_s, 1.0) if self.state == "saving" else 0.0
+        before_s, self._polled_s = self._polled_s, time.monotonic()
+        self._stalled_s += min(self._polled_s - before_s, 1.0) if self.state == "saving" else 0.0
         if self._stalled_s > _HUNG_S:
             self._stalled_s = 0.0
             self._fails(TimeoutError(f"the disk has not answered for {_HUNG_S:g} s"))

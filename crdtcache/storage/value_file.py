@@ -65,7 +65,7 @@ class ValueFile(SqliteFile):
     def __init__(self, folder: Path, fork_lock: AbstractContextManager[object], most_bytes: int) -> None:
         super().__init__(folder / _NAME, fork_lock)
         self._most_bytes = most_bytes
-        self._looked_at = 0  # the last row that `sweep` has looked at
+        self._swept_upto = 0  # the last row that `sweep` has looked at
         self._folder = folder
         self._large = folder / _LARGE
         self._sizes: dict[int, int] = {}  # of the large values, by id
@@ -123,9 +123,9 @@ class ValueFile(SqliteFile):
     def sweep(self, current: Current, rounds: int) -> None:
         """Delete values that are out of date. After `rounds` calls, all rows were looked at."""
         [[last]] = self._run("SELECT max(number) FROM evicted")
-        upto = self._looked_at + (last or 0) // rounds + 1
-        rows = self._run("SELECT id, key FROM evicted WHERE number > ? AND number <= ?", self._looked_at, upto)
-        self._looked_at = upto if last is not None and upto < last else 0
+        upto = self._swept_upto + (last or 0) // rounds + 1
+        rows = self._run("SELECT id, key FROM evicted WHERE number > ? AND number <= ?", self._swept_upto, upto)
+        self._swept_upto = upto if last is not None and upto < last else 0
         self._delete([number for number, packed in rows if not _is_current(number, packed, current)])
 
     def is_full(self, left: Callable[[], int]) -> bool:

@@ -143,4 +143,4 @@ def values_not_refilled() -> list[Patch]:
     def broken(self: Refetch, *_: Any) -> None:
         self._map.journal.lacking.clear()
 
-    return [Patch(Refetch, "look", broken)]
+    return [Patch(Refetch, "advance", broken)]

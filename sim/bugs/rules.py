@@ -202,7 +202,7 @@ def g4_expired_wait_for_members() -> list[Patch]:
 
     def broken(state: ReplicaState, reading: Reading) -> int:
         dead, mark = state.map.tombstones, tombstones.watermark(state, reading.mono_ns)
-        queues, first = dead.queues, next(iter(dead.lapsed), None)
+        queues, first = dead.queues, next(iter(dead.ttl_expired), None)
         if first is not None and state.map.table.entries[first][STAMP] > mark:
             dead.queues = dead.aged, {}, dead.deleted
         try:
@@ -298,7 +298,7 @@ def relayed_behind_a_gap() -> list[Patch]:
 
 @bug("waits")
 def receipt_when_sent() -> list[Patch]:
-    """Receipts: a member counts as having a slice as soon as it was sent."""
+    """Acks: a member counts as having a slice as soon as it was sent."""
     poll = Outbox.poll
 
     def broken(self: Outbox, target: Link, reading: Reading) -> bytes | None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import EXPIRES
-from crdtcache.core.members.clock_correction import line_of
+from crdtcache.core.members.clock_correction import offset_of
 from sim.checks.base import Check, Violation, Watched, misdated_share
 from sim.checks.excuses import circumstances_of
 from sim.checks.history import Span
@@ -41,7 +41,7 @@ class Clients(Check):
         self._turn = self._turn + _POLLED if self._turn + _POLLED < len(self._keys) else 0
         for node in self.world.nodes:
             plain = node.clock.reading(self.world.now)
-            if node.full is None or node.paused or abs(line_of(*plain) - node.full.correction.state[0]) > 1:
+            if node.full is None or node.paused or abs(offset_of(*plain) - node.full.correction.state[0]) > 1:
                 continue  # a read after a jump of the clock would change the run
             reading = Reading(plain.wall_ms + node.full.correction.ms, plain.mono_ns)
             for key in self._keys[self._turn : self._turn + _POLLED]:

@@ -70,8 +70,8 @@ class Counted(Check):
             pruned = {each.key for each in increments if each.version in waived}
             rejected = map(self._ahead, removals)
             ended = max([ended, *(delete.version for delete in known), *rejected])
-            lapsed = {each.key for each in left if each.may_lapse_by(now_ms)}
-            ends = lapsed | {each.key for each in left if not each.may_lapse} if lapsed else lapsed
+            lapsed = {each.key for each in left if each.may_expire_by(now_ms)}
+            ends = lapsed | {each.key for each in left if not each.may_expire} if lapsed else lapsed
             least = sum(not each.cleared_by(ended) and each.key not in pruned | ends for each in left)
             for node in running:
                 entry = node.replica.operations.entry(key, node.reading()) if node.replica is not None else None

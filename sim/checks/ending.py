@@ -193,7 +193,7 @@ class NothingLost(Check):
                 continue  # other nodes had this delete before its writer forgot it
             elif any(w > best and w.version in world.oracle.given_away for w in writes):
                 continue  # a later write had replaced it, and was forgotten; I22 judges what may come after that
-            elif best.may_lapse_by(latest_ms(self.world)):
+            elif best.may_expire_by(latest_ms(self.world)):
                 continue  # it expired and was collected; an older one came later
             else:
                 raise self.fail(
@@ -216,7 +216,7 @@ class NothingLost(Check):
         now_ms, oracle = latest_ms(self.world), self.world.oracle
         waived = oracle.waived  # writes that had lost to a waived write are gone as well
         writes = writes + oracle.former(key)
-        if any(w.order >= best.order and (w.removal or w.may_lapse_by(now_ms) or w.version in waived) for w in writes):
+        if any(w.order >= best.order and (w.removal or w.may_expire_by(now_ms) or w.version in waived) for w in writes):
             return
         if self.world.cleared((best.order[0], best.order[2])):
             return
@@ -278,7 +278,7 @@ class Bounded(Check):
         if self._may_wait():
             share = len(held.table.entries)
         for what, queue, most in (
-            ("expired", held.tombstones.lapsed, 0.0),
+            ("expired", held.tombstones.ttl_expired, 0.0),
             ("deleted", held.tombstones.deleted, share),
         ):
             # Only those in order count. A tombstone without room for its dots waits again, behind younger ones.
@@ -427,7 +427,9 @@ def _holds(replica: Replica, version: tuple[int, int]) -> bool:
 def _dead(replica: Replica) -> set[tuple[int, int]]:
     entries = replica.table.entries
     return {
-        entries[key][:2] for queue in (replica.map.tombstones.lapsed, replica.map.tombstones.deleted) for key in queue
+        entries[key][:2]
+        for queue in (replica.map.tombstones.ttl_expired, replica.map.tombstones.deleted)
+        for key in queue
     }
 
 

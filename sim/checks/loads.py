@@ -69,7 +69,7 @@ class FreshLoads(Check):
                         continue
                     if write.removal and world.now - write.at > self._kept:
                         continue
-                    if write.may_lapse_by(now_ms) or write.version in world.oracle.waived or self._beaten(write, load):
+                    if write.may_expire_by(now_ms) or write.version in world.oracle.waived or self._beaten(write, load):
                         continue
                     if self._is_misdated(write, load):
                         continue

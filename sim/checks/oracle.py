@@ -73,11 +73,11 @@ class Write:
         return max(self.leases)[2] if self.leases else 0
 
     @property
-    def may_lapse(self) -> bool:
+    def may_expire(self) -> bool:
         """Whether any of its leases ends."""
         return any(expires for _, _, expires in self.leases)
 
-    def may_lapse_by(self, unix_ms: int) -> bool:
+    def may_expire_by(self, unix_ms: int) -> bool:
         """Whether any of its leases has ended by then. A touch that comes too late may be lost with the entry."""
         return any(0 < expires <= unix_ms for _, _, expires in self.leases)
 

@@ -60,12 +60,12 @@ class NoResurrection(Check):
     def changed(self, node: SimNode, change: Change) -> None:
         """Check each entry that becomes visible."""
         if change.kind == "set":
-            self._look(node, change.key, change.entry)
+            self._check_entry(node, change.key, change.entry)
 
     def read(self, node: SimNode, key: Key, entry: Entry | None, _: Reading) -> None:
         """Check the result of each get."""
         if entry is not None:
-            self._look(node, key, entry)
+            self._check_entry(node, key, entry)
 
     def sample(self) -> None:
         """Check everything that is visible anywhere."""
@@ -75,16 +75,16 @@ class NoResurrection(Check):
                 for key, entry in shown(node.replica):
                     deletes = removals.get(str(key))
                     if deletes and deletes[-1].order > order_of(entry):
-                        self._look(node, key, entry)
+                        self._check_entry(node, key, entry)
 
     def final(self) -> None:
         """Check again, without exceptions."""
         for node in self.world.nodes:
             if node.replica is not None and node.index in self.world.core:
                 for key, entry in shown(node.replica):
-                    self._look(node, key, entry, at_the_end=True)
+                    self._check_entry(node, key, entry, at_the_end=True)
 
-    def _look(self, node: SimNode, key: Key, entry: Entry, *, at_the_end: bool = False) -> None:
+    def _check_entry(self, node: SimNode, key: Key, entry: Entry, *, at_the_end: bool = False) -> None:
         removals = self.world.oracle.removals.get(str(key))
         if not removals or node.replica is None or not (at_the_end or self.world.is_intact(key)):
             return
@@ -150,14 +150,14 @@ class Covered(Check):
         above = [w for w in writes + world.oracle.former(covered.key) if w.order > covered.order]
         restored = bool(node.machine.disk) and node.process > 1  # the disk has what the processes before it did
         # An expired entry of its disk may have replaced it, and have made room since (D2).
-        expired = any(w.may_lapse_by(latest_ms) for w in [covered, *(above if context.uncovered or restored else ())])
-        if expired or (lied and any(w.may_lapse for w in [covered, *above])):
+        expired = any(w.may_expire_by(latest_ms) for w in [covered, *(above if context.uncovered or restored else ())])
+        if expired or (lied and any(w.may_expire for w in [covered, *above])):
             return True
         absent = held is None or any(w.kind == "claim" and w.version == held[:2] for w in writes)
         succeeded = absent and any(w.version in world.oracle.given_away for w in above)  # then in a round
         if succeeded or (covered.node == node.index and world.untold(covered)):
             return True
-        removals = [w.version for w in above if w.removal or w.may_lapse or w.version in world.oracle.waived]
+        removals = [w.version for w in above if w.removal or w.may_expire or w.version in world.oracle.waived]
         if removals and (restored or replica.report.stats()["gone"] or replica.report.stats()["sessions"]):
             return True
         if any(self._elsewhere(node, version) for version in removals):
@@ -298,7 +298,7 @@ class Expiry(Check):
                 if any(0 < lease[2] <= now_ms and lease[:2] >= known for lease in write.leases):
                     continue
                 above = [w for w in world.oracle.writes[str(key)] if w.order > write.order]
-                if any(w.removal or w.may_lapse or w.version in world.oracle.waived for w in above):
+                if any(w.removal or w.may_expire or w.version in world.oracle.waived for w in above):
                     continue  # a peer has answered GONE, and there was no room for the dot
                 raise self.fail(
                     f"dead {entry[EXPIRES] - now_ms} ms before any honest clock reached its expiry"
@@ -344,14 +344,14 @@ class Monotonic(Check):
     def changed(self, node: SimNode, change: Change) -> None:
         """Check each entry that becomes visible."""
         if change.kind == "set":
-            self._look(node, change.key, change.entry)
+            self._check_entry(node, change.key, change.entry)
 
     def read(self, node: SimNode, key: Key, entry: Entry | None, _: Reading) -> None:
         """Check the result of each get."""
         if entry is not None:
-            self._look(node, key, entry)
+            self._check_entry(node, key, entry)
 
-    def _look(self, node: SimNode, key: Key, entry: Entry) -> None:
+    def _check_entry(self, node: SimNode, key: Key, entry: Entry) -> None:
         place = (node.index, node.replica.origin if node.replica is not None else 0, key)
         before, order = self._newest.get(place, (0, 0, 0)), order_of(entry)
         if order < before and not self._excused(key, order, before):
@@ -368,7 +368,7 @@ class Monotonic(Check):
         now_ms = world.unix_ms + world.skew_ms
         lied = bool(world.rogues) or misled(world)
         above = [w for w in world.oracle.writes.get(str(key), ()) if w.order >= before]
-        if any(w.may_lapse if lied else w.may_lapse_by(now_ms) for w in above):
+        if any(w.may_expire if lied else w.may_expire_by(now_ms) for w in above):
             return True  # it has expired, or a write that had beaten it has, perhaps before it came here
         older = world.oracle.by_version.get(order[1:])
         if lied and older is not None and newer is not None and older.kind == "load" and older.began > newer.at:

@@ -73,7 +73,7 @@ class Verdicts(Check):
         since, troubles = self.world.now - bound_ms(self.world) * MS, self._troubles.get(node.index, ())
         return all(end < since or start > self.world.now for start, end in troubles)
 
-    def _stood_still(self, node: SimNode) -> int:
+    def _stalled(self, node: SimNode) -> int:
         """When its last pause ended; 0 if there was none."""
         pauses = (f.end_ms for f in self.world.plan.faults if f.kind == "pause" and node.index in f.nodes)
         return max(pauses, default=0) * MS
@@ -92,7 +92,7 @@ class Verdicts(Check):
                 # time.
                 known = member.claim.gone or node.replica.members.succeeded(member)
                 ended = self._ran.get(origin, world.now)
-                met = max(ended, node.started_at, self._stood_still(node))
+                met = max(ended, node.started_at, self._stalled(node))
                 bound = bound_ms(world, 0 if node.replica.members.worth(origin) else world.tuning.gc_hold_ms)
                 if world.now - met > bound * MS and not known:
                     late = (world.now - ended) // MS

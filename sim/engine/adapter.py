@@ -20,7 +20,7 @@ from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, GHOST, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Order, Version
 from crdtcache.core.map.keys import counter_of, space_key
 from crdtcache.core.map.loads import SourceLag
-from crdtcache.core.members.clock_correction import Correction, line_of
+from crdtcache.core.members.clock_correction import Correction, offset_of
 from crdtcache.core.outcome import Anew, Change, Dial, LinkBroken, PeerGone
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.python_table import PythonTable
@@ -169,14 +169,14 @@ class SimNode:
         self._rng = CoreRandom(luck, self.index, 0)
         self._links: dict[int, TcpConnection] = {}
         self._ready: dict[int, None] = {}  # links that may have something to send
-        self._said: dict[int, int] = {}  # link that is being greeted on -> the own origin in the greeting
+        self._own_origins: dict[int, int] = {}  # link in its handshake -> the origin in the own HELLO
         self._least: dict[int, int] = {}  # link -> the least ns that a frame took
         self._inbox: deque[tuple[Callable[..., None], tuple[Any, ...], int]] = deque()  # call, arguments, time
         self._busy_until = 0
         self._alarm = 0
         self._pump_due = False
         self._disk = SimDisk(machine.disk, self.index, luck) if machine.disk else None
-        network.place(address_of(self.index), self)
+        network.listen(address_of(self.index), self)
 
     @property
     def full(self) -> Replica | None:
@@ -252,7 +252,7 @@ class SimNode:
         self._links.clear()
         self._ready.clear()
         self._least.clear()
-        self._said.clear()
+        self._own_origins.clear()
         self._alarm, self._pump_due = 0, False
         if self.followers is not None:
             self.followers.stopped(self, power=power, leave=leave)
@@ -271,9 +271,9 @@ class SimNode:
 
     def _ask_disk(self, key: Key, wanted: bool) -> None:
         """A peer wants an evicted value, or (`wanted`) this node. The disk answers after a while."""
-        self.engine.at(self.engine.now + READ_NS, Rank.TIMER, self.post, self._recall, self.process, key, wanted)
+        self.engine.at(self.engine.now + READ_NS, Rank.TIMER, self.post, self._read_evicted, self.process, key, wanted)
 
-    def _recall(self, process: int, key: Key, wanted: bool) -> None:
+    def _read_evicted(self, process: int, key: Key, wanted: bool) -> None:
         replica = self.replica
         if replica is None or process != self.process or self._disk is None:
             return
@@ -281,8 +281,8 @@ class SimNode:
         saved = self._disk.evicted(key)
         if (saved is None or not replica.persistence.take_back(key, saved, self.reading())) and wanted:
             is_current = isinstance(replica, Replica)  # a release has no `within_ms`
-            replica.operations.bring(key, self.reading(), **({"within_ms": None} if is_current else {}))
-        replica.persistence.recalled(key)
+            replica.operations.fetch_value(key, self.reading(), **({"within_ms": None} if is_current else {}))
+        replica.persistence.disk_answered(key)
         self._after(replica)
 
     def _save(self, process: int) -> None:
@@ -318,8 +318,8 @@ class SimNode:
     def most(self) -> int:
         """The greatest corrected wall time so far, in Unix ms. After a correction it may never have been read."""
         if self.replica is not None:
-            plain, (line, ms) = self.clock.reading(self.engine.now), self.replica.correction.state
-            if abs(line_of(*plain) - line) <= 1:  # the process has seen every jump
+            plain, (offset, ms) = self.clock.reading(self.engine.now), self.replica.correction.state
+            if abs(offset_of(*plain) - offset) <= 1:  # the process has seen every jump
                 self.most_ms = max(self.most_ms, plain.wall_ms + ms)
         return self.most_ms
 
@@ -375,10 +375,10 @@ class SimNode:
         """A connection is open: send the greeting."""
         replica = self.replica
         if replica is not None and connection.open[connection.side(self)]:
-            self._said[connection.number] = replica.origin
-            self.network.greet(connection, self, replica.links.hello(self.reading()))
+            self._own_origins[connection.number] = replica.origin
+            self.network.send_hello(connection, self, replica.links.hello(self.reading()))
 
-    def greeted(self, connection: TcpConnection, hello: Hello) -> None:
+    def hello_arrived(self, connection: TcpConnection, hello: Hello) -> None:
         """The greeting of the other end has come."""
         replica, side = self.replica, connection.side(self)
         if replica is None or not connection.open[side]:
@@ -387,8 +387,8 @@ class SimNode:
         self._key(_LINK)
         self._links[connection.number] = connection
         dialed = connection.address if side == 0 else None
-        said = self._said.pop(connection.number, None)
-        refused = replica.links.connected(connection.number, hello, self.reading(), dialed=dialed, greeted_as=said)
+        said = self._own_origins.pop(connection.number, None)
+        refused = replica.links.connected(connection.number, hello, self.reading(), dialed=dialed, own_origin=said)
         self.engine.note(Code.CONNECTED if refused is None else Code.REFUSED, self.index, connection.number)
         if refused is not None:
             del self._links[connection.number]
@@ -435,11 +435,11 @@ class SimNode:
         """A link has room again."""
         if self.replica is not None and connection.number in self._links:
             self._write(self.replica, connection)
-            self._after(self.replica, rouse=False)
+            self._after(self.replica, wake=False)
 
     def _unread(self, connection: TcpConnection | None = None) -> int:
         """How long the oldest frame or greeting has waited to be read: on this connection, or on any."""
-        read = self.arrived, self.greeted
+        read = self.arrived, self.hello_arrived
         waiting = (s for call, args, s in self._inbox if call in read and connection in (None, args[0]))
         return self.engine.now - next(waiting, self.engine.now)
 
@@ -463,14 +463,14 @@ class SimNode:
             connection = self._links.get(number)
             if connection is not None:
                 self._write(replica, connection)
-        self._after(replica, rouse=False)
+        self._after(replica, wake=False)
 
     # ---- time and effects -------------------------------------------------------------------------------------
 
     def _key(self, what: int) -> None:
         self._rng.rekey(what, self.engine.now)
 
-    def tell_dropped(self) -> None:
+    def notify_dropped(self) -> None:
         """Tell the observer of the counters that were deleted for want of room."""
         for key, version, seen in self._dropped:
             self._observer.wrote(self, "delete", key, version, 0, seen)
@@ -480,9 +480,9 @@ class SimNode:
         """Follows every turn of the upstream."""
         self._after(replica)
 
-    def _after(self, replica: Replica, *, rouse: bool = True, judging: bool = False) -> None:
+    def _after(self, replica: Replica, *, wake: bool = True, judging: bool = False) -> None:
         """Follows every call: carry out the events, wake the writers, set the alarm."""
-        self.tell_dropped()
+        self.notify_dropped()
         for event in replica.take_events():
             if isinstance(event, Change):
                 self._observer.changed(self, event)
@@ -502,12 +502,12 @@ class SimNode:
                         self._observer.gave_up(self, self._unread(connection))
                     self.network.close(connection, self)
                     replica.links.disconnected(event.link, self.reading(), event.reason)
-                    rouse = True
+                    wake = True
         if replica is not self.replica:
             return
         if self.followers is not None:
             self.followers.turned(self)
-        if rouse:
+        if wake:
             for number in replica.ready():
                 self._ready[number] = None
             if self._ready and not self._pump_due:
@@ -528,9 +528,9 @@ class SimNode:
         when = max(self.clock.true_ns(due), self.engine.now + 1_000)
         if not self._alarm or when < self._alarm:
             self._alarm = when
-            self.engine.at(when, Rank.TIMER, self._ring, self.process, when)
+            self.engine.at(when, Rank.TIMER, self._timer_fires, self.process, when)
 
-    def _ring(self, process: int, when: int) -> None:
+    def _timer_fires(self, process: int, when: int) -> None:
         if process == self.process and when == self._alarm:
             self.post(self._advance, when)
 
@@ -652,7 +652,7 @@ class SimNode:
         else:
             saved = self._disk.evicted(key) if self._disk is not None else None
             if saved is None or not replica.persistence.take_back(key, saved, reading):
-                replica.operations.bring(key, reading)
+                replica.operations.fetch_value(key, reading)
 
     def _loaded(self, replica: Replica, key: Key, value: str, ms: int, reading: Reading, *, is_lagged: bool) -> None:
         """End a load. `ms` is its time to live, or, if it `is_lagged`, the lag of its source."""

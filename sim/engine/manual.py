@@ -195,10 +195,10 @@ class World:
         self.pipes[a, b] = Pipe(there, back)
         self.pipes[b, a] = Pipe(back, there)
         origins = self[a].origin, self[b].origin
-        refused = self[b].links.connected(back, hello_a, self.reading(b), greeted_as=origins[1])
+        refused = self[b].links.connected(back, hello_a, self.reading(b), own_origin=origins[1])
         address = f"{b}:2738"
         refused = (
-            self[a].links.connected(there, hello_b, self.reading(a), dialed=address, greeted_as=origins[0]) or refused
+            self[a].links.connected(there, hello_b, self.reading(a), dialed=address, own_origin=origins[0]) or refused
         )
         self._react(a)
         self._react(b)

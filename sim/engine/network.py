@@ -25,7 +25,7 @@ BUFFER_BYTES = 131_072
 
 _RTO = 200 * MS
 _SYN_NS = SECOND  # TCP repeats an unanswered SYN
-_GREETING_BYTES = 300
+_HANDSHAKE_BYTES = 300
 
 
 class Endpoint(Protocol):
@@ -42,7 +42,7 @@ class Endpoint(Protocol):
     def established(self, connection: TcpConnection) -> None:
         """The connection is open."""
 
-    def greeted(self, connection: TcpConnection, hello: Hello) -> None:
+    def hello_arrived(self, connection: TcpConnection, hello: Hello) -> None:
         """The greeting of the other end has come."""
 
     def arrived(self, connection: TcpConnection, frame: bytes, sent: int) -> None:
@@ -97,7 +97,7 @@ class TcpConnection:
 
 
 # The kinds of items in a pipe.
-_GREETING, _FRAME, _END = 0, 1, 2
+_HANDSHAKE, _FRAME, _END = 0, 1, 2
 
 
 class Network:
@@ -122,7 +122,7 @@ class Network:
         self.rate = 125_000_000
         self.tap: Callable[[TcpConnection, Endpoint, bytes], None] | None = None  # gets each frame that is sent
 
-    def place(self, address: str, node: Endpoint) -> None:
+    def listen(self, address: str, node: Endpoint) -> None:
         """`node` listens at `address` whenever it runs."""
         self._by_address[address] = node
 
@@ -175,7 +175,7 @@ class Network:
         for connection in list(self._pairs.get(_pair(a, b), {}).values()):
             connection.hole = True
             for side in (0, 1):
-                self._engine.at(self._engine.now, Rank.DELIVER, self._tell_lost, connection, side, "reset")
+                self._engine.at(self._engine.now, Rank.DELIVER, self._notify_lost, connection, side, "reset")
 
     def swallow(self, a: int, b: int) -> None:
         """Silence every connection of a pair for good. Neither end is told (like a forgotten NAT entry)."""
@@ -193,7 +193,7 @@ class Network:
     # ---- connections ------------------------------------------------------------------------------------------
 
     def dial(self, caller: Endpoint, address: str, timeout_ns: int, target: Endpoint | None = None) -> None:
-        """Try to connect. This ends in `established` and `greeted`, or in `unreachable`.
+        """Try to connect. This ends in `established` and `hello_arrived`, or in `unreachable`.
 
         `target`: the node to which a virtual address leads this time.
         """
@@ -237,7 +237,7 @@ class Network:
         """Close a connection without a greeting in time."""
         for side in (0, 1):
             if connection.open[side] and not connection.up[side]:
-                self._tell_lost(connection, side, "no greeting in time")
+                self._notify_lost(connection, side, "no greeting in time")
 
     def _fail(self, caller: Endpoint, process: int, address: str, when: int, reason: str) -> None:
         self._engine.at(when, Rank.DELIVER, self._report, caller, process, address, reason)
@@ -274,13 +274,13 @@ class Network:
 
     def _refused_later(self, connection: TcpConnection, side: int) -> None:
         if not connection.hole and not self.blocked(*connection.ends):
-            self._tell_lost(connection, side, "reset")
+            self._notify_lost(connection, side, "reset")
 
     # ---- bytes ------------------------------------------------------------------------------------------------
 
-    def greet(self, connection: TcpConnection, node: Endpoint, hello: Hello) -> None:
+    def send_hello(self, connection: TcpConnection, node: Endpoint, hello: Hello) -> None:
         """Send a greeting."""
-        self._send(connection, connection.side(node), _GREETING, hello, _GREETING_BYTES)
+        self._send(connection, connection.side(node), _HANDSHAKE, hello, _HANDSHAKE_BYTES)
 
     def has_room(self, connection: TcpConnection, node: Endpoint) -> bool:
         """Whether the writer of `node` may make a frame. If not, `writable` tells it later."""
@@ -374,17 +374,17 @@ class Network:
         pipe.flying -= size
         if kind == _FRAME:
             target.post(target.arrived, connection, *content)
-        elif kind == _GREETING:
-            target.post(target.greeted, connection, content)
+        elif kind == _HANDSHAKE:
+            target.post(target.hello_arrived, connection, content)
         else:
-            self._tell_lost(connection, other, "closed")
+            self._notify_lost(connection, other, "closed")
         if pipe.full and pipe.flying < BUFFER_BYTES // 2:
             pipe.full = False
             source = pipe.source
             if connection.open[side] and source.process == connection.processes[side]:
                 source.post(source.writable, connection)
 
-    def _tell_lost(self, connection: TcpConnection, side: int, reason: str) -> None:
+    def _notify_lost(self, connection: TcpConnection, side: int, reason: str) -> None:
         if not connection.open[side]:
             return
         node = connection.ends[side]

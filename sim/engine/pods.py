@@ -28,7 +28,7 @@ FINDS = {
 }
 VIRTUAL_IP = "10.255.0.1:2738"
 _PORT = 2738
-_GREETING_MS = 9_000  # as the real driver allows
+_HANDSHAKE_MS = 9_000  # as the real driver allows
 
 
 class Worker(SimNode):
@@ -50,7 +50,7 @@ class Worker(SimNode):
         pod = self.machine.pod
         number = [worker for worker in workers if worker.machine.pod == pod].index(self)
         self.address = _address(pod, number)
-        self.network.place(self.address, self)
+        self.network.listen(self.address, self)
         self.start()
         replica = self.replica
         assert replica is not None
@@ -68,10 +68,10 @@ class Worker(SimNode):
         """Call an address. The virtual IP chooses a pod."""
         target = self._chosen() if address == VIRTUAL_IP else self.network.node_at(address)
         if target is None or target is self:
-            answer = (self._greet_itself, address) if target is self else (self.unreachable, address, "refused")
+            answer = (self._dial_itself, address) if target is self else (self.unreachable, address, "refused")
             self.engine.at(self.engine.now + MS, Rank.DELIVER, self.post, *answer)
         else:
-            self.network.dial(self, address, _GREETING_MS * MS, target)
+            self.network.dial(self, address, _HANDSHAKE_MS * MS, target)
 
     def _chosen(self) -> Worker | None:
         behind = [worker for worker in self._all if worker.replica is not None and worker.address.endswith(f":{_PORT}")]
@@ -81,12 +81,12 @@ class Worker(SimNode):
             ]
         return behind[(self._luck.number(9, self.index, self.engine.now) >> 8) % len(behind)] if behind else None
 
-    def _greet_itself(self, address: str) -> None:
+    def _dial_itself(self, address: str) -> None:
         replica = self.replica
         assert replica is not None
         said = replica.links.hello(self.reading(), address)
         replica.links.connected(
-            0, replica.links.hello(self.reading()), self.reading(), dialed=address, greeted_as=said.origin
+            0, replica.links.hello(self.reading()), self.reading(), dialed=address, own_origin=said.origin
         )
         self._after(replica)
 
@@ -95,15 +95,15 @@ class Worker(SimNode):
         replica, side = self.replica, connection.side(self)
         if replica is not None and connection.open[side]:
             hello = replica.links.hello(self.reading(), None if side else connection.address)
-            self._said[connection.number] = hello.origin
-            self.network.greet(connection, self, hello)
+            self._own_origins[connection.number] = hello.origin
+            self.network.send_hello(connection, self, hello)
 
-    def greeted(self, connection: TcpConnection, hello: Hello) -> None:
+    def hello_arrived(self, connection: TcpConnection, hello: Hello) -> None:
         """Another cluster stands for every refusal of the handshake, such as that of a wrong secret."""
         replica = self.replica
         if replica is not None and hello.cluster != replica.profile.cluster and not connection.side(self):
             replica.links.directory.book.refused(connection.address, self.reading().mono_ns, foreign=True)
-        super().greeted(connection, hello)
+        super().hello_arrived(connection, hello)
 
     def unreachable(self, address: str, reason: str) -> None:
         """A dial has failed. "refused" means that no process listens there."""
@@ -111,8 +111,8 @@ class Worker(SimNode):
             self.replica.links.dial_failed(address, self.reading(), vacant=reason == "refused")
             self._after(self.replica)
 
-    def _after(self, replica: Replica, *, rouse: bool = True, judging: bool = False) -> None:
-        super()._after(replica, rouse=rouse, judging=judging)
+    def _after(self, replica: Replica, *, wake: bool = True, judging: bool = False) -> None:
+        super()._after(replica, wake=wake, judging=judging)
         if self.ready and replica._state.seeded and not self._was_ready:  # noqa: SLF001
             self._was_ready = True
             self.on_ready(self)

@@ -5,7 +5,7 @@
     Machine(index=0, upgrade_ms=5_000)  # a plan: its processes run the release until then
 
 The release's modules are imported under another package name, and their code is unchanged. `Released` translates the
-few objects that cross its boundary outside of frames: settings, greetings, events and checkpoints.
+few objects that cross its boundary outside of frames: settings, HELLOs, events and checkpoints.
 """
 
 from __future__ import annotations
@@ -109,17 +109,20 @@ def _kind(*, stubborn: bool) -> Any:
     old_map, itself = module("core.map.lwwmap").LWWMap, property(lambda self: self)
     old_map.journal = old_map.clears = old_map.expired_entries = old_map.tombstones = old_map.counters = itself
     old_map.pending, old_map.table = property(lambda self: self.clearing), property(_OldTable)
+    old_map.ttl_expired = property(lambda self: self.lapsed)
 
     class Released(base):  # type: ignore[misc]
         table = property(lambda self: self.map.table)
         # The release has no faces: all their methods are its own.
         operations = persistence = report = links = acks = handover = profile = property(lambda self: self)
         ask, step = base.ask_receipts, base.hand_over
+        fetch_value, disk_answered = base.bring, base.recalled
 
         def hello(self, reading: Any) -> Hello:
             return Hello(*super().hello(reading))  # newer fields get their defaults, as in the real handshake
 
         def connected(self, link: int, hello: Hello, reading: Any, **how: Any) -> Any:
+            how["greeted_as"] = how.pop("own_origin", None)
             return super().connected(link, old_hello(*hello[: len(old_hello._fields)]), reading, **how)
 
         def take_events(self) -> list[outcome.Event]:

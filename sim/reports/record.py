@@ -143,7 +143,7 @@ class _Recorder(Check):
             self.beaten.pop(write.seen, None)
         for other in latest.values():
             own = other.version[1] == write.version[1]
-            if own or context.covers(*other.version) or other.may_lapse_by(now_ms):
+            if own or context.covers(*other.version) or other.may_expire_by(now_ms):
                 continue
             lost, won = sorted((other, write))
             before = self.beaten.get(lost.version)

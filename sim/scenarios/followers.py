@@ -87,11 +87,11 @@ def frozen_writers(seed: int, nodes: int | None) -> Plan:
     rng, count = rng_of("frozen-writers", seed), nodes or 2
     ops = []
     for by in (1, 2, 3):
-        at_us, key, thaw_ms = 1_500_000 + 1_000 * rng.randrange(500), f"session{by}", rng.randrange(6_000, 7_000)
-        ops += [Op(at_us, 0, "put", key, "in", by=by), Op(at_us + 10, 0, "freeze", "", "", thaw_ms, by)]
+        at_us, key, frozen_ms = 1_500_000 + 1_000 * rng.randrange(500), f"session{by}", rng.randrange(6_000, 7_000)
+        ops += [Op(at_us, 0, "put", key, "in", by=by), Op(at_us + 10, 0, "freeze", "", "", frozen_ms, by)]
         ops.append(Op(at_us + 100_000, rng.randrange(count), "delete", key))
         if rng.random() < 0.5:
-            ops.append(Op(at_us + 1_000 * (thaw_ms - rng.choice((300, 1_700))), rng.randrange(count), "begin", key))
+            ops.append(Op(at_us + 1_000 * (frozen_ms - rng.choice((300, 1_700))), rng.randrange(count), "begin", key))
     machines = {0: {"workers": 2, "jobs": 1}}
     return make("frozen-writers", seed, nodes=count, calm_ms=10_000, machines=machines, ops=ops, count=20)
 

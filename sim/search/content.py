@@ -25,7 +25,7 @@ _NO_CONTENT = (
     *("young", "old", "_order", "groups"),  # the order of use: nothing is evicted
     *("tuning", "_tuning", "rng", "_rng", "_limits", "hello", "row", "_spread"),  # the same for ever
     *("_deliveries", "link_of"),  # worked out from the links
-    *("addresses", "next_call_ns", "correction", "line"),  # the search calls peers, and no clock is wrong
+    *("addresses", "next_call_ns", "correction", "offset"),  # the search calls peers, and no clock is wrong
 )
 _FIELDS: dict[type, tuple[str, ...]] = {}
 

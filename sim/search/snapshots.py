@@ -32,20 +32,20 @@ from crdtcache.core.wire.messages import Hello
 from crdtcache.tuning import Tuning
 from sim.search.content import content_of
 
-__all__ = ["Cargo", "Greeting", "Snapshots", "Transition", "Version", "View", "view_of"]
+__all__ = ["Cargo", "Handshake", "Snapshots", "Transition", "Version", "View", "view_of"]
 
 Version = tuple[int, int]
 T = TypeVar("T")
 
 
-class Greeting(NamedTuple):
+class Handshake(NamedTuple):
     """The greeting of each side on a link. `answer`: it answers the greeting of the side that dialled."""
 
     hello: Hello
     answer: bool
 
 
-Cargo = bytes | Greeting | None
+Cargo = bytes | Handshake | None
 """A link carries frames, greetings, and its end."""
 
 
@@ -247,7 +247,7 @@ class Snapshots:
         cargo = self.cargo[what] if event == "take" else None
         if event == "greet":
             return (
-                Transition(snapshot, ((link, self.pack(Greeting(replica.links.hello(reading), answer=False))),), ()),
+                Transition(snapshot, ((link, self.pack(Handshake(replica.links.hello(reading), answer=False))),), ()),
                 [],
                 reading,
             )
@@ -256,11 +256,11 @@ class Snapshots:
             replica.advance(reading)
         elif event == "cut" or (event == "take" and cargo is None):
             replica.links.disconnected(link, reading)
-        elif isinstance(cargo, Greeting):
+        elif isinstance(cargo, Handshake):
             if not cargo.answer:
-                sent.append((link, self.pack(Greeting(replica.links.hello(reading), answer=True))))
+                sent.append((link, self.pack(Handshake(replica.links.hello(reading), answer=True))))
             called = cargo.hello.advertise if cargo.answer else None
-            refused = replica.links.connected(link, cargo.hello, reading, dialed=called, greeted_as=replica.origin)
+            refused = replica.links.connected(link, cargo.hello, reading, dialed=called, own_origin=replica.origin)
             assert refused is None, refused
         elif isinstance(cargo, bytes):
             replica.receive(link, cargo, reading)

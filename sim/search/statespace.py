@@ -26,7 +26,7 @@ from collections.abc import Iterator, Sequence
 from itertools import combinations
 
 from sim.search.prefix import ExploredWrite, Prefix, Step
-from sim.search.snapshots import Greeting, Snapshots, Transition, View
+from sim.search.snapshots import Handshake, Snapshots, Transition, View
 
 __all__ = ["Next", "Space", "State"]
 
@@ -316,7 +316,7 @@ class Space:
         cargo, link = self.snapshots.cargo[number], self._link(y, x, state[self._pair[x, y]] >> 2)
         events, reading = self.snapshots.seen(state[y], link, number)
         if not isinstance(cargo, bytes):
-            return [f"{'':7}{'HELLO' if isinstance(cargo, Greeting) else 'the link has ended'}"]
+            return [f"{'':7}{'HELLO' if isinstance(cargo, Handshake) else 'the link has ended'}"]
         return self.prefix.tell(self.names[y], reading.wall_ms, events, self.names[x], cargo)
 
 

@@ -66,12 +66,12 @@ def play() -> Takeover:
 
     def look(ms: int) -> None:
         assert other.replica is not None
-        names = {e.place: f"worker {numbers.setdefault(e, len(numbers) + 1)}" for e in crowd.processes.values()}
-        running = {names[e.place]: "follows" if e.stream else "has no replica" for e in crowd.processes.values()}
-        heir = next((name for name in roles if name != _FIRST and name not in running), _FIRST)
+        names = {e.slot: f"worker {numbers.setdefault(e, len(numbers) + 1)}" for e in crowd.processes.values()}
+        running = {names[e.slot]: "follows" if e.stream else "has no replica" for e in crowd.processes.values()}
+        successor = next((name for name in roles if name != _FIRST and name not in running), _FIRST)
         if host.replica is not None:
-            names[0] = heir
-            running[heir] = "hangs" if host.paused else "is the replica"
+            names[0] = successor
+            running[successor] = "hangs" if host.paused else "is the replica"
         for name, role in running.items():
             roles.setdefault(name, {})[ms] = role
         for op in world.plan.ops:

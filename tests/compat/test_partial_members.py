@@ -29,7 +29,7 @@ def beside(names="ab", **tuning):
 
 def ask(world, key, name="p"):
     """What a partial member shows after it has asked for `key`."""
-    world[name].operations.bring(key, world.reading(name))
+    world[name].operations.fetch_value(key, world.reading(name))
     world.carry()
     return world.get(name, key)
 
@@ -121,7 +121,7 @@ def test_it_may_ask_for_many_keys_at_once() -> None:
     for number in range(200):
         world.put("a", number, "x" * 30_000)
     world.run(500, 100)
-    assert all(world["p"].operations.bring(number, world.reading("p")) for number in range(200))
+    assert all(world["p"].operations.fetch_value(number, world.reading("p")) for number in range(200))
     world.run(200)
     assert len(world.visible("p")) == 200
     assert not world["a"].report.stats()["links_broken"]
@@ -316,7 +316,7 @@ def test_it_fetches_a_key_from_a_member() -> None:
     world.put("a", "page", b"x" * 5_000)
     world.run(100)
     for key, expected in (("k", 1), ("page", b"x" * 5_000), ("absent", None)):
-        assert world["p"].operations.bring(key, world.reading("p"))
+        assert world["p"].operations.fetch_value(key, world.reading("p"))
         world.run(100)
         assert not world["p"].operations.asks(key, world.reading("p"))
         assert world.get("p", key) == expected
@@ -337,7 +337,7 @@ def test_a_node_becomes_partial_when_its_keys_alone_do_not_fit() -> None:
     assert world.get("p", "key 0") is None
     world.run(5_000)
     assert [len(world[name].table.entries) for name in "ab"] == [200, 200]
-    assert world["p"].operations.bring("key 0", world.reading("p"))
+    assert world["p"].operations.fetch_value("key 0", world.reading("p"))
     world.run(50)
     assert world.get("p", "key 0") == 0
     world.check()
@@ -396,7 +396,7 @@ def test_it_may_ask_for_thousands_of_keys_at_once() -> None:
     for number in range(1_500):
         world.put("a", number, number)
     world.run(500, 100)
-    assert all(p.operations.bring(number, world.reading("p")) for number in range(1_500))
+    assert all(p.operations.fetch_value(number, world.reading("p")) for number in range(1_500))
     world.carry()
     assert len(world.visible("p")) == 1_500
     [link] = world["a"]._state.links.values()

@@ -23,7 +23,7 @@ from crdtcache.core.map.context import Context
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import ExpiredEntries
-from crdtcache.core.members.clock_correction import Correction, line_of
+from crdtcache.core.members.clock_correction import Correction, offset_of
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.repair.session import Session
 from crdtcache.core.timers import Timers
@@ -235,7 +235,7 @@ def no_stall_rule(patch: Patch) -> None:
 
 def jumps_believed(patch: Patch) -> None:
     def now(self: Correction, reading: Any) -> Any:
-        self.state = line_of(*reading), self.ms
+        self.state = offset_of(*reading), self.ms
         return reading._replace(wall_ms=reading.wall_ms + self.ms)
 
     patch.setattr(Correction, "now", now)

@@ -101,7 +101,7 @@ def test_gone_is_not_followed_by_an_entry_that_a_clear_has_still_to_take() -> No
     world["b"].map.context.clear_mark = old
     [link] = world["b"]._state.links.values()
     link.control.clear()
-    link.say_gone([("k", old.stamp + 1, 5)], world["b"].table.entries)
+    link.send_gone([("k", old.stamp + 1, 5)], world["b"].table.entries)
     assert len(link.control) == 1
 
 

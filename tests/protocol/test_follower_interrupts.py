@@ -30,7 +30,9 @@ class Job:
         self.world, self.left, self.sockets = cluster("ab"), place, sockets
         self.process = process = self.world.follower()
         clock = SimpleNamespace(reading=lambda: process.now)
-        self.line = Connection(process.follower, process.attachment.identity, threading.RLock(), clock, lambda: None)
+        self.connection = Connection(
+            process.follower, process.attachment.identity, threading.RLock(), clock, lambda: None
+        )
         self.far, self.link, self.written = None, 0, []
 
     def do(self, act, *arguments):
@@ -70,28 +72,28 @@ class Job:
 
     def drive(self):
         for _ in range(4):
-            self.line.exchange()
-            if self.line.channel is None:
+            self.connection.exchange()
+            if self.connection.channel is None:
                 self.world.upstream("a").lost(self.link, self.world.reading("a"))
                 near, self.far = (Channel(self.sockets.enter_context(end), LIMIT) for end in socket.socketpair())
                 self.link = self.world.next_link()
                 self.world.upstream("a").connected(self.link, self.world.reading("a"), beside=False)
-                self.line.attach(near)
+                self.connection.attach(near)
             self.serve()
 
     def work(self):
         self.drive()
         self.put("sent")
         self.put("sent with it")
-        self.do(self.line.flush)
+        self.do(self.connection.flush)
         self.process.follower.ask("missing", self.process.now)
-        self.do(self.line.flush)
+        self.do(self.connection.flush)
         self.serve()
         self.put("sent when the answer is read")
-        self.do(self.line.exchange)
+        self.do(self.connection.exchange)
         self.put("queued when the connection ends")
         self.far.end()
-        self.do(self.line.exchange)
+        self.do(self.connection.exchange)
         self.put("queued without a connection")
         self.drive()
         self.put("last")

@@ -557,7 +557,7 @@ class TestValues:
         world["a"].operations.evict("k", world.reading("a"))
         world.carry()
         assert (first.held("k"), second.get("k")) == ("v", None)
-        assert second.follower.bring("k", second.now)
+        assert second.follower.fetch_value("k", second.now)
         world.run(50)
         assert second.follower.entry("k", second.now)[STATE:] == (LIVE, "v")
 

@@ -327,7 +327,7 @@ def test_a_joiner_with_little_memory_fetches_no_more_old_values_than_fit() -> No
     assert 3 <= len(world["c"].table.keys()) <= 5
     assert 19 in world["c"].table.keys()  # noqa: SIM118 - it is no dict
     assert count["a", "c"] + count["b", "c"] <= 5 * 20
-    assert world["c"].operations.bring(0, world.reading("c"))  # the others come when they are used
+    assert world["c"].operations.fetch_value(0, world.reading("c"))  # the others come when they are used
 
 
 def test_bytes_that_were_not_announced_are_refused() -> None:
@@ -411,7 +411,7 @@ def test_a_value_is_cut_and_joined(value: Value) -> None:
 
 def fetched(world: World, name: str, key: str, within_ms: int = 200) -> object:
     """The value of `key` after a caller at `name` has waited for it."""
-    assert world[name].operations.bring(key, world.reading(name))
+    assert world[name].operations.fetch_value(key, world.reading(name))
     for _ in range(within_ms):
         world.run(1, 1)
         if not world[name].operations.asks(key, world.reading(name)):
@@ -455,7 +455,7 @@ def test_a_fetch_does_not_wait_for_a_member_that_is_silent() -> None:
     world.put("a", "page", "text")
     world.run(50)
     world["c"].operations.evict("page", world.reading("c"))
-    assert world["c"].operations.bring("page", world.reading("c"))
+    assert world["c"].operations.fetch_value("page", world.reading("c"))
     for _ in range(20):
         world.step(1)
         world.carry(("c", "a"), ("c", "b"), ("b", "c"))  # a says nothing
@@ -469,7 +469,7 @@ def test_a_fetch_goes_on_when_a_new_link_replaces_the_one_it_asked_on() -> None:
     world.put("a", "page", "text")
     world.run(50)
     world["b"].operations.evict("page", world.reading("b"))
-    assert world["b"].operations.bring("page", world.reading("b"))
+    assert world["b"].operations.fetch_value("page", world.reading("b"))
     assert world["b"].links.connected(99, world["a"].links.hello(world.reading("a")), world.reading("b")) is None
     assert world["b"].operations.asks("page", world.reading("b"))
 
@@ -482,7 +482,7 @@ def test_a_fetch_that_nobody_can_answer_ends() -> None:
         world[name].operations.evict("page", world.reading(name))
     assert fetched(world, "c", "page") is None
     assert not world["c"].operations.asks("page", world.reading("c"))
-    assert not world["c"].operations.bring("never", world.reading("c"))
+    assert not world["c"].operations.fetch_value("never", world.reading("c"))
 
 
 def test_fetches_that_nobody_wants_any_more_make_room_for_others() -> None:
@@ -493,7 +493,7 @@ def test_fetches_that_nobody_wants_any_more_make_room_for_others() -> None:
     world.run(100)
     for number in range(30):
         world["b"].operations.evict(number, world.reading("b"))
-        world["b"].operations.bring(number, world.reading("b"))
+        world["b"].operations.fetch_value(number, world.reading("b"))
     world.put("a", "page", LARGE)
     world.pump("a", "b")
     world.deliver("a", "b")
@@ -515,7 +515,7 @@ def test_thousands_of_callers_cost_no_link_and_little_time(monkeypatch: pytest.M
         c.operations.evict(number, world.reading("c"))
     monkeypatch.setattr(Fetches, "_next_ns", lambda *given: looks.update("x") or plain(*given))
     wall_ms, mono_ns = world.reading("c")
-    assert all(c.operations.bring(number, Reading(wall_ms, mono_ns + 10_000 * number)) for number in range(2_000))
+    assert all(c.operations.fetch_value(number, Reading(wall_ms, mono_ns + 10_000 * number)) for number in range(2_000))
     assert looks["x"] < 50_000
     world.now_ms += 20
     world.run(1_000)
@@ -529,7 +529,7 @@ def test_callers_of_one_key_share_a_fetch() -> None:
     world.run(50)
     world["b"].operations.evict("page", world.reading("b"))
     count = parts_between(world)
-    assert world["b"].operations.bring("page", world.reading("b"))
+    assert world["b"].operations.fetch_value("page", world.reading("b"))
     assert fetched(world, "b", "page") == "text"
     assert count["a", "b"] == 1
 
@@ -561,7 +561,7 @@ def test_a_member_that_stands_still_is_not_asked_for_ever_more_values() -> None:
     for number in range(1_500):
         c.operations.evict(number, world.reading("c"))
     for number in range(1_500):
-        c.operations.bring(number, world.reading("c"))
+        c.operations.fetch_value(number, world.reading("c"))
         if not number % 3:
             world.now_ms += 3
             c.advance(world.reading("c"))

@@ -127,7 +127,7 @@ def test_o3_gone_is_answered_with_what_is_held_for_the_key() -> None:
     world["b"].map.context.leave_dot(AT + 5, B)
     world["b"].map.context.leave_dot(AT + 5, A)
     [link] = world["b"]._state.links.values()
-    link.say_gone([("k", AT + 5, B)], world["b"].table.entries)
+    link.send_gone([("k", AT + 5, B)], world["b"].table.entries)
     world["b"]._state.ready[link.number] = None
     world.carry(("b", "a"))
     assert world.get("a", "k") == "older"

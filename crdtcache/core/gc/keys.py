@@ -82,7 +82,7 @@ class Rounds:
         self._spared = 0  # the low end of spans while members are absent
         self._kept = (0, 0)  # a low end, and the bytes of the old ghosts that stayed in the last round with it
         self._own_low: int | None = None  # the low end that a round of this replica would have
-        self._look_ns = 0
+        self._check_ns = 0
         self._odd = False
         self.may_begin = True  # False beside a much larger member (F8)
 
@@ -90,20 +90,20 @@ class Rounds:
         """When `step` is due."""
         if self._map.journal.notes or self._map.horizon.forgetting:
             return 0
-        return self._look_ns if self._round is not None or self._is_full() else NEVER
+        return self._check_ns if self._round is not None or self._is_full() else NEVER
 
     def drop(self) -> None:
         """The replica goes on under another origin, perhaps with another time."""
         self._round, self._map.horizon.forgetting = None, False
         self._unanswered.clear()
-        self._spared = self._look_ns = 0
+        self._spared = self._check_ns = 0
 
     def step(self, reading: Reading) -> None:
         """Do the next bounded piece of work, if any is due."""
         lwwmap = self._map
         if self.due_ns() > reading.mono_ns:
             return
-        self._look_ns = reading.mono_ns + lwwmap.tuning.sweep_ms * MS
+        self._check_ns = reading.mono_ns + lwwmap.tuning.sweep_ms * MS
         if not lwwmap.horizon.forgetting:
             self._read(reading)
         current = self._round
@@ -243,7 +243,7 @@ class Rounds:
         if some:
             current.own += names_of([key for key in some if self._is_at_stake(current, key)], current.version[0])
             some.clear()
-            self._look_ns = 0
+            self._check_ns = 0
             return
         new = [name for name in current.own if name not in current.named]
         count = len(self._members(reading)) + 1
@@ -254,7 +254,7 @@ class Rounds:
             longest_ms = min(count * tuning.graft_delay_ms, self._patience_ms // 2)
             current.speak_ns = now + round(self._state.rng.uniform(0, longest_ms) * MS)
         if now < current.speak_ns and count * len(new) > most:
-            self._look_ns = current.speak_ns
+            self._check_ns = current.speak_ns
             return
         if len(current.named) - (len(current.own) - len(new)) > most:  # the values of others fill half of the room
             del new[max(1, most // (2 * count)) :]
@@ -316,5 +316,5 @@ class Rounds:
             self._kept = self._kept[0], min(self._kept[1], lwwmap.table.budget.sizes[GHOST])
         if current.low <= _UNSPARED:
             self._spared = 0
-        self._round, lwwmap.horizon.forgetting, self._look_ns = None, False, 0
+        self._round, lwwmap.horizon.forgetting, self._check_ns = None, False, 0
         self._state.counts["rounds"] += 1

@@ -9,7 +9,7 @@ from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, TOUCH
 from crdtcache.core.map import expiry
 from crdtcache.core.map.forgetting import forget_early
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.members.clock_correction import line_of
+from crdtcache.core.members.clock_correction import offset_of
 from crdtcache.core.replica_state import ReplicaState
 
 __all__ = ["Sweeper", "collect", "watermark"]
@@ -87,7 +87,7 @@ class Sweeper:
     def __init__(self, state: ReplicaState, reading: Reading) -> None:
         self._state, self._map = state, state.map
         self.swept_ns = 0  # when expiry and collection last ran
-        self.lead_ms = line_of(*reading)  # wall clock minus monotonic clock, at the last `advance`
+        self.lead_ms = offset_of(*reading)  # wall clock minus monotonic clock, at the last `advance`
         self._ripe_ns = 0  # no entry that is dead, or dies from now on, may be forgotten before
 
     def due_ns(self) -> int:
@@ -95,7 +95,7 @@ class Sweeper:
         lwwmap, sweep_ns = self._map, self._map.tuning.sweep_ms * MS
         if lwwmap.expired_entries.overdue or lwwmap.tombstones.aged or lwwmap.table.budget.over() or self.refetches():
             return self.swept_ns + sweep_ns
-        due = self._ripe_ns if lwwmap.tombstones.deleted or lwwmap.tombstones.lapsed else NEVER
+        due = self._ripe_ns if lwwmap.tombstones.deleted or lwwmap.tombstones.ttl_expired else NEVER
         next_ms = lwwmap.table.expiring.next_ms()
         if next_ms is not None:
             # The wall clock may be set at any time, so this checks again after ten sweeps.

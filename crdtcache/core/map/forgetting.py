@@ -137,7 +137,7 @@ def drop_dead(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """
     table = lwwmap.table
     share = (table.budget.max_bytes or 0) // 8
-    for queue in (lwwmap.tombstones.lapsed, lwwmap.tombstones.aged, lwwmap.tombstones.deleted):
+    for queue in (lwwmap.tombstones.ttl_expired, lwwmap.tombstones.aged, lwwmap.tombstones.deleted):
         left = len(queue)
         while left > 0 and count > 0 and table.budget.sizes[DEAD] > share and table.budget.crowded():
             for key in list(islice(queue, min(_BATCH, left))):

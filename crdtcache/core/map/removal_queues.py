@@ -57,8 +57,8 @@ class ExpiredEntries:
     def may_die(self, entry: Entry, reading: Reading, slowest_ms: int | None) -> bool:
         """Whether `entry` has expired by the local clock and until the cutoff `slowest_ms` (None: there is none)."""
         expires = entry[EXPIRES]
-        lapsed = bool(expires) and slowest_ms is not None and expires <= min(reading.wall_ms, slowest_ms)
-        return lapsed and expires > self.doubted_until_ms(reading)
+        is_expired = bool(expires) and slowest_ms is not None and expires <= min(reading.wall_ms, slowest_ms)
+        return is_expired and expires > self.doubted_until_ms(reading)
 
     def doubted_until_ms(self, reading: Reading) -> int:
         """Entries that expired until this time, in Unix ms, may not die yet. 0 if none has to wait.
@@ -83,15 +83,15 @@ class Tombstones:
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
         self.deleted: dict[Key, int] = {}
-        self.lapsed: dict[Key, int] = {}
+        self.ttl_expired: dict[Key, int] = {}
         self.aged: dict[Key, int] = {}  # entries that had been dead for long when they came here
-        self.queues = self.aged, self.lapsed, self.deleted  # in the order in which they are forgotten
+        self.queues = self.aged, self.ttl_expired, self.deleted  # in the order in which they are forgotten
 
     def __len__(self) -> int:
         return sum(map(len, self.queues))
 
     def __iter__(self) -> Iterator[Key]:
-        return chain(self.aged, self.deleted, self.lapsed)
+        return chain(self.aged, self.deleted, self.ttl_expired)
 
     def follow(self, key: Key, entry: Entry | None, reading: Reading) -> None:
         """Update the queues after a tombstone was stored or replaced.
@@ -104,19 +104,19 @@ class Tombstones:
         if entry is not None and entry[STATE] == DEAD:
             expires, tuning = entry[EXPIRES], self._tuning
             old = reading.wall_ms - (expires or stamp_ms(entry[STAMP])) > tuning.min_dead_age_ms + tuning.max_drift_ms
-            (self.aged if old else self.lapsed if expires else self.deleted)[key] = reading.mono_ns
+            (self.aged if old else self.ttl_expired if expires else self.deleted)[key] = reading.mono_ns
 
     def ripe_ns(self, now_ns: int) -> int:
         """When the first of the entries that have died, or die from now on, is old enough to be forgotten."""
-        since = [at for queue in (self.lapsed, self.deleted) for at in islice(queue.values(), 1)]
+        since = [at for queue in (self.ttl_expired, self.deleted) for at in islice(queue.values(), 1)]
         return min(since, default=now_ns) + self._tuning.min_dead_age_ms * MS
 
     def rebuild(self, entries: Mapping[Key, Entry], now_ns: int) -> None:
         """Queue exactly the dead ones of `entries`. One that was not queued yet died at `now_ns`."""
         aged = dict(self.aged)
-        since = {**aged, **self.lapsed, **self.deleted}
+        since = {**aged, **self.ttl_expired, **self.deleted}
         for queue in self.queues:
             queue.clear()
         dead = {key: since.get(key, now_ns) for key, entry in entries.items() if entry[STATE] == DEAD}
         for key in sorted(dead, key=dead.__getitem__):
-            (self.aged if key in aged else self.lapsed if entries[key][EXPIRES] else self.deleted)[key] = dead[key]
+            (self.aged if key in aged else self.ttl_expired if entries[key][EXPIRES] else self.deleted)[key] = dead[key]

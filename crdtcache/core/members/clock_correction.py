@@ -1,8 +1,8 @@
 """Corrects the wall clock of this replica if the clocks of its peers show that it is wrong.
 
-Clocks are compared by their offset (`ClockLine`): wall ms minus the own monotonic ms. It is constant while both clocks
-run well. A peer's offset comes with each context message. The message also has the monotonic time that the peer last
-heard from here. So the round trip is known, and a late message does not look like a slow clock.
+Clocks are compared by their offset (`ClockOffset`): wall ms minus the own monotonic ms. It is constant while both
+clocks run well. A peer's offset comes with each context message. The message also has the monotonic time that the peer
+last heard from here. So the round trip is known, and a late message does not look like a slow clock.
 
     the own offset jumps         the time continues by monotonic time until peers have confirmed the jump
     3 clocks or more, own too    if off by more than max_drift / 2 from the median of the plain clocks: use the median
@@ -27,12 +27,12 @@ from typing import NamedTuple
 
 from crdtcache.core.clock import MS, Reading
 
-__all__ = ["Correction", "ClockLine", "line_of", "plausible"]
+__all__ = ["Correction", "ClockOffset", "offset_of", "plausible"]
 
 _EARLIEST_MS, _LATEST_MS = 1_600_000_000_000, 1 << 46
 
 
-def line_of(wall_ms: int, mono_ns: int) -> int:
+def offset_of(wall_ms: int, mono_ns: int) -> int:
     """The difference between a wall clock and the own monotonic clock, in ms."""
     return wall_ms - mono_ns // MS
 
@@ -42,7 +42,7 @@ def plausible(wall_ms: int) -> bool:
     return _EARLIEST_MS < wall_ms < _LATEST_MS
 
 
-class ClockLine(NamedTuple):
+class ClockOffset(NamedTuple):
     """One measurement of a peer's clock, as an offset from the own monotonic clock.
 
     `plain` is the offset of its uncorrected clock. `used` includes the peer's own correction. `error_ms` bounds the
@@ -59,7 +59,7 @@ class ClockLine(NamedTuple):
         """The error at `now_ns`. Clocks drift, so it grows by a thousandth of its age."""
         return self.error_ms + (now_ns - self.since_ns) // (1_000 * MS)
 
-    def followed_by(self, later: ClockLine) -> ClockLine:
+    def followed_by(self, later: ClockOffset) -> ClockOffset:
         """The better of two readings. If they contradict each other, the clock has moved, and the later one wins."""
         error = self.error_at(later.since_ns)
         moved = abs(later.plain - self.plain) > later.error_ms + error
@@ -78,7 +78,7 @@ class Correction:
     __slots__ = ("_half", "holds", "jumped_ns", "reason", "state")
 
     def __init__(self, max_drift_ms: int, reading: Reading) -> None:
-        self.state = (line_of(*reading), 0)
+        self.state = (offset_of(*reading), 0)
         self.reason = ""
         self.holds = False
         self.jumped_ns = 0  # when the own offset last jumped
@@ -102,7 +102,7 @@ class Correction:
             self.state = offset, ms
         return Reading(wall_ms + ms, mono_ns) if ms else reading
 
-    def judge(self, peers: list[tuple[bool, ClockLine]], now_ns: int) -> int:
+    def judge(self, peers: list[tuple[bool, ClockOffset]], now_ns: int) -> int:
         """Compare with the peers' clocks, each with whether it is older. Returns by how many ms the time has moved."""
         if not peers:
             return 0

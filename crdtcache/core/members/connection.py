@@ -40,7 +40,7 @@ class Notices:
     stage: int  # a `JoinStage`
     reaches: bool | None = None  # whether its call to the own advertised address was answered here
     leaves: bool = False  # it hands over what it has, and will leave
-    followed: bool = False  # it has followers, so only its `Receipt` messages say that a write is shown there
+    followed: bool = False  # it has followers, so only its `Ack` messages say that a write is shown there
 
 
 class ControlLink:
@@ -61,7 +61,7 @@ class ControlLink:
         """Whether the peer has said that it is ready."""
         return self.peer.stage == JoinStage.READY
 
-    def say(self, message: bytes) -> None:
+    def send(self, message: bytes) -> None:
         """Queue a control message."""
         self.control.append(message)
         self.waiting += len(message) + _HEAD_BYTES

@@ -15,7 +15,7 @@ from __future__ import annotations
 import random
 
 from crdtcache.core.clock import MS
-from crdtcache.core.members.clock_correction import ClockLine, line_of
+from crdtcache.core.members.clock_correction import ClockOffset, offset_of
 from crdtcache.core.members.members import Claim, Member, Members, Standing
 from crdtcache.core.members.redial import AddressBook, Contact, is_localhost
 from crdtcache.core.wire.messages import Hello, MemberRow
@@ -84,8 +84,8 @@ class Directory:
         entry = self.book.addresses.get(dialed or "")
         since_ns = entry.calling_ns if entry is not None else 0
         error_ms = (now_ns - since_ns) // MS + 1 if since_ns else self._tuning.reject_ms // 2
-        at = line_of(hello.clock_ms, now_ns)
-        first = ClockLine(at, at, error_ms, now_ns) if member.line is None else None
+        at = offset_of(hello.clock_ms, now_ns)
+        first = ClockOffset(at, at, error_ms, now_ns) if member.offset is None else None
         self.members.heard(member, hello.clock_ms, now_ns, first)
         for address in (dialed, hello.advertise):
             if address:
@@ -95,7 +95,7 @@ class Directory:
                 entry.calling_ns, entry.own = 0, False
                 entry.vacant = entry.vouched = entry.probed = False
                 if address == dialed:
-                    self.book.recall(entry, now_ns)
+                    self.book.redial_seed(entry, now_ns)
         return member
 
     def introduce(self, hello: Hello, calling: str | None) -> Hello:
@@ -132,7 +132,7 @@ class Directory:
         if entry is None:
             return
         entry.calling_ns, entry.own, entry.probed, entry.due_ns = 0, False, True, now_ns
-        self.book.recall(entry, now_ns)
+        self.book.redial_seed(entry, now_ns)
         self.book.note_due(entry)
         member = self.members.known.get(hello.origin)
         if entry.seed and (member is None or member.link is None):

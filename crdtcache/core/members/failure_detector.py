@@ -60,7 +60,7 @@ class Detector:
         self.own = Claim(generation, 0, Standing.ALIVE)
         self.judged: list[Member] = []
         self.ended = 0  # the origin of a process whose lock this one has got; it needs no second witness
-        self.due_ns = NEVER  # when `look` has something to do
+        self.due_ns = NEVER  # when `advance` has something to do
         self._directory, self._members = directory, directory.members
         self._links = links
         self._tuning = directory.members.tuning
@@ -152,12 +152,12 @@ class Detector:
         Only its own link counts. If hearsay counted, a doubt might never end.
         """
         if probe.origin == self._members.origin:
-            link.say(encode(Heard(probe.origin, 0)))
+            link.send(encode(Heard(probe.origin, 0)))
             return
         member = self._members.known.get(probe.origin)
         to = self._links.get(member.link) if member is not None and member.link is not None else None
         if member is not None and to is not None and now_ns < to.heard_ns + self._patience_ns(member):
-            link.say(encode(Heard(probe.origin, (now_ns - to.heard_ns) // MS)))
+            link.send(encode(Heard(probe.origin, (now_ns - to.heard_ns) // MS)))
 
     def vouched(self, link: ControlLink, heard: Heard, now_ns: int) -> None:
         """A peer hears a member, or answers for itself."""
@@ -203,7 +203,7 @@ class Detector:
 
     # ---- timers ---------------------------------------------------------------------------------------------------
 
-    def look(self, now_ns: int) -> None:
+    def advance(self, now_ns: int) -> None:
         """Ask about silent members, suspect those that no member hears, judge the suspects, and send the new claims."""
         if now_ns < self.due_ns:
             return
@@ -267,13 +267,13 @@ class Detector:
         """Ask the members of its own region first, because they hear it best."""
         question = encode(Probe(member.row.origin))
         if link is not None:
-            link.say(question)
+            link.send(question)
             link.probes += 1
         others = [other for other in self._links.values() if other is not link]
         self._rng.shuffle(others)
         others.sort(key=lambda other: other.hello.region != member.row.region)
         for other in others[: self._tuning.helpers]:
-            other.say(question)
+            other.send(question)
 
     def _believe(self, member: Member, claim: Claim, now_ns: int) -> None:
         before, member.claim = member.claim, claim
@@ -307,7 +307,7 @@ class Detector:
         for start in range(0, len(origins), _MOST_STATEMENTS):
             message = encode(Claims(list(map(self._statement, origins[start : start + _MOST_STATEMENTS]))))
             for link in links:
-                link.say(message)
+                link.send(message)
 
     def _statement(self, origin: int) -> Statement:
         member = self._members.known.get(origin)

@@ -9,7 +9,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from crdtcache.core.clock import MS
-from crdtcache.core.members.clock_correction import ClockLine, plausible
+from crdtcache.core.members.clock_correction import ClockOffset, plausible
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.tuning import Tuning
 
@@ -106,7 +106,7 @@ class Member:
     down_ns: int = 0  # when its last link was lost
     clock_ms: int = 0  # its wall clock when last heard, with its own correction; 0: never
     heard_ns: int = 0
-    line: ClockLine | None = None  # its clock compared with the own one
+    offset: ClockOffset | None = None  # its clock compared with the own one
     claim: Claim = field(init=False)  # the greatest claim about it
     suspicion: Suspicion | None = None  # while it is a suspect
     vouched_ns: int = 0  # when another member last heard it
@@ -143,11 +143,11 @@ class Members:
         """Whether some members must be forgotten before another one is added."""
         return len(self.known) >= _MOST_MEMBERS
 
-    def heard(self, member: Member, clock_ms: int, now_ns: int, line: ClockLine | None) -> None:
+    def heard(self, member: Member, clock_ms: int, now_ns: int, offset: ClockOffset | None) -> None:
         """Note the wall clock that a member sent."""
         member.clock_ms, member.heard_ns = clock_ms, now_ns
-        if line is not None and plausible(clock_ms):
-            member.line = line if member.line is None else member.line.followed_by(line)
+        if offset is not None and plausible(clock_ms):
+            member.offset = offset if member.offset is None else member.offset.followed_by(offset)
 
     def raised(self, member: Member, generation: int) -> None:
         """A member has raised its generation above that of an earlier process of its name."""

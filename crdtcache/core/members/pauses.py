@@ -21,7 +21,7 @@ PAUSE_NS = 1_500 * MS
 """A replica that has not run for so long was paused. A busy interpreter or a garbage collection rarely takes that."""
 
 _BEAT_NS = 700 * MS  # a replica with links runs more often anyway, for its context messages
-_LOOK_NS = 20 * MS  # while it is behind
+_POLL_NS = 20 * MS  # while it is behind
 
 
 class Pauses:
@@ -38,12 +38,12 @@ class Pauses:
         send_after_rows: Callable[[int, bytes, Reading], None],
         missing: Callable[[], Callable[[Reading], bool]],
     ) -> None:
-        self.due_ns = NEVER  # when `look` must be called again
+        self.due_ns = NEVER  # when `advance` must be called again
         self._members, self._book = directory.members, directory.book
         self._links = links
         self._send_after_rows = send_after_rows
         self._missing = missing
-        self._ran_ns = NEVER  # the time of the last `look`; NEVER: there is no peer to fall behind
+        self._ran_ns = NEVER  # the time of the last `advance`; NEVER: there is no peer to fall behind
         self._behind = False
         self._paused_ns = self._resumed_ns = 0  # the last pause
         self._probed: dict[int, None] = {}  # the links that were probed since that pause
@@ -51,13 +51,13 @@ class Pauses:
 
     def is_behind(self, now_ns: int) -> bool:
         """Whether the entries may be those of before a pause. Any thread may ask, without the lock."""
-        return now_ns - self._ran_ns >= PAUSE_NS or self._behind  # `look` writes them in the opposite order
+        return now_ns - self._ran_ns >= PAUSE_NS or self._behind  # `advance` writes them in the opposite order
 
     def reset(self) -> None:
         """The driver starts. The time in which none ran is no pause."""
         self._behind, self._ran_ns, self.due_ns = False, NEVER, NEVER
 
-    def look(self, reading: Reading) -> int:
+    def advance(self, reading: Reading) -> int:
         """The replica runs: apply the rules. Returns the length of a pause that has just ended, in ns, or 0."""
         now = reading.mono_ns
         pause_ns = now - self._ran_ns if now - self._ran_ns >= PAUSE_NS else 0
@@ -67,7 +67,7 @@ class Pauses:
         if self._behind:
             self._behind = not self._has_caught_up(reading)
         if self._behind or self._links or self._book.seeds():
-            self._ran_ns, self.due_ns = now, now + (_LOOK_NS if self._behind else _BEAT_NS)
+            self._ran_ns, self.due_ns = now, now + (_POLL_NS if self._behind else _BEAT_NS)
         else:
             self.reset()
         return pause_ns

@@ -20,7 +20,7 @@ from crdtcache.core.wire.messages import Progress
 
 __all__ = ["Joining"]
 
-_LOOK_NS = 100 * MS
+_POLL_NS = 100 * MS
 
 
 class Joining:
@@ -41,7 +41,7 @@ class Joining:
     ) -> None:
         self.pauses = Pauses(directory, links, send_after_rows, missing)
         self.stage = JoinStage.READY
-        self.due_ns = NEVER  # when `look` has something to do
+        self.due_ns = NEVER  # when `advance` has something to do
         self.only_doubts = False  # the seeds lead to no further member, so the driver's reasons against R2 matter
         self._members, self._book = directory.members, directory.book
         self._links = links
@@ -103,9 +103,9 @@ class Joining:
         hopes = [link for link in self._links.values() if link.peer.stage in (JoinStage.SEARCHING, JoinStage.READY)]
         return self.stage is JoinStage.REFUSED and not open_seeds and not hopes
 
-    def look(self, reading: Reading) -> None:
+    def advance(self, reading: Reading) -> None:
         """Apply the rules, and announce a new stage to the peers."""
-        pause_ns = self.pauses.look(reading)
+        pause_ns = self.pauses.advance(reading)
         if self.ready:
             return
         now = reading.mono_ns
@@ -113,7 +113,7 @@ class Joining:
         if self._began_ns is None and (self._book.resolved or self._former is not None):
             self._began_ns = self._lacks_ns = now
         before, self.stage = self.stage, self._judge(reading)
-        self.due_ns = NEVER if self.stage is JoinStage.READY else now + _LOOK_NS
+        self.due_ns = NEVER if self.stage is JoinStage.READY else now + _POLL_NS
         self._book.searching = not self.ready
         if self.stage is not before:
             for link in self._links.values():

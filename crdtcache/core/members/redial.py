@@ -66,7 +66,7 @@ class Contact:
     own: bool = False  # the address is that of this replica
     shared: bool = False  # the node that answered last is at another address
     answers: int = 0  # answers at this address since the driver started
-    recalls: int = 0  # answers of a shared seed since the replica is ready
+    seed_answers: int = 0  # answers of a shared seed since the replica is ready
     vacant: bool = False  # at the last dial, no process listened there
     refusing: bool = False  # at the last dial, a node of another cluster answered
     refused_ns: int | None = None  # when such a node last answered
@@ -135,7 +135,7 @@ class AddressBook:
         self.back_off(entry, now_ns)
         if own:
             entry.due_ns = now_ns + round(self._tuning.redial_slow_ms * self._rng.uniform(0.5, 1.0) * MS)
-            self.recall(entry, now_ns)
+            self.redial_seed(entry, now_ns)
 
     def timeout_ms(self, address: str) -> int:
         """How long a dial of `address` may take: two known round trips, and the longest time after a failure.
@@ -160,15 +160,17 @@ class AddressBook:
             entry.answers += 1
             entry.refused_ns = entry.refused_ns if shared else None
 
-    def recall(self, entry: Contact, now_ns: int) -> None:
+    def redial_seed(self, entry: Contact, now_ns: int) -> None:
         """After an answer: if the address is a shared seed, dial it again."""
         if not (entry.seed and entry.shared):
             return
         if self.searching:
             wait_ms = self._tuning.redial_ms / (32 if entry.answers < ANSWERS else 2)
         else:
-            wait_ms = min(self._tuning.redial_ms * 2 ** min(entry.recalls // 4, 16), self._tuning.redial_slow_ms / 4)
-            entry.recalls += 1
+            wait_ms = min(
+                self._tuning.redial_ms * 2 ** min(entry.seed_answers // 4, 16), self._tuning.redial_slow_ms / 4
+            )
+            entry.seed_answers += 1
         entry.due_ns = now_ns + round(wait_ms * self._rng.uniform(0.5, 1.0) * MS)
         self.note_due(entry)
 
@@ -251,7 +253,7 @@ class AddressBook:
         for entry in self.addresses.values():
             entry.calling_ns, entry.failures, entry.due_ns = 0, 0, now_ns
             entry.own = entry.vacant = entry.refusing = False  # another process may have this address by then
-            entry.answers, entry.recalls, entry.refused_ns = 0, 0, None
+            entry.answers, entry.seed_answers, entry.refused_ns = 0, 0, None
             self.note_due(entry)
         self.resolved = False
 

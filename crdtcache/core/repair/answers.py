@@ -32,7 +32,7 @@ class Answers:
     def __bool__(self) -> bool:
         return bool(self._queue)
 
-    def say(self, message: Message) -> None:
+    def send(self, message: Message) -> None:
         """Queue a small message, or GONE."""
         keys = [key for key, _, _ in message.versions] if isinstance(message, Gone) else []
         self._append(message, keys)
@@ -42,11 +42,11 @@ class Answers:
     ) -> None:
         """Queue the answers to a window of the peer: GONE, then greater entries, then ANSWERED."""
         if gone:
-            self.say(Gone(gone))
+            self.send(Gone(gone))
         if better:
             self._append(better, better)
         if window:
-            self.say(Answered(session, window, complete))
+            self.send(Answered(session, window, complete))
 
     def collected(self, keys: list[Key], known: dict[Key, tuple[int, int] | None], lwwmap: LWWMap) -> None:
         """Answer GONE for the peer's versions of `keys` whose tombstones were collected before they could be offered.
@@ -56,7 +56,7 @@ class Answers:
         theirs = {key: known.get(key) for key in keys if key not in lwwmap.table.entries} if known else {}
         gone = [(key, *version) for key, version in theirs.items() if version and lwwmap.context.covers(*version)]
         if gone:
-            self.say(Gone(gone))
+            self.send(Gone(gone))
 
     def take(self, session: int, lwwmap: LWWMap, budget: int) -> Message:
         """Take the first answer. There must be one. If it has greater entries, take as many as fit `budget`."""

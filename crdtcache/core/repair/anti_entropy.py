@@ -124,7 +124,7 @@ class Sessions:
         # A node that needs the rows of the peer changes this number, so that the answer is not EQUAL.
         lasts = origins.lasts(self._map, own.slowest_ms) ^ bool(link.too_old or rows)
         root = self._map.table.digest.root()
-        link.say(encode(wire.Open(number, lasts, own.slowest_ms, own.clear_mark, root, own.size)))
+        link.send(encode(wire.Open(number, lasts, own.slowest_ms, own.clear_mark, root, own.size)))
 
     def _is_removing(self) -> bool:
         """Whether a clear or a key GC round is removing entries. Comparing digests is useless meanwhile."""
@@ -156,7 +156,7 @@ class Sessions:
         lwwmap = self._map
         busy = self._is_removing() or self._too_many(link, reading) or self._taken(link, message, reading)
         if busy or not self._swept(reading, message.slowest_ms):
-            link.say(encode(wire.Busy(message.session, lwwmap.tuning.busy_ms)))
+            link.send(encode(wire.Busy(message.session, lwwmap.tuning.busy_ms)))
             return
         self._put_off(self._remote(link), reading)
         same = message.root == lwwmap.table.digest.root() and message.lasts == origins.lasts(lwwmap, message.slowest_ms)
@@ -165,7 +165,7 @@ class Sessions:
             link.repairs.compared += 1
             self._counts["sessions_equal"] += 1
             origins.adopt(lwwmap, link.prune_mark, reading)
-            link.say(encode(wire.Equal(message.session)))
+            link.send(encode(wire.Equal(message.session)))
             return
         own = self._ready(message.session, reading, message.slowest_ms)
         session = link.session = Session(
@@ -174,7 +174,7 @@ class Sessions:
         session.size = message.size
         session.agree(tuple(link.too_old))
         if link.hello.digest_version == lwwmap.table.digest.version:
-            session.comparison.look(ROOT, message.root, message.size)
+            session.comparison.compare_node(ROOT, message.root, message.size)
         else:
             session.comparison.stream_all()
 
@@ -203,14 +203,14 @@ class Sessions:
         """
         for link in self._links.values():
             if link.session is not None:
-                self._state.say(link, wire.Busy(link.session.number, self._map.tuning.busy_ms))
+                self._state.send(link, wire.Busy(link.session.number, self._map.tuning.busy_ms))
                 link.session = None
 
     def yield_to_slices(self) -> None:
         """End the sessions with other regions that neither side needs: they would repeat a backlog."""
         for link in self._links.values():
             if link.session is not None and self._remote(link) and not link.needs_session:
-                self._state.say(link, wire.Busy(link.session.number, self._map.tuning.busy_ms))
+                self._state.send(link, wire.Busy(link.session.number, self._map.tuning.busy_ms))
                 link.session = None
 
     # ---- its messages ---------------------------------------------------------------------------------------------
@@ -262,7 +262,7 @@ class Sessions:
     def _on_stray(self, link: Link, message: wire.InSession) -> None:
         """READY shows that the peer has begun a session that was given up here. It would wait, and refuse others."""
         if isinstance(message, wire.Ready):
-            self._state.say(link, wire.Busy(message.session, self._map.tuning.busy_ms))
+            self._state.send(link, wire.Busy(message.session, self._map.tuning.busy_ms))
 
     def _on_equal(self, link: Link, session: Session, reading: Reading) -> None:
         link.session = None
@@ -285,7 +285,7 @@ class Sessions:
         gone, _ = self._offers(session, offer.entries, reading, self._state.slowest_ms(reading))
         inherit(link, self._map, (key for key, _ in offer.entries))
         if gone:
-            link.say(encode(wire.Gone(gone)))
+            link.send(encode(wire.Gone(gone)))
 
     def _on_ready(self, link: Link, session: Session, message: wire.Ready, reading: Reading) -> None:
         if session.rows is not None:

@@ -41,9 +41,9 @@ class Comparison:
         self._answering(message.nodes)
         fan = len(message.counts) // max(1, len(message.nodes))
         for i, (total, count) in enumerate(zip(message.sums, message.counts, strict=True)):
-            self.look(message.nodes[i // fan] * fan + i % fan, total, count)
+            self.compare_node(message.nodes[i // fan] * fan + i % fan, total, count)
 
-    def look(self, node: int, total: int, count: int) -> None:
+    def compare_node(self, node: int, total: int, count: int) -> None:
         """The peer has `count` entries below `node`, and the visible ones sum up to `total`."""
         own_total, own_count = self._table.digest.node(node)
         if own_total == total:
@@ -121,7 +121,7 @@ class Comparison:
         self._sent = {}
         self.our_turn = True
 
-    def say(self, budget: int) -> Message:
+    def next_message(self, budget: int) -> Message:
         """The next message of our turn."""
         digest = self._table.digest
         if self._below:

@@ -122,7 +122,7 @@ class Handover:
         ) is not None:
             if larger and lwwmap.journal.evicted and len(known) > 1 and not self._named:
                 self._named, self._answered_ns = True, now
-                self._state.say(successor, InUse(self._recent()))
+                self._state.send(successor, InUse(self._recent()))
             return True
         self._state.rng.shuffle(links)  # one that is busy must not be asked for ever
         for link in links:
@@ -141,7 +141,7 @@ class Handover:
         for link in links:
             if link.number not in self._notified:
                 self._notified[link.number] = now_ns, link.repairs.compared
-                self._state.say(link, Leaving())
+                self._state.send(link, Leaving())
 
     def _has_all(self, link: Link, last: dict[int, int], now_ns: int) -> bool:
         """Whether the peer has everything, and has had the time to say that it leaves, too."""

@@ -113,7 +113,7 @@ class Session:
     def agree(self, adopts: tuple[int, ...]) -> None:
         """Both sides want the session: queue READY, with the origins whose rows are adopted here at its end."""
         self.own = self.own._replace(adopts=adopts)
-        self.answers.say(self.own)
+        self.answers.send(self.own)
         self.phase = Phase.COMPARING
 
     def begin(self, ready: wire.Ready) -> None:
@@ -174,7 +174,7 @@ class Session:
         if self.answers:
             return self.answers.take(self.number, self._map, budget)
         if self.phase is Phase.COMPARING and self.comparison.our_turn:
-            message = self.comparison.say(budget)
+            message = self.comparison.next_message(budget)
             if isinstance(message, wire.Turn) and message.last:
                 self._offering()
             return message

@@ -12,7 +12,7 @@ from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.spread.topology import Role
 from crdtcache.core.wire.frames import encode
-from crdtcache.core.wire.messages import HasFollowers, Receipt, Slice
+from crdtcache.core.wire.messages import Ack, HasFollowers, Slice
 
 __all__ = ["Owed", "AckBook"]
 
@@ -135,19 +135,19 @@ class AckBook:
         """The followers here show these writes."""
         link = self._forwarding.link_of.get(owed.origin) or self._links.get(owed.asker)
         if link is not None:
-            self._state.say(link, Receipt(self._map.origin, owed.origin, owed.upto))
+            self._state.send(link, Ack(self._map.origin, owed.origin, owed.upto))
 
     def set_followed(self, *, followed: bool) -> None:
         """Announce to the peers whether there are followers here. The message reaches each one before any later row."""
         if followed != self.followed:
             self.followed = followed
             for link in self._links.values():
-                self._state.say(link, HasFollowers(followed))
+                self._state.send(link, HasFollowers(followed))
 
     def met(self, link: Link) -> None:
         """A link is up. Call it before any row is sent on it."""
         if self.followed:
-            link.say(encode(HasFollowers(any=True)))
+            link.send(encode(HasFollowers(any=True)))
 
     def parted(self, member: Member) -> None:
         """The link to `member` is lost. It may wait for this replica's row, so another member gets an ack for it."""
@@ -167,7 +167,7 @@ class AckBook:
 
     def _send_shown(self, origin: int, link: Link) -> None:
         upto = self._shown_upto(origin)
-        self._state.say(link, Receipt(self._map.origin, origin, upto))
+        self._state.send(link, Ack(self._map.origin, origin, upto))
         self._short.pop(origin, None)
         if upto < self._map.context.frontier.get(origin, 0):
             self._short[origin] = upto, link.number
@@ -180,7 +180,7 @@ class AckBook:
         before = [at - 1 for key, (at, by) in large.awaited.items() if by == origin and large.is_awaited(key)]
         return min([self._map.context.frontier.get(origin, 0), *before])
 
-    def take(self, ack: Receipt) -> None:
+    def take(self, ack: Ack) -> None:
         """An ack for this replica, or for another member without a link to its sender. Then it is forwarded.
 
         It is forwarded once. Otherwise members that take each other for the asker would send it round for ever.
@@ -199,7 +199,7 @@ class AckBook:
             self._passed[member, origin] = upto
             if len(self._passed) > self._map.tuning.origins:
                 del self._passed[next(iter(self._passed))]
-            self._state.say(link, ack)
+            self._state.send(link, ack)
 
 
 def _nothing() -> None:

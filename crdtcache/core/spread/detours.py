@@ -62,7 +62,7 @@ class Detours:
         for link in far:
             if _differ(routes[link.hello.region], self._sent.get(link.number, _NONE)):
                 self._sent[link.number] = routes[link.hello.region]
-                state.say(link, routes[link.hello.region])
+                state.send(link, routes[link.hello.region])
         if len(routes) < 2:
             return NEVER  # no third region could stand in
         return min((link.heard_ns + self._doubt_ns for link in working), default=NEVER)

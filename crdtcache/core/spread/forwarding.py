@@ -69,7 +69,7 @@ class Forwarding:
             slow = max(1, known // _QUICK) * min(16, 1 + useful // self._tuning.full_mesh // 2)
             self.due_ns = reading.mono_ns + self._wait_ns * slow
 
-    def look(self, reading: Reading) -> None:
+    def advance(self, reading: Reading) -> None:
         """Compute the view if that is due."""
         if self.due_ns <= reading.mono_ns:
             self._compute_view(reading.mono_ns)
@@ -197,7 +197,7 @@ class Forwarding:
                 and link.hello.region == self._spread.region
                 and link.waiting < _MOST_WAITING
             ):
-                link.say(encode(ahead))
+                link.send(encode(ahead))
                 self._ready[link.number] = None
 
     def detour_ahead(self, ahead: Ahead, source: Link) -> None:
@@ -206,7 +206,7 @@ class Forwarding:
         for member, delivery in self._spread.onward(ahead.origin, regions, self.link_of).items():
             link = self.link_of[member]
             if delivery is Delivery.GATEWAY and link.window.size and link.waiting < _MOST_WAITING:
-                link.say(encode(ahead))
+                link.send(encode(ahead))
                 self._ready[link.number] = None
 
     def took(self, origin: int, since: int, role: Role, *, ask: bool = False, source: Link | None = None) -> None:

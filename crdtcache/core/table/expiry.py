@@ -104,7 +104,7 @@ class Wheel(Expiring):
 
         Returns at most about `most` keys. If there are more, the next call continues.
         """
-        self._bring_near(now_ms, expires_of, most)
+        self._move_near(now_ms, expires_of, most)
         ready: dict[Key, None] = {}
         while (slot := self._near.first()) is not None and slot << _NEAR <= now_ms:
             keys = self._near.keys[slot]
@@ -122,7 +122,7 @@ class Wheel(Expiring):
             del self._near.keys[slot]
         return list(ready)
 
-    def _bring_near(self, now_ms: int, expires_of: Callable[[Key], int], most: int | None) -> None:
+    def _move_near(self, now_ms: int, expires_of: Callable[[Key], int], most: int | None) -> None:
         """Move the keys of the far slots that begin within a minute."""
         while (far := self._far.first()) is not None and (far - 1) << _FAR <= now_ms:
             self._moved = far + 1

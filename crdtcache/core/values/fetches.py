@@ -5,7 +5,7 @@
     receiver -> source   FETCH(length 0)       the receiver has the value now
 
 If the member that announced the write does not have the value, the nearest other one is asked. A caller may also want
-the value of a ghost that was evicted (`bring`). Then the members of the own region are asked in turn, the nearest
+the value of a ghost that was evicted (`fetch_value`). Then the members of the own region are asked in turn, the nearest
 first, and after them all others at once (L7). If no other one has the value, the slow ones are asked again, with more
 patience.
 
@@ -77,7 +77,7 @@ class Fetches:
         self._begun: dict[Key, Transfer] = {}  # those of which chunks were requested
         self._lost: dict[Key, tuple[int, int]] = {}  # versions that no member had; one may come back with them on disk
         self._absent: dict[Key, _Denial] = {}
-        self.due_ns = NEVER  # when `look` has something to do
+        self.due_ns = NEVER  # when `advance` has something to do
 
     def bytes_here(self, key: Key) -> int | None:
         """How many bytes have come of the value of `key`; None if it is not on its way."""
@@ -98,7 +98,7 @@ class Fetches:
         for key in filter(self._map.large.is_awaited, keys):
             self._begin(key, link.number, now_ns)
 
-    def bring(self, key: Key, now_ns: int, announcer: int = 0, within_ms: int | None = None) -> bool:
+    def fetch_value(self, key: Key, now_ns: int, announcer: int = 0, within_ms: int | None = None) -> bool:
         """The value of a ghost is wanted. Returns whether a member is being asked for it.
 
         A value that is nearer than any member, such as one on disk, is to be looked up before this call.
@@ -125,7 +125,7 @@ class Fetches:
 
     def asks(self, key: Key, now_ns: int, within_ms: int = NEVER) -> bool:
         """Whether a member is still being asked for the value of `key`; in another region, for under `within_ms`."""
-        self.look(now_ns)
+        self.advance(now_ns)
         transfer = self._transfers.get(key)
         if transfer is None or transfer.source is None:
             return False
@@ -200,7 +200,7 @@ class Fetches:
         transfer.source, transfer.polled = links[0].number, {link.number: length for link in links}
         for link in links:
             link.values.pace.owed += 1
-            link.say(encode(Fetch(key, *transfer.version, 0, length)))
+            link.send(encode(Fetch(key, *transfer.version, 0, length)))
             self._ready[link.number] = None
 
     def _note_absent(self, key: Key, transfer: Transfer, now_ns: int) -> None:
@@ -295,7 +295,7 @@ class Fetches:
         offset, length = part
         transfer.asked[offset] = length, link.number, now_ns
         link.values.pace.asked(length, now_ns)
-        link.say(encode(Fetch(key, *transfer.version, offset, length)))
+        link.send(encode(Fetch(key, *transfer.version, offset, length)))
         self._ready[link.number] = None
         return True
 
@@ -414,7 +414,7 @@ class Fetches:
             self._map.fill(key, value, reading)
             self._lost.pop(key, None)
             self._absent.pop(key, None)
-            link.say(encode(Fetch(key, *transfer.version, 0, 0)))
+            link.send(encode(Fetch(key, *transfer.version, 0, 0)))
         self._end(key, reading.mono_ns)
 
     def _end(self, key: Key, now_ns: int) -> None:
@@ -456,8 +456,8 @@ class Fetches:
         else:
             link.values.requested -= 1
             transfer.deferred[link.number] = None
-            link.say(encode(Push(*fetch[:3], 0, 0, PROMISED, b"")))
-            link.say(encode(Part(*fetch[:4], 0, ABSENT, b"")))
+            link.send(encode(Push(*fetch[:3], 0, 0, PROMISED, b"")))
+            link.send(encode(Part(*fetch[:4], 0, ABSENT, b"")))
 
     def _answer_soon(self, link: Link, fetch: Fetch) -> None:
         entry = self._map.table.entries.get(fetch.key)
@@ -469,7 +469,7 @@ class Fetches:
         """Answer the requests for chunks that are here now, in their order; all of them if the transfer ends."""
         while transfer.deferred:
             if (link := self._links.get(transfer.deferred.popitem()[0])) is not None:
-                link.say(encode(Push(key, *transfer.version, 0, 0, ABSENT, b"")))
+                link.send(encode(Push(key, *transfer.version, 0, 0, ABSENT, b"")))
                 self._ready[link.number] = None
         while transfer.waiters and (ends or transfer.part(transfer.waiters[0][1].offset, 1)):
             number, fetch = transfer.waiters.popleft()
@@ -512,7 +512,7 @@ class Fetches:
             if transfer.source == link.number and key in self._transfers:
                 self._choose(key, transfer, now_ns)
 
-    def look(self, now_ns: int) -> None:
+    def advance(self, now_ns: int) -> None:
         """Ask again for what no member had, and leave sources that do not answer."""
         if now_ns < self.due_ns:
             return

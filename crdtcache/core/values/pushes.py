@@ -112,7 +112,7 @@ class Pushes:
         skipped = lwwmap.large.skipped(key, version, reading.mono_ns)
         fits = push.offset == values.got < values.got + len(push.data) <= push.size <= lwwmap.large.largest
         if not (fits and (skipped is not None or self._fetches.pushed(link, Part(*push), reading))):
-            self._state.say(link, Fetch(key, *version, _DECLINED, 0))
+            self._state.send(link, Fetch(key, *version, _DECLINED, 0))
             self._end(link, key, version, reading)
             return
         values.chunks.append(push.data)

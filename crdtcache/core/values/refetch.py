@@ -54,13 +54,13 @@ class Refetch:
         """The peer on `link` has these values, and leaves. Ask it at once for those that are not here."""
         for coming, key in enumerate(filter(self._is_evicted, keys)):
             if self._map.table.budget.has_room(coming):
-                self._fetches.bring(key, now_ns, link)
+                self._fetches.fetch_value(key, now_ns, link)
 
-    def recalled(self, key: Key) -> None:
+    def disk_answered(self, key: Key) -> None:
         """The disk has answered. If it lacks the value, the members are being asked by now."""
         self._unread.pop(key, None)
 
-    def look(self, now_ns: int, target: Callable[[int], int]) -> None:
+    def advance(self, now_ns: int, target: Callable[[int], int]) -> None:
         """Ask for the next batch if the last one has come, or has had its time. Another region has as long as it needs.
 
         `target`: the stamp up to which slices of an origin are expected. A bootstrap during a backlog delivers the
@@ -84,7 +84,7 @@ class Refetch:
                 continue
             self._asked.append(key)
             if self._disk_reads.ask is None:
-                self._fetches.bring(key, now_ns)
+                self._fetches.fetch_value(key, now_ns)
             else:
                 self._unread[key] = None
                 self._disk_reads.ask(key, True)

@@ -10,7 +10,7 @@ from typing import Any, Final
 from crdtcache.core.clock import NEVER, PIN, STEP, Reading, stamp_ms
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, LIVE, ORIGIN, STATE, VALUE, Entry, Key, Version
 from crdtcache.core.follower_relay import ceiling
-from crdtcache.core.members.clock_correction import ClockLine, line_of
+from crdtcache.core.members.clock_correction import ClockOffset, offset_of
 from crdtcache.core.outcome import Change, PeerDown, PeerGone, PeerUp
 from crdtcache.core.report import Peer, peer_of
 from crdtcache.core.wire.messages import MemberRow
@@ -305,9 +305,11 @@ class Attachment:
     def _follow_clock(self, wall_ms: int, clock: int, age_ms: int, reading: Reading) -> Reading:
         """N1: adopt the upstream's time if the local clock differs. Returns the corrected reading."""
         follower, half = self.follower, (age_ms + 1) // 2
-        line = line_of(wall_ms + half, reading.mono_ns)
+        offset = offset_of(wall_ms + half, reading.mono_ns)
         follower.correction.holds = True
-        moved = follower.correction.judge([(True, ClockLine(line, line, half + 1, reading.mono_ns))], reading.mono_ns)
+        moved = follower.correction.judge(
+            [(True, ClockOffset(offset, offset, half + 1, reading.mono_ns))], reading.mono_ns
+        )
         reading = Reading(reading.wall_ms + moved, reading.mono_ns)
         far = abs(moved) > follower.tuning.max_drift_ms // 2
         limit = ceiling(follower.clock.limit(reading.wall_ms), clock)

@@ -372,7 +372,7 @@ class Follower:
         """Whether `origin` is a member in another region."""
         return origin in self.far
 
-    def bring(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
+    def fetch_value(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
         """Ask the upstream to fetch an evicted value, or to send an overdue entry. Returns whether it may arrive."""
         entry = self.table.entries.get(key) if self.is_cached(key, reading.wall_ms) else None
         if self.lease_ms == NEVER or (entry is not None and entry[STATE] in (LIVE, DEAD, LOADING)):

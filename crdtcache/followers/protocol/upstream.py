@@ -314,7 +314,7 @@ class Upstream:
 
     def _fetch(self, _follower: FollowerState, key: Key, within_ms: int = NEVER) -> Wait[object]:
         check_numbers(within_ms, bits=64)
-        comes = self._replica.operations.bring(checked_key(key), self._now, within_ms)
+        comes = self._replica.operations.fetch_value(checked_key(key), self._now, within_ms)
         return Until(lambda: not (comes and self._replica.operations.asks(key, self._now, within_ms)))
 
     def _seen(self, _follower: FollowerState, stamp: int, origin: int) -> Wait[object]:

@@ -104,7 +104,7 @@ class KeyResource:
         """Call `answer` under the lock. The event loop goes on while a follower asks for the key."""
         key = self._space.key(name.encode())
         if self._space.lacks(key):
-            await in_thread(partial(self._space.bring, [key]))
+            await in_thread(partial(self._space.prefetch, [key]))
         return self._change(answer, PlainTextResponse(_DISABLED, 503))
 
     def _answer(self, method: str, fields: dict[str, str], name: bytes, body: bytes) -> Response:

@@ -114,9 +114,9 @@ class Client:
         self.spoiled = False  # a command of the transaction was wrong
         self.watched: dict[tuple[int, bytes], object] = {}  # versions, by database and name
         self.mute = 0  # replies that are left out; -1: all
-        self.look()
+        self.update_special()
 
-    def look(self) -> None:
+    def update_special(self) -> None:
         """Compute `special` again. Call it after a change of what it depends on."""
         subscribed = self.version == 2 and (self.channels or self.patterns)
         self.special = bool(
@@ -227,7 +227,7 @@ class Client:
             return
         before = self.mute
         reply = self.answer(args)
-        self.look()  # the node may have been filled meanwhile
+        self.update_special()  # the node may have been filled meanwhile
         if self.task is None:
             self._reply(reply, before)
 
@@ -239,7 +239,7 @@ class Client:
                 self.pauses = True
         elif before > 0:
             self.mute -= 1
-            self.look()
+            self.update_special()
 
     def answer(self, args: list[bytes]) -> bytes:
         """The reply to one command, whatever the state of the client is."""

@@ -175,7 +175,7 @@ def client_reply(client: Client, args: list[bytes]) -> bytes:
             client.mute = client.mute or 1
         case _:
             raise CommandError(_SYNTAX)
-    client.look()
+    client.update_special()
     return b"" if client.mute else OK
 
 

@@ -69,7 +69,7 @@ def select(client: Client, args: list[bytes]) -> bytes:
     """Chooses a database from 0 to 15. After another number, the client gets errors until it selects one of them."""
     database = integer(args[1])
     client.elsewhere = database not in range(DATABASES)
-    client.look()
+    client.update_special()
     if client.elsewhere:
         raise CommandError("ERR DB index is out of range")
     client.select(database)
@@ -99,7 +99,7 @@ def _check_password(client: Client, user: bytes, password: bytes) -> None:
         client.server.refused += 1
         raise CommandError("WRONGPASS invalid username-password pair or user is disabled.")
     client.stranger = False
-    client.look()
+    client.update_special()
 
 
 @command("hello", -1, "fast", since="6.0.0")
@@ -132,7 +132,7 @@ def hello(client: Client, args: list[bytes]) -> bytes:
         )
     client.name = name if name is not None else client.name
     client.version, client.null = version, NOTHING[version]
-    client.look()
+    client.update_special()
     facts = {
         "server": bulk(b"redis"),
         "version": bulk(VERSION.encode()),
@@ -161,14 +161,14 @@ def multi(client: Client, _args: list[bytes]) -> bytes:
     if client.queue is not None:
         raise CommandError("ERR MULTI calls can not be nested")
     client.queue, client.queued = [], 0
-    client.look()
+    client.update_special()
     return OK
 
 
 def _end_transaction(client: Client) -> None:
     client.queue, client.spoiled = None, False
     client.watched.clear()
-    client.look()
+    client.update_special()
 
 
 @command("exec", 1, since="1.2.0")

@@ -46,7 +46,7 @@ class Keyspace:
     """The entries of one node, for commands. The caller holds the lock of the node, and calls `begin` before and `end`
     after them. Names are those of the selected `database`.
 
-    A follower asks its upstream for a key that it does not hold. `bring` does that before, without the lock.
+    A follower asks its upstream for a key that it does not hold. `prefetch` does that before, without the lock.
 
     `as_keys` returns the keys that stand for a long one, the one to use first. `read` returns the value in a `Packed`
     or MISSING, and `usual_expiry` when an entry without an expiry of its own expires. `largest`: bytes of a value.
@@ -95,7 +95,7 @@ class Keyspace:
         connection = self._backing.connection
         return connection is not None and key not in connection.follower.table.entries
 
-    def bring(self, keys: list[Key]) -> None:
+    def prefetch(self, keys: list[Key]) -> None:
         """Let a follower hold `keys`, in one round trip. Call it without the lock, so that no other thread waits."""
         if (connection := self._backing.connection) is not None:
             connection.ask_all(keys, patient=True)
@@ -302,7 +302,7 @@ class Keyspace:
             expires is not None
             and expires > self.now_ms
             and self._backend.admits_pin(key, weight(value), self._reading)
-            and (connection is None or connection.inquire("admits_pin", key, weight(value)) is not False)
+            and (connection is None or connection.rpc("admits_pin", key, weight(value)) is not False)
         ):
             self.counts.writes += 1
             self._backend.put_pinned(key, value, min(expires, MAX_MS), self._reading)

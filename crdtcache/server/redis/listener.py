@@ -250,7 +250,7 @@ class RedisPort:
         server, served = self._server, self._served
         if server.space.follows:
             wanted = (each.client.keys_to_read(each.waiting[:_MOST_AT_ONCE]) for each in self._busy)
-            server.space.bring([key for keys in wanted for key in keys])
+            server.space.prefetch([key for keys in wanted for key in keys])
         count = self._change(self._burst, -1)
         server.writer = None
         if count < 0:

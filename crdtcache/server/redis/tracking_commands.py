@@ -43,7 +43,7 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
     if switch == b"off":
         client.server.readers.everyone.pop(client, None)
         client.tracking, client.server.wishes_changed = None, True
-        client.look()
+        client.update_special()
         return OK
     if switch != b"on":
         raise CommandError(_SYNTAX)
@@ -56,7 +56,7 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
     client.tracking = Tracking(client.server, client, mode, prefixes, redirect, noloop=noloop)
     client.server.readers.everyone[client] = None
     client.server.wishes_changed = client.pauses = True  # a key that is read next must not change unheard
-    client.look()
+    client.update_special()
     return OK
 
 
@@ -147,7 +147,7 @@ def _subscribe(client: Client, args: list[bytes]) -> bytes:
         replies.append(_count(client, kind, bulk(name)))
     client.server.subscribers[client] = None
     client.server.wishes_changed = client.pauses = True
-    client.look()
+    client.update_special()
     return b"".join(replies)
 
 
@@ -162,7 +162,7 @@ def _unsubscribe(client: Client, args: list[bytes]) -> bytes:
     if not client.channels and not client.patterns:
         client.server.subscribers.pop(client, None)
         client.server.wishes_changed = True
-    client.look()
+    client.update_special()
     return b"".join(replies) or _count(client, kind, client.null)
 
 

@@ -35,7 +35,7 @@ _RESPAWN_MS = 200  # a worker has become the replica, and another one is started
 
 
 class Crowd:
-    """`processes` are by machine and place. `servers` has the running upstreams by machine, and `past` all of them."""
+    """`processes` are by machine and slot. `servers` has the running upstreams by machine, and `past` all of them."""
 
     def __init__(self, world: FollowedWorld, checks: Sequence[Check]) -> None:
         self.world, self.luck = world, Luck(world.plan.seed)
@@ -67,9 +67,9 @@ class Crowd:
             self.past.append(server)
             if self._successor is not None:
                 self._take_over(self._successor, server)
-        for place in range(1, node.machine.workers + node.machine.jobs + 1):
+        for slot in range(1, node.machine.workers + node.machine.jobs + 1):
             if self._successor is None:
-                self.start(node, place)
+                self.start(node, slot)
 
     def stopped(self, node: SimNode, *, power: bool, leave: bool) -> None:
         """A replica has ended. Without power its followers end, too. If it leaves, its workers do."""
@@ -82,7 +82,7 @@ class Crowd:
     def turned(self, node: SimNode) -> None:
         """A replica has done something."""
         if (server := self.servers.get(node.index)) is not None:
-            server.look()
+            server.poll()
 
     def confirm(self, node: SimNode, key: Key, order: Order) -> None:
         """A replica waits for its last write."""
@@ -109,17 +109,17 @@ class Crowd:
         elif process.stream is not None and not process.beside:
             process.stream.swallowed = True
 
-    def start(self, node: SimNode, place: int) -> None:
-        """Start a follower, unless one runs at that place."""
-        if (node.index, place) not in self.processes and node.powered and not node.left:
+    def start(self, node: SimNode, slot: int) -> None:
+        """Start a follower, unless one runs at that slot."""
+        if (node.index, slot) not in self.processes and node.powered and not node.left:
             self._numbers += 1
-            role = self.roles.machine_of(node, place)
-            self.processes[node.index, place] = Process(self, node, place, self._numbers, role)
+            role = self.roles.machine_of(node, slot)
+            self.processes[node.index, slot] = Process(self, node, slot, self._numbers, role)
 
     def end(self, process: Process, *, power: bool = False, leave: bool = False) -> None:
         """End a follower."""
         process.end(power=power, leave=leave)
-        del self.processes[process.node.index, process.place]
+        del self.processes[process.node.index, process.slot]
 
     def connect(self, process: Process) -> None:
         """Find an upstream for `process`. A worker that finds none becomes the replica."""
@@ -136,7 +136,7 @@ class Crowd:
             found = [each for each in found if each.replica.origin not in process.attachment.retired] or found
             found = [each for each in found if each is not process.server] or found
             server = (
-                found[self.luck.number(9, here.index, process.place, self.world.now) % len(found)] if found else None
+                found[self.luck.number(9, here.index, process.slot, self.world.now) % len(found)] if found else None
             )
         if server is not None:
             self._numbers += 1
@@ -150,7 +150,7 @@ class Crowd:
 
     def reachable(self, process: Process) -> list[UpstreamProcess]:
         """The upstreams that a job can call. A process that has outgrown its memory takes only larger ones."""
-        here, least = process.node, 0 if process.place else process.node.machine.max_bytes or 0
+        here, least = process.node, 0 if process.slot else process.node.machine.max_bytes or 0
         larger = [each for each in self.servers.values() if (each.node.machine.max_bytes or NEVER) > least]
         return [each for each in larger if not self.world.network.blocked(here, each.node)]
 
@@ -163,7 +163,7 @@ class Crowd:
         node.start()
         self._successor = None
         if process.beside:
-            self.world.engine.at(self.world.now + _RESPAWN_MS * MS, Rank.HEAL, self.start, node, process.place)
+            self.world.engine.at(self.world.now + _RESPAWN_MS * MS, Rank.HEAL, self.start, node, process.slot)
 
     def _take_over(self, successor: Process, server: UpstreamProcess) -> None:
         """As `Roles._take_over`."""

@@ -58,16 +58,16 @@ class Surroundings(Protocol):
 class Process:
     """One follower on the machine of `node`. `beside`: it is a worker.
 
-    At `place` 0, it is the process that was the replica there. `owed`: its writes that are not safe yet.
+    At slot 0, it is the process that was the replica there. `owed`: its writes that are not safe yet.
 
     `server`: its last upstream. `trusted`: that one answers for what it shows (N7). `heard_at`: when it last sent a
     frame that was echoed.
     """
 
-    def __init__(self, crowd: Surroundings, node: SimNode, place: int, number: int, role: RoleMachine) -> None:
-        self.crowd, self.node, self.place, self.number, self.role = crowd, node, place, number, role
+    def __init__(self, crowd: Surroundings, node: SimNode, slot: int, number: int, role: RoleMachine) -> None:
+        self.crowd, self.node, self.slot, self.number, self.role = crowd, node, slot, number, role
         machine = node.machine
-        self.beside = 0 < place <= machine.workers
+        self.beside = 0 < slot <= machine.workers
         self.stream: Stream | None = None
         self.server: UpstreamProcess | None = None
         self.owed: dict[QueuedWrite, Made] = {}
@@ -75,11 +75,11 @@ class Process:
         self._rng = CoreRandom(crowd.luck, node.index, number | 3 << 18)
         plain = node.clock.reading(node.engine.now)
         correction = Correction(node.tuning.max_drift_ms, plain)
-        table = node.new_table(machine.near_size, None if place else machine.max_bytes)
+        table = node.new_table(machine.near_size, None if slot else machine.max_bytes)
         self.follower = Follower(table, machine.queue_bytes, correction, self._rng, node.tuning)
-        self.follower.listening = machine.listening and place % 2 == 0
+        self.follower.listening = machine.listening and slot % 2 == 0
         self.attachment = Attachment(
-            self.follower, Identity(number, f"f{number}" if place else f"n{node.index}", machine.region_name, "", 0)
+            self.follower, Identity(number, f"f{number}" if slot else f"n{node.index}", machine.region_name, "", 0)
         )
         self._asking: list[tuple[Call, int, Op]] = []
         self._loads: dict[Key, tuple[int, int]] = {}  # key -> as of, and true time when its load began
@@ -110,9 +110,9 @@ class Process:
         when = self.node.engine.now + after
         if not self._alarm or when < self._alarm:
             self._alarm = when
-            self.node.engine.at(when, Rank.TIMER, self._ring, when)
+            self.node.engine.at(when, Rank.TIMER, self._timer_fires, when)
 
-    def _ring(self, when: int) -> None:
+    def _timer_fires(self, when: int) -> None:
         if when == self._alarm:
             self._alarm = 0
             self.turn()
@@ -208,9 +208,9 @@ class Process:
     def freeze(self, ms: int) -> None:
         """Stand still. Afterwards, the application reads all its keys before any frame is looked at."""
         self.frozen += 1
-        self.node.engine.at(self.node.engine.now + ms * MS, Rank.HEAL, self._thaw)
+        self.node.engine.at(self.node.engine.now + ms * MS, Rank.HEAL, self._resume)
 
-    def _thaw(self) -> None:
+    def _resume(self) -> None:
         self.frozen -= 1
         if self.running and not self.frozen:
             for key in list(self.follower.table.entries):
@@ -270,7 +270,7 @@ class Process:
         self.follower.table.promote(key)
         self.crowd.read(self, key, entry, used=kind == "use")
         if kind == "fetch":
-            self.follower.bring(key, reading)
+            self.follower.fetch_value(key, reading)
 
     def _load(self, op: Op, expires: int, reading: Reading) -> None:
         follower, key = self.follower, op.key

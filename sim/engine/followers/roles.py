@@ -15,7 +15,7 @@ from sim.engine.timeline import MS, SECOND, Rank
 
 __all__ = ["RoleChanges"]
 
-_LOOK = 100 * MS
+_POLL = 100 * MS
 _STEP = 5 * MS
 _STOP = 8_800 * MS  # the budget of a replica that leaves
 _BUILD = 300 * MS  # until a follower that takes over runs as a replica
@@ -28,7 +28,7 @@ class Cast(Protocol):
     processes: dict[tuple[int, int], Process]
     servers: dict[int, UpstreamProcess]
 
-    def start(self, node: SimNode, place: int) -> None:
+    def start(self, node: SimNode, slot: int) -> None:
         """Start a follower."""
 
     def end(self, process: Process, *, power: bool = False, leave: bool = False) -> None:
@@ -53,14 +53,14 @@ class RoleChanges:
         self._leaving: dict[int, bool] = {}  # machine -> whether its process then ends
         self._small = [node for node in crowd.world.nodes if node.machine.outgrows]
         if self._small:
-            self._engine.at(_LOOK, Rank.TIMER, self._look)
+            self._engine.at(_POLL, Rank.TIMER, self._poll)
 
     def _outgrown(self) -> list[SimNode]:
         return [node for node in self._small if node.replica is not None and node.replica.report.outgrown()]
 
-    def machine_of(self, node: SimNode, place: int) -> RoleMachine:
-        """The role machine for a follower that starts. At place 0 it goes on with that of its replica."""
-        machine = RoleMachine(Role.FOLLOWER, node.tuning, may_demote=False) if place else self._machines[node.index]
+    def machine_of(self, node: SimNode, slot: int) -> RoleMachine:
+        """The role machine for a follower that starts. At slot 0 it goes on with that of its replica."""
+        machine = RoleMachine(Role.FOLLOWER, node.tuning, may_demote=False) if slot else self._machines[node.index]
         machine.become_follower()
         return machine
 
@@ -70,14 +70,14 @@ class RoleChanges:
         self._machines[node.index] = machine = machine if promoted is None else promoted.role
         machine.become_replica(self._engine.now)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         for node in self._small:
             runs = node.replica is not None and node.index not in self._leaving
             if runs and self._machines[node.index].review_replica(
                 self._crowd.servers[node.index].replica, self._engine.now
             ):
                 self._leave(node, ends=False)
-        self._engine.at(self._engine.now + _LOOK, Rank.TIMER, self._look)
+        self._engine.at(self._engine.now + _POLL, Rank.TIMER, self._poll)
 
     def unsettled(self) -> str:
         """Which node is still to change its role; "" if none is."""

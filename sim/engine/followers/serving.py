@@ -111,7 +111,7 @@ class UpstreamProcess:
         self._noted = 0  # the oracle knows the writes of the replica up to this stamp
         self._write = self.upstream.intake.write
         vars(self.upstream.intake).update(write=self._apply)
-        replica.operations.emit = self._tell
+        replica.operations.emit = self._notify
 
     @property
     def runs(self) -> bool:
@@ -143,14 +143,14 @@ class UpstreamProcess:
         when = self.node.engine.now + after
         if not self._alarm or when < self._alarm:
             self._alarm = when
-            self.node.engine.at(when, Rank.TIMER, self._ring, when)
+            self.node.engine.at(when, Rank.TIMER, self._timer_fires, when)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """The replica has done something, which a wait may be waiting for."""
         if not self._serving and (self.waits or self.upstream.is_busy()):
             self.wake(MS)
 
-    def _ring(self, when: int) -> None:
+    def _timer_fires(self, when: int) -> None:
         if when == self._alarm:
             self._alarm = 0
             self.turn()
@@ -217,7 +217,7 @@ class UpstreamProcess:
 
     # ---- reports to the oracle --------------------------------------------------------------------------------------
 
-    def _tell(self, events: list[Event]) -> None:
+    def _notify(self, events: list[Event]) -> None:
         self.upstream.emit(events)
         if self._changes is not None:  # the upstream has taken these, so the node does not get them
             self._changes += [event for event in events if isinstance(event, Change)]
@@ -260,7 +260,7 @@ class UpstreamProcess:
                 assert not current or (entry is not None and entry[AS_OF] == claim.as_of)
                 world.record(self.node, claim, key)
         self._noted = replica.operations.written.stamp
-        self.node.tell_dropped()
+        self.node.notify_dropped()
         return increments
 
 

@@ -22,6 +22,7 @@ from crdtcache.core.value_bytes import announced
 from crdtcache.core.wire import columns
 from crdtcache.core.wire.frames import FrameError, Limits, decode, encode, frame
 from crdtcache.core.wire.messages import (
+    Ack,
     Ahead,
     Answer,
     Answered,
@@ -54,7 +55,6 @@ from crdtcache.core.wire.messages import (
     Question,
     Reached,
     Ready,
-    Receipt,
     Routes,
     Row,
     Slice,
@@ -132,7 +132,7 @@ SAMPLES: dict[str, Message] = {
     "probe": Probe(B),
     "heard": Heard(B, 250),
     "slice to a gateway that asks for receipts": Slice(A, 1, S, S, (0, 0), (), [], True, True),
-    "receipt": Receipt(B, A, 7),
+    "receipt": Ack(B, A, 7),
     "a large value is announced": Offer(1, 2, [("k", (S, A, S, A, 0, S, GHOST, (400_000, 77)))]),
     "fetch": Fetch("k", S, A, 32_768, 32_768),
     "part": Part("k", S, A, 4, 6, 1, b"ab"),

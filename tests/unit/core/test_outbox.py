@@ -72,7 +72,7 @@ def test_control_goes_before_slices_and_slices_before_sessions() -> None:
     world.put("a", "k", "v")
     [link] = world["a"]._state.links.values()
     link.session = offering(world["a"].map)
-    link.say(encode(Pull(A, 1)))
+    link.send(encode(Pull(A, 1)))
     kinds = [type(message) for messages in take(world, "a", "b") for message in messages]
     assert kinds[:3] == [Pull, Slice, Offer]
 

@@ -521,7 +521,7 @@ async def test_an_exception_during_a_handshake_costs_that_connection_only(in_mem
     first = Party("a")
     async with running(first.driver):
         with monkeypatch.context() as patch:
-            patch.setattr(admission, "greet", fails)
+            patch.setattr(admission, "shake_hands", fails)
             stranger = await raw(first.driver.address, greeting(first))
             await drained(stranger)
             await stranger.aclose()

@@ -23,8 +23,8 @@ from crdtcache.network.handshake import (
     Refused,
     check_hello,
     check_opening,
-    greet,
     pack,
+    shake_hands,
     unpack,
 )
 from crdtcache.network.link import LinkLost, joined
@@ -42,7 +42,7 @@ async def side(stream, hello, credentials, *, caller):
     try:
         if not caller:
             await check_opening(stream, credentials)
-        return (await greet(stream, lambda: hello, credentials, caller=caller))[2]
+        return (await shake_hands(stream, lambda: hello, credentials, caller=caller))[2]
     except (Refused, NotAPeer, LinkLost) as error:
         return error
     finally:
@@ -253,7 +253,7 @@ async def test_a_caller_says_what_else_listens_there(answer, reason):
     ours, theirs = trio.testing.memory_stream_pair()
     await theirs.send_all(answer)
     with pytest.raises(NotAPeer, match=reason):
-        await greet(ours, lambda: HELLO, NONE, caller=True)
+        await shake_hands(ours, lambda: HELLO, NONE, caller=True)
 
 
 async def test_somebody_who_says_nothing_is_waited_for_only_as_long_as_the_caller_wants():

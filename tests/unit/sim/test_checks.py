@@ -378,12 +378,12 @@ def test_a_write_below_the_mark_of_another_node_may_be_lost(world):
 
 
 def test_the_dead_that_stay(world):
-    for queue in ("lapsed", "deleted"):
+    for queue in ("ttl_expired", "deleted"):
         held = world.nodes[0].replica.map
         getattr(held.tombstones, queue).update(dict.fromkeys(held.table.entries, -(10**12)))
         with_a_share = queue == "deleted"
         if with_a_share:
-            held.tombstones.lapsed.clear()
+            held.tombstones.ttl_expired.clear()
             check(world, Bounded).sample()
             check(world, Bounded)._tuning = replace(world.tuning, dead_share=0.001)
         check(world, Bounded).sample()  # there may have been no room for their dots until now
@@ -572,8 +572,8 @@ class TestOracle:
         oracle.wrote(write)
         oracle.touched((5, 1), 8, 2, 3_000)
         assert write.expires_ms() == 3_000
-        assert write.may_lapse_by(1_000)
-        assert not write.may_lapse_by(999)
+        assert write.may_expire_by(1_000)
+        assert not write.may_expire_by(999)
 
 
 def test_i12_somebody_well_held_to_be_gone(world):

@@ -291,7 +291,7 @@ def test_a_value_that_is_nowhere_does_not_delay_the_refill_of_the_next():
     replica.persistence.keep_evicted(lambda *_: True, lambda key, _: asked.append(key))
     world.run(200)
     assert len(asked) == 1
-    replica.persistence.recalled(asked[0])
+    replica.persistence.disk_answered(asked[0])
     world.run(200)
     assert sorted(asked) == ["first", "second"]
 

@@ -66,11 +66,11 @@ def test_a_peer_gets_a_value_from_the_disk_of_another_node():
     world.put("a", "second", "new")
     world.link_all()
     world.run(200)
-    world["b"].operations.bring("first", world.reading("b"))
+    world["b"].operations.fetch_value("first", world.reading("b"))
     world.run(20)
     assert asked == ["first"]
     assert world["a"].persistence.take_back("first", disk.get("first"), world.reading("a"))
-    world["a"].persistence.recalled("first")
+    world["a"].persistence.disk_answered("first")
     world.run(20)
     assert world.get("b", "first") == "old"
 
@@ -82,9 +82,9 @@ def test_a_peer_is_notified_that_the_disk_has_no_value():
     world["a"].operations.evict("x", world.reading("a"))
     world.link_all()
     world.run(200)
-    assert world["b"].operations.bring("x", world.reading("b"))
+    assert world["b"].operations.fetch_value("x", world.reading("b"))
     world.run(20)
-    world["a"].persistence.recalled("x")
+    world["a"].persistence.disk_answered("x")
     world.run(20)
     assert not world["b"].operations.asks("x", world.reading("b"))
     assert asked == ["x"]
@@ -97,7 +97,7 @@ def test_a_member_that_is_slow_to_answer_is_not_taken_for_one_without_the_value(
     world.run(100)
     for name in "bc":
         assert world[name].operations.evict("x", world.reading(name))
-    assert world["b"].operations.bring("x", world.reading("b"))
+    assert world["b"].operations.fetch_value("x", world.reading("b"))
     for _ in range(5):  # c answers, and nothing comes from a
         world.step(5)
         world.carry(("b", "c"), ("c", "b"))

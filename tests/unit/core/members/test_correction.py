@@ -10,7 +10,7 @@ from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import DEAD, STATE, VALUE, live_entry
 from crdtcache.core.map.clock_rewind import rewind
 from crdtcache.core.map.lwwmap import Verdict
-from crdtcache.core.members.clock_correction import ClockLine, Correction
+from crdtcache.core.members.clock_correction import ClockOffset, Correction
 from crdtcache.core.replica import Replica
 from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, WALL_MS, Stubborn, World
@@ -220,11 +220,11 @@ def test_a_message_that_was_late_is_no_slow_clock() -> None:
 
 
 def test_the_better_look_stays_until_it_is_too_old_or_the_clock_has_moved() -> None:
-    good = ClockLine(100, 100, 2, 0)
-    assert good.followed_by(ClockLine(60, 60, 50, 1_000_000)) is good
-    later = ClockLine(60, 60, 50, 60_000_000_000)
+    good = ClockOffset(100, 100, 2, 0)
+    assert good.followed_by(ClockOffset(60, 60, 50, 1_000_000)) is good
+    later = ClockOffset(60, 60, 50, 60_000_000_000)
     assert good.followed_by(later) == later
-    moved = ClockLine(400, 400, 50, 1_000_000)
+    moved = ClockOffset(400, 400, 50, 1_000_000)
     assert good.followed_by(moved) == moved._replace(moved=True)
 
 
@@ -243,22 +243,24 @@ def test_the_better_look_stays_until_it_is_too_old_or_the_clock_has_moved() -> N
 )
 def test_the_median_of_all_clocks_and_of_two_the_older_ones(others: list[tuple[bool, int]], moved: int) -> None:
     clock = Correction(1_000, Reading(10_000, 0))
-    assert clock.judge([(older, ClockLine(10_000 + off, 10_000 + off, 1, 0)) for older, off in others], 0) == moved
+    assert clock.judge([(older, ClockOffset(10_000 + off, 10_000 + off, 1, 0)) for older, off in others], 0) == moved
     assert clock.ms == moved
 
 
 def test_a_clock_at_the_threshold_is_not_corrected_and_believed_in_turns() -> None:
     clock = Correction(1_000, Reading(10_000, 0))
-    looks = [[(True, ClockLine(10_000 + off, 10_000 + off, 1, 0))] * 2 for off in (510, 490, 300, 260, 240, 510, -400)]
+    looks = [
+        [(True, ClockOffset(10_000 + off, 10_000 + off, 1, 0))] * 2 for off in (510, 490, 300, 260, 240, 510, -400)
+    ]
     assert [(clock.judge(peers, 0), clock.ms)[1] for peers in looks] == [510, 510, 510, 510, 0, 510, 0]
 
 
 def test_what_a_clock_was_talked_into_ends_once_its_only_peer_is_younger_and_nearer_without_it() -> None:
     clock = Correction(1_000, Reading(10_000, 0))
-    assert clock.judge([(True, ClockLine(-18_000, -18_000, 1, 0))], 0) == -28_000
+    assert clock.judge([(True, ClockOffset(-18_000, -18_000, 1, 0))], 0) == -28_000
     # The peer has started again, with a clock that is neither right nor 28 s off, and follows whom it has met.
-    assert clock.judge([(False, ClockLine(11_700, -18_000, 1, 0))], 0) == 28_000
-    assert clock.judge([(False, ClockLine(11_700, 11_700, 1, 0))], 0) == 0
+    assert clock.judge([(False, ClockOffset(11_700, -18_000, 1, 0))], 0) == 28_000
+    assert clock.judge([(False, ClockOffset(11_700, 11_700, 1, 0))], 0) == 0
 
 
 def test_the_only_peer_that_is_left_talks_nobody_into_what_others_have_contradicted() -> None:
@@ -279,8 +281,8 @@ def test_whoever_was_talked_into_yesterday_hears_what_time_it_is() -> None:
     for other in "bc":
         world.cut("a", other)
     for member in world["a"].members.known.values():
-        assert member.line is not None
-        member.line = member.line._replace(plain=member.line.plain - DAY_MS, used=member.line.used - DAY_MS)
+        assert member.offset is not None
+        member.offset = member.offset._replace(plain=member.offset.plain - DAY_MS, used=member.offset.used - DAY_MS)
     world["a"].correction.state = world["a"].correction.state[0], -DAY_MS
     world["b"].operations.clear(world.reading("b"))
     world.run(100)

@@ -76,7 +76,7 @@ class Bench:
             self.now_ms += min(look_ms, until - self.now_ms)
             self.hears(*heard)
             if self.detector.due_ns <= self.now:
-                self.detector.look(self.now)
+                self.detector.advance(self.now)
 
     def standing(self, origin: int) -> int:
         return self[origin].claim.standing

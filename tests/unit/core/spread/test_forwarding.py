@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache.core.spread.topology import Receiver, Topology, group_of
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import Receipt, Slice
+from crdtcache.core.wire.messages import Ack, Slice
 from sim.engine.manual import FAST, World
 
 TREE = replace(FAST, star_members=3, fan_out=2, context_ms=10_000)
@@ -230,17 +230,17 @@ def test_two_members_that_both_take_the_other_for_the_asker_do_not_send_an_ack_t
     world = World("ab")
     world.link_all()
     world.run(100)
-    acks: list[Receipt] = []
+    acks: list[Ack] = []
 
     def watch(_source: str, _target: str, data: bytes) -> None:
-        acks.extend(each for each in decode(data, Limits(1_024, 32_768))[1] if isinstance(each, Receipt))
+        acks.extend(each for each in decode(data, Limits(1_024, 32_768))[1] if isinstance(each, Ack))
         assert len(acks) < 10
 
     world.watch = watch
     stamp = world["a"].map.clock.last
     for source, target in ("ab", "ba"):
         world.inject(source, target, Slice(77, 0, stamp, 0, (0, 0), (), [], ack=True))
-    world.inject("a", "b", Receipt(5, 77, stamp))
+    world.inject("a", "b", Ack(5, 77, stamp))
     world.run(200)
     assert acks
 
@@ -250,16 +250,16 @@ def test_an_ack_does_not_go_round_for_ever_in_a_ring_of_members_that_have_lost_t
     world = World("abcd", tuning=replace(FAST, context_ms=10_000))
     world.link_all()
     world.run(200)
-    acks: list[Receipt] = []
+    acks: list[Ack] = []
 
     def watch(_source: str, _target: str, data: bytes) -> None:
-        acks.extend(each for each in decode(data, Limits(1_024, 32_768))[1] if isinstance(each, Receipt))
+        acks.extend(each for each in decode(data, Limits(1_024, 32_768))[1] if isinstance(each, Ack))
         assert len(acks) < 30
 
     world.watch = watch
     stamp = world["a"].map.clock.last
     for number, (source, target) in enumerate(("ba", "cb", "ac")):
         world.inject(source, target, Slice(77, 0, stamp + number, 0, (0, 0), (), [], ack=True))
-    world.inject("d", "a", Receipt(world["d"].origin, 77, stamp))
+    world.inject("d", "a", Ack(world["d"].origin, 77, stamp))
     world.run(200)
     assert acks
