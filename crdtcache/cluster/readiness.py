@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager
 from typing import Final
 
 from crdtcache.cluster.view import Readiness
+from crdtcache.core.members.connection import JoinStage
 from crdtcache.core.replica import Replica
 from crdtcache.errors import JoinRefused
 from crdtcache.followers.protocol.upstream import Upstream
@@ -22,7 +23,7 @@ BOOTSTRAP_S: Final = 10.0
 """The longest that lookups and clients of the ports wait for a bootstrap."""
 
 _TRUSTED_S: Final = 0.1  # between two checks for a pause; far shorter than one
-_READY: Final = Readiness.READY  # faster than the attribute of an enum, and each `fetch` comes here
+_READY, _JOINED = Readiness.READY, JoinStage.READY  # faster than attributes of enums, and each `fetch` comes here
 
 
 class ReplicaReadiness:
@@ -113,7 +114,7 @@ class ReplicaReadiness:
             return Readiness.TAKING_OVER
         if not self._begun:
             return Readiness.BOOTSTRAPPING
-        if replica.joining.ready:
+        if replica.joining.stage is _JOINED:
             return _READY
         with self._lock:
             searches = self._is_young() and replica.handover.expects(self._clock.reading())

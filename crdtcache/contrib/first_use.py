@@ -23,6 +23,7 @@ from crdtcache.config.units import MISSING
 from crdtcache.contrib.locations import Location, inherited, moved
 from crdtcache.node import parts_of
 from crdtcache.process.event_loops import event_loop
+from crdtcache.process.forks import noticed_pid, same_process
 from crdtcache.process.wait import await_until
 from crdtcache.values.pickled import sealed
 
@@ -98,7 +99,7 @@ class FirstUse:
 
         Another region is not asked: the application's own source is probably quicker.
         """
-        node = self._node if self._over and self._process == os.getpid() else self.node()
+        node = self._node if self._over and same_process[0] and self._process == noticed_pid[0] else self.node()
         left_s = parts_of(node).waiting.catch_up(_FETCH_S) if self._is_behind() and event_loop() is None else _FETCH_S
         value = node.get(key, MISSING)
         if value is not MISSING:

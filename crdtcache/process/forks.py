@@ -34,6 +34,7 @@ __all__ = [
     "free",
     "in_children",
     "notice",
+    "noticed_pid",
     "rng",
     "same_process",
     "unforked",
@@ -71,6 +72,9 @@ def _cleared_in_children() -> MutableSequence[int]:
 same_process: Final = _cleared_in_children()
 """`same_process[0]` is 0 in a child until `notice` has been called."""
 
+noticed_pid: Final = [os.getpid()]
+"""The process that the nodes belong to. While `same_process[0]` is 1, it stands for `os.getpid()`."""
+
 rng: Final = random.Random()
 """The generator for jitter. That of the module `random` belongs to the application. Each child seeds it anew."""
 
@@ -88,7 +92,6 @@ _held: list[list[Any]] = []  # the locks of each fork under way; more than one i
 _registered: list[Callable[..., None]] = []
 _noticing = threading.RLock()
 _abandoned: list[object] = []
-_pid = [os.getpid()]  # the process that the nodes belong to
 
 
 def watch_forks(node: Forked) -> None:
@@ -118,9 +121,9 @@ def close_in_children(sock: Any) -> None:
 def notice() -> None:
     """Make each node a member of its own if this is a child that did not do so yet."""
     with _noticing:  # other threads wait for the one that does it
-        if _pid == [os.getpid()]:  # also for the calls that come back here from `after_fork`
+        if noticed_pid == [os.getpid()]:  # also for the calls that come back here from `after_fork`
             return
-        _pid[0] = os.getpid()
+        noticed_pid[0] = os.getpid()
         rng.seed()
         free(unforked)
         for sock in list(_sockets):
