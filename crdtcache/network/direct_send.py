@@ -36,6 +36,7 @@ __all__ = ["DirectSender", "Wakeup"]
 _IDLE_NS = 1_000_000
 _MOST_LINKS = 4
 _MOST_BYTES = 16_384
+_MOST_POLLS = 2  # one frame, and the check for more; a short frame of a session may cost a scan
 _is_direct = attrgetter("link.direct")
 
 
@@ -105,7 +106,9 @@ class DirectSender:
     def drain(self, connection: PeerConnection, reading: Reading, most: int) -> bool:
         """Send up to about `most` bytes for a sleeping writer, under the lock. False if that writer must be woken."""
         link = connection.link
-        while most > 0 and not link.unsent:
+        for _ in range(_MOST_POLLS):
+            if most <= 0 or link.unsent:
+                break
             frame = self._replica.poll(connection.number, reading)
             if frame is None:
                 return True

@@ -44,7 +44,7 @@ from crdtcache.tuning import Tuning
 
 __all__ = ["Driver"]
 
-_TURN_NS = 5_000_000  # the longest time of merging before other tasks run
+_TURN_NS = 5_000_000  # the longest time of merging or of making frames before other tasks run
 _SHORT_BYTES = 256  # the most bytes that a reader sends by itself
 _FUTILE_NS = 1_000_000  # if a read takes longer and changes nothing, its link pauses
 
@@ -322,6 +322,8 @@ class Driver:
                     break
                 frames.append(frame)
                 size += HEADER + len(frame)
+                if len(frames) > 1 and self._clock.reading().mono_ns - reading.mono_ns > _TURN_NS:
+                    break  # a short frame of a session may have cost a scan
             if not frames and not connection.link.unsent:
                 self._parked[connection.number] = connection
                 self.asleep = True
