@@ -4,9 +4,17 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdtcache.core import outbox
+from crdtcache.core.gc import keys
 from crdtcache.core.map import clears
 from crdtcache.core.repair import session
+from crdtcache.core.replica import Replica
 from sim.engine.manual import FAST, World
+from tests.protocol.test_rounds import FLAGS, OTHERS, TUNING, Cluster
 
 STEPS = replace(FAST, step_entries=4, window_entries=4)
 
@@ -39,3 +47,54 @@ def test_a_bootstrap_sends_each_entry_once_although_several_dicts_note_what_was_
     whole = offered()
     monkeypatch.setattr(session, "_MOST_IN_DICT", 10)
     assert offered() == whole >= 100
+
+
+def test_one_frame_of_a_bootstrap_scans_one_window_of_keys_that_were_sent_already(monkeypatch):
+    monkeypatch.setattr(session, "needs_order", lambda *_: True)
+    monkeypatch.setattr(session, "SCANNED", 8)
+    monkeypatch.setattr(outbox, "SCANNED", 8)
+    empty_by_poll, poll, offer_of = [], Replica.poll, session.offer_of
+
+    def counted(number, window, keys, *others):
+        empty_by_poll[-1] += not keys
+        return offer_of(number, window, keys, *others)
+
+    monkeypatch.setattr(session, "offer_of", counted)
+    monkeypatch.setattr(Replica, "poll", lambda *arguments: empty_by_poll.append(0) or poll(*arguments))
+    world = World("ab", tuning=STEPS)
+    for key in range(100):
+        world.put("a", key, key)
+    world.link_all()
+    world.run(1_000)
+    assert [world.get("b", key) for key in range(100)] == list(range(100))
+    assert max(empty_by_poll) == 1 < sum(empty_by_poll)
+
+
+@pytest.mark.parametrize("per_step", [1, 3, 7])
+def test_a_round_that_handles_its_names_in_steps_keeps_every_key_in_use(monkeypatch, per_step):
+    monkeypatch.setattr(keys, "_NAMES_PER_STEP", per_step)
+    names_by_step, step, update = [], keys.Rounds.step, keys._Names.update
+
+    def counted(known, names):
+        names_by_step[-1] += len(names)
+        update(known, names)
+
+    monkeypatch.setattr(keys._Names, "update", counted)
+    monkeypatch.setattr(keys.Rounds, "step", lambda *arguments: names_by_step.append(0) or step(*arguments))
+    world = Cluster(tuning=replace(TUNING, inline_bytes=keys._HEAD.size + 2 * 4))  # two names in a batch
+    world.write("a", FLAGS, "b")
+    world.write("a", OTHERS, "c")
+    world.stream("a", 500)
+    world.heal()
+    assert (world.values("b", FLAGS), world.values("c", OTHERS)) == (10, 10)
+    assert world.known("a", FLAGS + OTHERS) == 20
+    assert world["a"].report.stats()["forgotten"] > 200
+    assert 0 < max(names_by_step) <= 2 * (per_step + 1)  # the step that adopts a round also reads early names
+
+
+@given(st.lists(st.integers(0, 2**32 - 1) | st.sampled_from([0, 1 << 12, 0xD800 << 12, 2**32 - 1])), st.data())
+def test_the_names_of_a_round_act_as_a_set(numbers, data):
+    names, added = keys._Names(), numbers[: data.draw(st.integers(0, len(numbers)))]
+    names.update(added)
+    assert [number in names for number in numbers] == [number in added for number in numbers]
+    assert (names.count, bool(names)) == (len(set(added)), bool(added))

@@ -16,10 +16,11 @@ touches of users, and sends each value again.
 from __future__ import annotations
 
 import struct
+from array import array
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading, stamp_ms
@@ -40,11 +41,36 @@ _HEAD: Final = struct.Struct(">QQ?")  # the start of NAMES: its round's version,
 _UNSPARED: Final = 1  # as the low end of a span: members are absent, and cannot be spared any longer
 _SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
 _KEY_BYTES: Final = 100  # of a usual ghost, besides its share of the index
+_NAMES_PER_STEP: Final = 8_000  # about so many are read, filtered or written in one critical section
 
 
 def is_note(key: Key) -> bool:
     """Whether `key` is that of a round or of names."""
     return key.__class__ is tuple and (begins_with(key, _ROUND[0]) or begins_with(key, _NAMES))
+
+
+class _Names:
+    """A set of numbers of 32 bits. Twelve bits select a string, which has the other twenty as a character.
+
+    A `set` of a million numbers takes 70 MB instead of 4, and holds the lock for 50 ms when it grows or is freed.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._buckets: dict[int, str] = {}
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, int) and chr(name >> 12) in self._buckets.get(name & 0xFFF, "")
+
+    def __bool__(self) -> bool:
+        return bool(self._buckets)
+
+    def update(self, names: Iterable[int]) -> None:
+        buckets = self._buckets
+        for name in names:
+            if (rest := chr(name >> 12)) not in (bucket := buckets.get(name & 0xFFF, "")):
+                buckets[name & 0xFFF] = bucket + rest
+                self.count += 1
 
 
 @dataclass(slots=True)
@@ -54,12 +80,15 @@ class _Round:
     version: tuple[int, int]
     low: int  # 0 if the replica that began it missed no member
     high: int
-    named: dict[int, None] = field(default_factory=dict)
+    named: _Names = field(default_factory=_Names)
     done: dict[int, int] = field(default_factory=dict)  # origin -> the stamp of its last batch
     keys: Iterator[Key] | None = None  # of the values here that are still to be checked, the most used first
     checking: list[Key] = field(default_factory=list)  # the next of those; an interrupted step finds them again
-    own: list[int] = field(default_factory=list)  # the names of those in the span, the most used first
-    speak_ns: int = 0  # when `own` is written
+    own: array[int] = field(default_factory=lambda: array("I"))  # the names of those in the span, the most used first
+    new: array[int] = field(default_factory=lambda: array("I"))  # those of `own[:filtered]` that are not `named`
+    filtered: int = 0  # how many of `own` were compared with `named`
+    written: int = 0  # how many of `new` were written
+    speak_ns: int = 0  # when `new` is written
     blocked: bool = False  # it does not spare a member that is absent
     waiting: Iterator[Key] = field(default_factory=lambda: iter(()))  # the keys that forgetting has not come to
     passed: int = 0  # how many keys it has come to
@@ -109,6 +138,8 @@ class Rounds:
         current = self._round
         if current is not None and lwwmap.horizon.forgetting:
             self._forget(current, reading)
+        elif lwwmap.journal.notes:
+            return  # F3 needs all names that have come
         elif current is not None and reading.wall_ms - stamp_ms(current.version[0]) > 2 * self._patience_ms:
             self._round = None
         elif current is not None and lwwmap.origin not in current.done:
@@ -203,6 +234,9 @@ class Rounds:
         lwwmap = self._map
         fresh, lwwmap.journal.notes = lwwmap.journal.notes, {}
         self._read_names(fresh)
+        if lwwmap.journal.notes and _ROUND in fresh:  # the present round is judged first, by all its names
+            lwwmap.journal.notes[_ROUND] = None
+            return
         content = self._content(_ROUND) if _ROUND in fresh else b""
         if len(content) < _SPAN.size or (version := lwwmap.table.entries[_ROUND][:2]) == self._latest:
             return
@@ -218,16 +252,21 @@ class Rounds:
         self._read_names(early)
 
     def _read_names(self, fresh: dict[Key, None]) -> None:
-        lwwmap = self._map
+        """Read these batches of names. Those beyond the work of one step go back to the journal."""
+        lwwmap, left = self._map, _NAMES_PER_STEP
         for key in fresh:
             content = self._content(key)
             if not begins_with(key, _NAMES) or len(content) < _HEAD.size:
+                continue
+            if left <= 0:
+                lwwmap.journal.notes[key] = None
                 continue
             entry, (stamp, origin, done) = lwwmap.table.entries[key], _HEAD.unpack_from(content)
             self._unanswered.pop(entry[ORIGIN], None)
             if self._round is not None and self._round.version == (stamp, origin):
                 names = struct.unpack_from(f">{(len(content) - _HEAD.size) // 4}I", content, _HEAD.size)
-                self._round.named.update(dict.fromkeys(names))
+                self._round.named.update(names)
+                left -= len(names)
                 if done:
                     self._round.done[entry[ORIGIN]] = entry[STAMP]
             elif (stamp, origin) > self._latest:
@@ -235,36 +274,48 @@ class Rounds:
 
     def _name(self, current: _Round, reading: Reading) -> None:
         """Check the next values here. After the last one, write the names that no other member has written."""
-        table, tuning, now = self._map.table, self._map.tuning, reading.mono_ns
+        tuning = self._map.tuning
         if current.keys is None:
-            current.keys = table.snapshot(by_use=True, latest_first=True)
+            current.keys = self._map.table.snapshot(by_use=True, latest_first=True)
         some = current.checking
         some.extend(islice(current.keys, 2 * tuning.step_entries - len(some)))
         if some:
-            current.own += names_of([key for key in some if self._is_at_stake(current, key)], current.version[0])
+            current.own.extend(names_of([key for key in some if self._is_at_stake(current, key)], current.version[0]))
             some.clear()
             self._check_ns = 0
             return
-        new = [name for name in current.own if name not in current.named]
+        if not current.written and not self._choose_names(current, reading):
+            return
+        size = max(1, (tuning.inline_bytes - _HEAD.size) // 4)
+        for start in range(current.written, min(max(1, len(current.new)), current.written + _NAMES_PER_STEP), size):
+            part = current.new[start : start + size]
+            head = _HEAD.pack(*current.version, start + size >= len(current.new))
+            key = (_NAMES, self._map.origin, 2 * (start // size) + self._odd)
+            self._write(key, head + struct.pack(f">{len(part)}I", *part), reading)  # so the next step is due
+            current.written = start + size
+
+    def _choose_names(self, current: _Round, reading: Reading) -> bool:
+        """Find the next own names that no other member has written. Returns whether it is time to write all of them."""
+        budget, tuning, now, new = self._map.table.budget, self._map.tuning, reading.mono_ns, current.new
+        some = current.own[current.filtered : current.filtered + _NAMES_PER_STEP]
+        new.extend(filterfalse(current.named.__contains__, some))
+        current.filtered += len(some)
+        if current.filtered < len(current.own):
+            self._check_ns = 0
+            return False
         count = len(self._members(reading)) + 1
-        ghost_bytes = table.budget.index_bytes + _KEY_BYTES
-        most = room_of(table.budget) // (2 * ghost_bytes) if table.budget.max_bytes is not None else 1 << 63
+        most = room_of(budget) // (2 * (budget.index_bytes + _KEY_BYTES)) if budget.max_bytes is not None else 1 << 63
         if not current.speak_ns and count * len(new) > most and current.version[1] != self._map.origin:
             # Members that use the same keys would all name them. So each waits for a moment of its own.
             longest_ms = min(count * tuning.graft_delay_ms, self._patience_ms // 2)
             current.speak_ns = now + round(self._state.rng.uniform(0, longest_ms) * MS)
         if now < current.speak_ns and count * len(new) > most:
-            self._check_ns = current.speak_ns
-            return
-        if len(current.named) - (len(current.own) - len(new)) > most:  # the values of others fill half of the room
+            current.filtered, current.new, self._check_ns = 0, array("I"), current.speak_ns
+            return False
+        if current.named.count - (len(current.own) - len(new)) > most:  # the values of others fill half of the room
             del new[max(1, most // (2 * count)) :]
-        size = max(1, (tuning.inline_bytes - _HEAD.size) // 4)
         self._odd = not self._odd  # two rounds in a row use different keys, so that one slice can carry both answers
-        for number, start in enumerate(range(0, max(1, len(new)), size)):
-            part = new[start : start + size]
-            head = _HEAD.pack(*current.version, start + size >= len(new))
-            key = (_NAMES, self._map.origin, 2 * number + self._odd)
-            self._write(key, head + struct.pack(f">{len(part)}I", *part), reading)
+        return True
 
     def _is_at_stake(self, current: _Round, key: Key) -> bool:
         """Whether a member may find `key` in the span. It may not have heard of a touch since the round began."""

@@ -13,7 +13,7 @@ Decision: counters are deleted, and last of all. A forgotten register would leav
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
@@ -68,7 +68,12 @@ def names_of(keys: Iterable[Key], seed: int) -> list[int]:
 
 
 def forget_unnamed(
-    lwwmap: LWWMap, keys: Sequence[Key], span: tuple[int, int], names: Collection[int], seed: int, reading: Reading
+    lwwmap: LWWMap,
+    keys: Sequence[Key],
+    span: tuple[int, int],
+    names: Container[int] | None,
+    seed: int,
+    reading: Reading,
 ) -> int:
     """F3: of `keys`, forget those last touched in `span`, unless they are named, pinned or part of a counter.
 
