@@ -16,7 +16,7 @@ from crdtcache.core.entry import Key
 from crdtcache.server.redis.commands import COMMANDS, Command, find
 from crdtcache.server.redis.replies import LARGEST, LOADING, NOTHING, CommandError, error
 from crdtcache.server.redis.server import RedisServer
-from crdtcache.server.redis.tracking import Tracking
+from crdtcache.server.redis.tracking import Recipient
 
 __all__ = ["Client", "Task"]
 
@@ -41,22 +41,20 @@ _WHILE_LOADING = (
 _FOR_SUBSCRIBERS = (*_SUBSCRIPTIONS, "ping", "quit", "reset")
 _AT_ONCE = ("exec", "discard", "multi", "watch", "quit", "reset")  # also in a transaction
 _LARGE = 65_536  # bytes of a reply that is sent before the next command runs, or a pipeline could fill the memory
-_FEW = 16  # commands between two looks at the clock
+_FEW = 16  # commands between two readings of the clock
 _PART = 64  # bytes that a part of a command takes beside its text
 _ATTACKS = (b"post", b"host:")  # a web page makes the browser send HTTP to this port
 
 _log = logging.getLogger("crdtcache")
 
 
-class Client:
+class Client(Recipient):
     """The state of one client. `out` has the replies that are not sent yet."""
 
     __slots__ = (
         "address",
         "atomic",
         "began_s",
-        "channels",
-        "closing",
         "database",
         "elsewhere",
         "last",
@@ -65,40 +63,28 @@ class Client:
         "mute",
         "name",
         "null",
-        "number",
-        "out",
-        "patterns",
         "pauses",
         "queue",
         "queued",
         "server",
-        "space",
         "special",
         "spoiled",
         "stranger",
         "task",
-        "tracking",
         "used_s",
-        "version",
         "watched",
     )
 
     def __init__(self, server: RedisServer[Client], number: int, address: str) -> None:
+        super().__init__(number, server.space, server.notified)
         self.server = server
-        self.space = server.space
-        self.number = number
         self.address = address
         self.began_s = self.used_s = time.monotonic()
         self.library = self.library_version = b""
-        self.out: list[bytes] = []
-        self.closing = False  # after the replies are sent
         self.pauses = False  # the next command, of any client, waits for the next turn, and the replies are sent first
         self.task: Task | None = None  # the rest of the current command, see `wait`
         self.atomic = False  # EXEC or a script is running, so no command can wait
         self.last = ""  # the name of the last command
-        self.tracking: Tracking | None = None
-        self.channels: dict[bytes, None] = {}
-        self.patterns: dict[bytes, Callable[[bytes], object]] = {}  # each with its `glob.matcher`
         self.reset()
 
     def reset(self) -> None:
@@ -250,8 +236,9 @@ class Client:
                 self._append(self.queue, command, args)
                 return _QUEUED
             reply = self.call(command, args)
-            if self.tracking is not None and self.task is None:
-                self.tracking.answered(command)
+            tracking = self.tracking
+            if tracking is not None and self.task is None and self.queue is None and command.name != "client|caching":
+                tracking.caching = None  # the choice holds for one command, or for a whole transaction
             return reply
         except CommandError as refused:
             self.spoiled = self.queue is not None
@@ -292,7 +279,7 @@ class Client:
         except Exception:  # noqa: BLE001 - as in `run`
             reply = self._failed(args)
         if self.tracking is not None:
-            self.tracking.ran(command, args)
+            self.server.readers.ran(self, self.tracking, command, args)
         return reply
 
 

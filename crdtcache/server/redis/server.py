@@ -55,7 +55,7 @@ class RedisServer(Generic[_C]):
         self.most_clients = 0
         self.clients: dict[int, _C] = {}
         self.notified: dict[Recipient, None] = {}  # clients with messages that are not sent yet
-        self.readers = TrackedKeys()
+        self.readers = TrackedKeys(self.clients)
         self.scripts = Scripts()
         self.lua = LuaRunner()
         self.elections: dict[Key, trio.Event] = {}  # of each SET NX that waits for the region
@@ -110,19 +110,13 @@ class RedisServer(Generic[_C]):
         self.forget(client)
 
     def forget(self, client: Recipient) -> None:
-        """Tell a client of nothing any more."""
+        """End a client's tracking and subscriptions."""
         client.tracking = None
         client.channels.clear()
         client.patterns.clear()
         self.readers.everyone.pop(client, None)
         self.subscribers.pop(client, None)
         self.wishes_changed = True
-
-    def send(self, client: Recipient, message: bytes) -> None:
-        """Send a message that no command asked for. A client that does not read for long is closed."""
-        if not client.closing:
-            client.out.append(message)
-            self.notified[client] = None
 
     # ---- changes of keys ------------------------------------------------------------------------------------------
 
@@ -158,7 +152,7 @@ class RedisServer(Generic[_C]):
         self._wake()
 
     def deliver(self) -> None:
-        """Tell the clients of the changes until now. After a while, the rest is left to the next call."""
+        """Notify the clients of the changes until now. After a while, the rest is left to the next call."""
         end_ns = time.perf_counter_ns() + _TURN_NS
         while self._events:
             if time.perf_counter_ns() > end_ns:
@@ -187,11 +181,11 @@ class RedisServer(Generic[_C]):
             for client in self.subscribers:
                 if channel in client.channels:
                     parts = [bulk(b"message"), bulk(channel), bulk(message)]
-                    self.send(client, push(client.version, parts))
+                    client.send(push(client.version, parts))
                 for pattern, matches in client.patterns.items():
                     if matches(channel):
                         parts = [bulk(b"pmessage"), bulk(pattern), bulk(channel), bulk(message)]
-                        self.send(client, push(client.version, parts))
+                        client.send(push(client.version, parts))
 
 
 def _is_shortened(key: Key | None) -> bool:

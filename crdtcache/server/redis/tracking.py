@@ -16,7 +16,8 @@ is bounded, and a client never keeps an old value.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final, Protocol
+from dataclasses import dataclass
+from typing import Final
 
 from crdtcache.server.redis.commands import Command
 from crdtcache.server.redis.keyspace import Keyspace
@@ -29,92 +30,51 @@ CHANNEL: Final = b"__redis__:invalidate"
 _MOST_KEYS: Final = 1_000_000
 
 
-class Recipient(Protocol):
-    """What the server needs of a `Client` to send it messages that no command asked for."""
-
-    number: int
-    version: int
-    closing: bool
-    space: Keyspace
-    out: list[bytes]
-    queue: list[tuple[Command, list[bytes]]] | None
-    channels: dict[bytes, None]
-    patterns: dict[bytes, Callable[[bytes], object]]
-    tracking: Tracking | None
-
-
-class _Sender(Protocol):
-    """What `Tracking` needs of the server."""
-
-    readers: TrackedKeys
-
-    @property
-    def clients(self) -> Mapping[int, Recipient]: ...
-
-    def send(self, client: Recipient, message: bytes) -> None: ...
-
-
+@dataclass(slots=True)
 class Tracking:
-    """The keys of which one client wants to hear.
+    """The options with which one client has turned tracking on."""
 
-    `mode`: "" for all keys that it reads, "optin" for those that it reads right after CLIENT CACHING YES, "optout" for
-    all but those that it reads right after CLIENT CACHING NO, "bcast" for all keys with `prefixes`. `redirect`: the
-    number of the client that gets the messages, 0 for this one.
+    #: "" for all keys that it reads, "optin" for those that it reads right after CLIENT CACHING YES, "optout" for all
+    #: but those that it reads right after CLIENT CACHING NO, "bcast" for all keys with `prefixes`.
+    mode: str
+    prefixes: list[bytes]
+    redirect: int  # the number of the client that gets the messages, 0 for this one
+    noloop: bool  # it is not notified of its own writes
+    caching: bool | None = None  # CLIENT CACHING, for the next command or transaction
+    broken: bool = False  # the client of `redirect` has gone
+
+
+class Recipient:
+    """The part of a `Client` that receives messages that no command asked for.
+
+    It enters itself in `notified` when it has such a message to send.
     """
 
-    __slots__ = ("_client", "_server", "broken", "caching", "mode", "noloop", "prefixes", "redirect")
+    __slots__ = ("_notified", "channels", "closing", "number", "out", "patterns", "space", "tracking", "version")
 
-    def __init__(
-        self, server: _Sender, client: Recipient, mode: str, prefixes: list[bytes], redirect: int, *, noloop: bool
-    ) -> None:
-        self._server = server
-        self._client = client
-        self.mode = mode
-        self.prefixes = prefixes
-        self.redirect = redirect
-        self.noloop = noloop
-        self.caching: bool | None = None  # of the next command
-        self.broken = False  # the other client has gone
+    def __init__(self, number: int, space: Keyspace, notified: dict[Recipient, None]) -> None:
+        self.number = number
+        self.space = space
+        self.version = 2  # of RESP
+        self.out: list[bytes] = []
+        self.closing = False  # after the replies are sent
+        self.tracking: Tracking | None = None
+        self.channels: dict[bytes, None] = {}
+        self.patterns: dict[bytes, Callable[[bytes], object]] = {}  # each with its `glob.matcher`
+        self._notified = notified
 
-    def ran(self, command: Command, args: list[bytes]) -> None:
-        """Remember the keys that the client has read with a command."""
-        wanted = self.caching if self.caching is not None else self.mode != "optin"
-        if wanted and command.reads and self.mode != "bcast":
-            for name in command.keys_of(args):
-                self._server.readers.add(name, self._client)
-
-    def answered(self, command: Command) -> None:
-        """End the choice of CLIENT CACHING. It holds for the next command, or for a whole transaction."""
-        if self._client.queue is None and command.name != "client|caching":
-            self.caching = None
-
-    def notify(self, names: list[bytes] | None) -> None:
-        """Send one message about `names`; None: everything has changed."""
-        client: Recipient | None = self._client
-        if self.redirect:
-            client = self._server.clients.get(self.redirect)
-            if client is None:
-                self._notify_broken()
-                return
-        assert client is not None
-        keys = NOTHING[client.version] if names is None else bulks(names)
-        if client.version == 3:
-            self._server.send(client, push(3, [bulk(b"invalidate"), keys]))
-        elif self.redirect and CHANNEL in client.channels:
-            keys = b"*-1\r\n" if names is None else keys
-            self._server.send(client, push(2, [bulk(b"message"), bulk(CHANNEL), keys]))
-
-    def _notify_broken(self) -> None:
-        client = self._client
-        if not self.broken and client.version == 3:
-            self._server.send(client, push(3, [bulk(b"tracking-redir-broken"), b":%d\r\n" % self.redirect]))
-        self.broken = True
+    def send(self, message: bytes) -> None:
+        """Send a message that no command asked for. A client that does not read for long is closed."""
+        if not self.closing:
+            self.out.append(message)
+            self._notified[self] = None
 
 
 class TrackedKeys:
-    """Which clients have read which keys, and which want to hear of a prefix."""
+    """Which clients have read which keys, and which want to hear of a prefix. `clients` has all, by number."""
 
-    def __init__(self) -> None:
+    def __init__(self, clients: Mapping[int, Recipient]) -> None:
+        self._clients = clients
         self.everyone: dict[Recipient, None] = {}  # with tracking
         self._of: dict[bytes, dict[Recipient, bytes]] = {}  # by the name in events, with the name that the client used
         self._batches: dict[tuple[Recipient, bytes], dict[bytes, None]] = {}  # names for `broadcast`, by prefix
@@ -122,8 +82,14 @@ class TrackedKeys:
     def __len__(self) -> int:
         return len(self._of)
 
-    def add(self, name: bytes, client: Recipient) -> None:
-        """Note that `client` has read `name`."""
+    def ran(self, client: Recipient, tracking: Tracking, command: Command, args: list[bytes]) -> None:
+        """Remember the keys that `client` has read with a command."""
+        wanted = tracking.caching if tracking.caching is not None else tracking.mode != "optin"
+        if wanted and command.reads and tracking.mode != "bcast":
+            for name in command.keys_of(args):
+                self._add(name, client)
+
+    def _add(self, name: bytes, client: Recipient) -> None:
         readers = self._of.setdefault(client.space.event_name(name), {})
         readers[client] = name
         if len(readers) > 2 * len(self.everyone):  # most of them have gone
@@ -133,29 +99,28 @@ class TrackedKeys:
             self.changed(next(iter(self._of)), None)
 
     def changed(self, name: bytes, writer: Recipient | None, *, shortened: bool = False) -> None:
-        """Tell the readers of `name`, and note it for `broadcast`.
+        """Notify the readers of `name`, and note it for `broadcast`.
 
         `writer`: the client that made the change, if it was one. `shortened`: `name` stands for a longer name.
         """
         for client, used in self._of.pop(name, {}).items():
             tracking = client.tracking
             if tracking is not None and tracking.mode != "bcast" and not (client is writer and tracking.noloop):
-                tracking.notify([used])
+                self._notify(client, [used])
         for client in self.everyone:
             tracking = client.tracking
             if tracking is None or tracking.mode != "bcast" or (client is writer and tracking.noloop):
                 continue
             prefix = next(filter(name.startswith, tracking.prefixes), None)
             if prefix is not None and shortened:
-                tracking.notify(None)
+                self._notify(client, None)
             elif prefix is not None:
                 self._batches.setdefault((client, prefix), {})[name] = None
 
     def broadcast(self) -> None:
         """Send the names that have changed since the last call to the clients with prefixes."""
         for (client, _), names in self._batches.items():
-            if client.tracking is not None:
-                client.tracking.notify(list(names))
+            self._notify(client, list(names))
         self._batches.clear()
 
     def forget_keys(self) -> None:
@@ -163,9 +128,23 @@ class TrackedKeys:
         self._of.clear()
 
     def cleared(self) -> None:
-        """Tell everyone that all keys have changed."""
+        """Notify everyone that all keys have changed."""
         self._of.clear()
         self._batches.clear()
         for client in self.everyone:
-            if client.tracking is not None:
-                client.tracking.notify(None)
+            self._notify(client, None)
+
+    def _notify(self, client: Recipient, names: list[bytes] | None) -> None:
+        """Send one message about `names`, if `client` still tracks. None: everything has changed."""
+        tracking = client.tracking
+        if tracking is None:
+            return
+        target = self._clients.get(tracking.redirect) if tracking.redirect else client
+        if target is None:
+            if not tracking.broken and client.version == 3:
+                client.send(push(3, [bulk(b"tracking-redir-broken"), b":%d\r\n" % tracking.redirect]))
+            tracking.broken = True
+        elif target.version == 3:
+            target.send(push(3, [bulk(b"invalidate"), NOTHING[3] if names is None else bulks(names)]))
+        elif tracking.redirect and CHANNEL in target.channels:
+            target.send(push(2, [bulk(b"message"), bulk(CHANNEL), b"*-1\r\n" if names is None else bulks(names)]))

@@ -53,7 +53,7 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
     mode = next(iter(modes), "")
     if mode == "bcast":
         prefixes = list(dict.fromkeys([*former, *(prefixes or [b""])]))  # no prefix stands for all keys
-    client.tracking = Tracking(client.server, client, mode, prefixes, redirect, noloop=noloop)
+    client.tracking = Tracking(mode, prefixes, redirect, noloop=noloop)
     client.server.readers.everyone[client] = None
     client.server.wishes_changed = client.pauses = True  # a key that is read next must not change unheard
     client.update_special()
