@@ -43,9 +43,9 @@ def served(name: str, *options: str, **environ: str):
 
 
 @pytest.fixture(autouse=True)
-def alone(tmp_path, monkeypatch):
+def alone(monkeypatch):
     """The nodes of a test see no others of this host."""
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setattr(tempfile, "tempdir", tempfile.mkdtemp())  # that of pytest can be too long for a socket
 
 
 @pytest.fixture

@@ -23,8 +23,8 @@ SHOWN = r'"a\u001b]0;title\u0007\u009b2J\u007f\u202e\r\nforged"'
 
 
 @pytest.fixture
-def node(tmp_path, monkeypatch):
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+def node(monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", tempfile.mkdtemp())  # that of pytest can be too long for a socket
     with Node(listen=None) as node:
         node[HOSTILE] = node["page"] = HOSTILE
         yield node
