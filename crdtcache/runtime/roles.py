@@ -398,9 +398,13 @@ class Roles:
             retirement = Retirement(server.upstream, _now_ns(), int(seconds * 1e9))
 
         def step() -> bool:
-            successor = host_lock.holder() if host_lock is not None else ""
+            # A follower takes the host lock and then hangs up. Read under `lock`, it is always seen as one of the two.
             with lock:
-                return retirement.step(_now_ns(), successor)
+                successor = host_lock.holder() if host_lock is not None else ""
+                is_done = retirement.step(_now_ns(), successor)
+                if is_done and self.replica is not None and server.upstream.succession(successor) == "filling":
+                    self.replica.handover.await_successor(self._state.clock.reading())  # it may not be connected yet
+                return is_done
 
         return step
 

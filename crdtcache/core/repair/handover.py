@@ -61,7 +61,7 @@ class Handover:
         self._successor_ns = 0  # until when a follower may connect as a replica
 
     def await_successor(self, reading: Reading) -> None:
-        """F10: a follower becomes a replica unless it finds another one. Without a member that stays, wait for it."""
+        """N6, F10: a follower may be becoming a replica. Without a member that stays, wait for it."""
         self._successor_ns = reading.mono_ns + _SUCCESSOR_NS
 
     def owes(self) -> bool:

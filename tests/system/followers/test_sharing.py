@@ -362,8 +362,22 @@ def test_the_last_process_that_can_be_reached_is_ready_soon_after_it_takes_over(
         assert time.monotonic() - began < 5
 
 
-def test_a_full_node_that_is_closed_hands_everything_to_the_next_one(host):
+SLOW_TO_READ_THE_LOCK = """
+from crdtcache.followers.host_lock import HostLock
+HostLock.holder = lambda self, holder=HostLock.holder: (holder(self), time.sleep(0.3))[0]
+"""
+OUT_OF_PATIENCE_WITH_THE_BOOTSTRAP = """
+from crdtcache.followers.protocol.role import Retirement
+Retirement._waits = lambda self, successor: not successor
+"""
+
+
+@pytest.mark.parametrize(
+    "delay", ["", SLOW_TO_READ_THE_LOCK, OUT_OF_PATIENCE_WITH_THE_BOOTSTRAP], ids=["plain", "lock", "bootstrap"]
+)
+def test_a_full_node_that_is_closed_hands_everything_to_the_next_one(host, delay):
     with Worker(host) as first, Worker(host, first.address) as second:
+        assert first(f"exec({delay!r})") is None
         fill(first, 2_000)
         assert found(second, 10) == 10
         first("cache.close()")
