@@ -171,7 +171,7 @@ class PartialPeer:
 class Link(ControlLink):
     """One link: what the peer has accounted for, the running session, and the records of the components."""
 
-    def __init__(self, number: int, hello: Hello, now_ns: int, *, our_dial: bool, window: int = 65_536) -> None:
+    def __init__(self, number: int, hello: Hello, now_ns: int, *, our_dial: bool, window: int = 0) -> None:
         super().__init__(number, hello, now_ns, our_dial=our_dial)
         # Origin -> the peer's frontier, as last heard. Origins that never wrote are left out: a thousand idle members
         # would take 100 kB on each link.

@@ -84,7 +84,7 @@ class Outbox:
             self._all(target, messages, room, reading)
         elif target.feed.cursors.get(self._map.origin, last) < last:
             self._slices_of(self._map.origin, last, target, messages, _HEAD_BYTES, room)
-        marks = is_far and (messages or target.window.full)
+        marks = target.window.size and (messages or target.window.full)
         if not messages:
             if reading.mono_ns - target.sent_ns < self._keepalive_ns:
                 return None

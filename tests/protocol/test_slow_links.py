@@ -7,7 +7,9 @@ from itertools import cycle
 
 import pytest
 
+from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE, STATE, VALUE
+from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.topology import Delivery
 from sim.checks.base import Check
 from sim.checks.slow_links import SLOW_LINKS
@@ -302,6 +304,23 @@ def test_a_route_that_becomes_longer_is_filled_again():
     assert ocean.until(ocean.has(1_500, 1)) < 1.25 * 18_000 + 15_000  # the route is measured every 10 s
 
 
+def test_a_link_has_a_window_before_its_first_mark_returns():
+    window = Window(16_384)
+    window.sent(16_384, 0)
+    assert window.full
+    assert not Window(0).full
+
+
+def test_a_window_does_not_grow_to_cover_a_long_queue_on_the_way_back():
+    """At 100 bytes a millisecond, the route and the covered queues hold 91 kB. With that queue it would be 241 kB."""
+    window, now_ms = Window(16_384), 0
+    for size, late_ms in ((100, 0), (216_000, 2_000)):
+        mark = window.sent(size, now_ms * MS)
+        now_ms += 160 + late_ms
+        window.returned(mark, Reading(wall_ms=now_ms, mono_ns=now_ms * MS), late_ms)
+    assert 90_000 < window.size < 95_000
+
+
 def test_an_overload_of_the_way_back_does_not_slow_this_way():
     ocean = Ocean(mbit=8)
     ocean.world.network._bottlenecks[AP, EU] = MBIT, 0
@@ -413,8 +432,13 @@ def test_a_joiner_does_not_fetch_the_values_of_a_backlog():
 
 @pytest.mark.parametrize(
     ("seed", "until_ms"),
-    [(82, 25_000), (178, 15_000)],
-    ids=["large values are pushed to the gateway alone", "versions that a killed gateway has lost overtake again"],
+    [(82, 25_000), (178, 15_000), (7016, 16_000), (7198, 16_000)],
+    ids=[
+        "large values are pushed to the gateway alone",
+        "versions that a killed gateway has lost overtake again",
+        "a restarted gateway does not flood the link",
+        "a restarted writer does not flood the link",
+    ],
 )
 def test_what_sweeps_have_found(seed, until_ms):
     assert run(find("slow-link-crashes").draw(seed, None), SLOW_LINKS, until_ms=until_ms).violation is None

@@ -2,7 +2,7 @@
 
 The sender puts a MARK into some frames, and the peer returns it. So the limit also holds behind a proxy or a deep
 queue, of which the own kernel knows nothing. It counts the bytes of frames and assumes no rate, so it holds with
-compression, too. A peer that returns no mark is of an earlier release, and has no limit.
+compression, too. Releases up to 0.3.0 return no marks, so a link to them has no limit.
 
 Source: FAST TCP (Wei, Jin, Low and Hegde, 2006), whose constant step gives equal shares to links with a common
 bottleneck. As in BBR, the best recent sample counts: a busy host delays some marks, and a queue delays all.
@@ -18,6 +18,7 @@ from crdtcache.core.wire.messages import Mark
 __all__ = ["Window"]
 
 _QUEUE_MS = 250  # bytes may be queued for so long on their way
+_RETURN_QUEUE_MS = 2 * _QUEUE_MS  # the window covers so long a queue on the way back
 _STEPS = 16  # marks in a window of the first size
 _LEAST_STEPS = 4
 _GROWTH = 4  # the window is at most so many times the bytes that were in flight
@@ -26,10 +27,10 @@ _EPOCH_MS = 10_000  # an older measurement says little about the route
 
 
 class Window:
-    """The bytes in flight on one link. `size` is 0 until the peer has returned a mark, and then `first`."""
+    """The bytes in flight on one link. `first` is the size at the start; with 0, the link never has a limit."""
 
     def __init__(self, first: int) -> None:
-        self.size = 0
+        self.size = first
         self._first, self._step = first, first // _STEPS
         self._sent = self._marked = self._arrived = 0
         self._arrived_ns = 0  # when the last mark returned, or when nothing was in flight
@@ -67,7 +68,7 @@ class Window:
                 self.size = min(self.size, _GROWTH * self._first)
         self._excess = self._excess + size if self.full else 0
         self._sent += size
-        if self._marked and not (self.full or (self.size and self._sent - self._marked >= self._step)):
+        if self._marked and not (self.full or self._sent - self._marked >= self._step):
             return None
         self._marked = self._sent
         self._marks.append((self._sent, self._arrived_ns))
@@ -87,11 +88,14 @@ class Window:
         while self._marks and self._marks[0][0] <= mark.upto:
             since_ns = self._marks.popleft()[1]
         span_ms = max(took_ms, (now_ns - since_ns) // MS)  # in which the bytes in flight have arrived
-        fits = min(mark.flying * allowed_ms // span_ms + self._step, _GROWTH * mark.flying)
+        # When a queue on the way back drains, the bytes that covered it queue up on this way, and the peer's window
+        # grows to cover those. Without a limit, each such swing would be longer than the last.
+        covered_ms = self._least_ms + min(late_ms, _RETURN_QUEUE_MS) + _QUEUE_MS
+        fits = min(mark.flying * covered_ms // span_ms + self._step, _GROWTH * mark.flying)
         self._fits[1] = max(self._fits[1], fits)
         least = _LEAST_STEPS * self._step
         if took_ms <= allowed_ms:
-            self.size = max(self.size or self._first, fits)
+            self.size = max(self.size, fits)
         elif mark.flying >= least and not self._drain_ns:  # fewer bytes are not the cause of the delay
             self.size = min(self.size, max(least, *self._fits))
         if _GROWTH * mark.flying >= self.size:
