@@ -1,4 +1,4 @@
-"""Planted bugs that only a partition shows."""
+"""Planted bugs that only a partition shows, and those that an exemption of a check might hide."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from crdtcache.core.gc import tombstones
 from crdtcache.core.gc.absences import Absences
 from crdtcache.core.map.horizon import Horizon
 from crdtcache.core.map.removal_queues import Cutoff
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.persistence import Persistence
 from crdtcache.core.replica_state import ReplicaState
 from sim.bugs import Patch, bug
@@ -78,3 +79,16 @@ def g3_lost_member_awaited_for_ever() -> list[Patch]:
         return min(watermark(state, now_ns), watermark(state, 0))
 
     return [Patch(tombstones, "watermark", broken)]
+
+
+@bug("rogue-clock")
+def t3_slowest_clock_followed() -> list[Patch]:
+    """T3: replicas take the time of the slowest clock instead of the median, so one wrong clock misleads all."""
+    judge = Correction.judge
+
+    def broken(self: Correction, peers: list[Any], now_ns: int) -> int:
+        slowest = min(peers, key=lambda peer: peer[1].plain, default=None)
+        is_behind = slowest is not None and slowest[1].plain < self.state[0]
+        return judge(self, [slowest] * 2 if slowest and is_behind else peers, now_ns)
+
+    return [Patch(Correction, "judge", broken)]

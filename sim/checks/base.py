@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from crdtcache.core.outcome import Change
     from crdtcache.tuning import Tuning
     from sim.checks.oracle import Oracle, Write
+    from sim.checks.wrong_times import WrongTimes
     from sim.engine.adapter import SimNode
     from sim.engine.network import Network
     from sim.engine.plan import Plan
@@ -70,6 +71,7 @@ class Watched(Protocol):
     rogues: Sequence[int]  # nodes whose clock lies at some time
     wrong_clocks: Sequence[Span]  # by the plan, in ms
     long_absences: Sequence[Span]  # the same
+    wrong_times: WrongTimes
     calm_at: int  # ns; 0 before the calm
 
     @property
@@ -158,15 +160,16 @@ def text_of(version: tuple[int, int]) -> str:
 
 
 def misled(world: Watched) -> bool:
-    """Whether a wrong clock has misled a correct one."""
-    return any(n.index not in world.rogues and n.wrong_ms > world.skew_ms + 1 for n in world.nodes)
+    """Whether a wrong clock has misled a correct one that the plan allows to be misled."""
+    honest = [node for node in world.nodes if node.index not in world.rogues]
+    return any(world.wrong_times.by_machine[n.index] and n.wrong_ms > world.skew_ms + 1 for n in honest)
 
 
 def misdated(world: Watched, begin: int, end: int = 0) -> bool:
     """Whether a clock may have been wrong at `begin` ns, or from then to `end`. A misled clock may stay wrong."""
-    spans = world.wrong_clocks
-    return overlaps(spans, begin / MS, end / MS) or (
-        max(begin, end) >= min(spans, default=(0,))[0] * MS and misled(world)
+    allowed = [span for spans in world.wrong_times.by_machine for span in spans]
+    return overlaps(world.wrong_clocks, begin / MS, end / MS) or (
+        overlaps(allowed, begin / MS, end / MS) and misled(world)
     )
 
 

@@ -11,11 +11,11 @@ from math import inf
 from typing import NamedTuple
 
 from sim.checks.history import Circumstances, Span, merged, overlaps
+from sim.engine.clocks import CLOCK_FAULTS
 from sim.engine.plan import Plan, skew_ms
 
-__all__ = ["ENDS", "circumstances_of", "correct_skew_ms", "long_absences", "wrong_clocks"]
+__all__ = ["ENDS", "circumstances_of", "correct_skew_ms", "long_absences", "settling_ms", "wrong_clocks"]
 
-_CLOCKS = ("step", "jump", "drift", "rogue", "wrong")
 ENDS = ("crash", "power", "leave")
 _MISHAPS = ("freeze", "kill", "quit", "hang up", "swallow", "retire")
 _ENTRY_BYTES = 450  # of the index for one key, as a tombstone
@@ -34,7 +34,7 @@ def circumstances_of(plan: Plan, lifetimes: dict[Hashable, Span]) -> Circumstanc
     tuning, lives = plan.tuned(), _lives(plan)
     mishaps = [(op.at_us / 1_000, op.at_us / 1_000 + op.ttl_ms) for op in plan.ops if op.kind in _MISHAPS]
     faults = _widened(plan, [*mishaps, *((fault.start_ms, fault.end_ms) for fault in plan.faults)])
-    faults += [(0, machine.start_ms + _settle_ms(plan)) for machine in plan.machines if machine.start_ms]
+    faults += [(0, machine.start_ms + settling_ms(plan)) for machine in plan.machines if machine.start_ms]
     followers = frozenset(process for process in lifetimes if isinstance(process, tuple) and process[1] < 0)
     replaced = any(machine.outgrows for machine in plan.machines) or any(op.kind == "retire" for op in plan.ops)
     until = _safe_until(plan, lives)
@@ -71,7 +71,7 @@ def wrong_clocks(plan: Plan) -> list[Span]:
     """When a clock was wrong, and until the others had time to be set right."""
     tuning, spans = plan.tuned(), []
     for fault in plan.faults:
-        if fault.kind in _CLOCKS:
+        if fault.kind in CLOCK_FAULTS:
             end_ms = inf if fault.kind == "jump" else fault.end_ms + tuning.reject_ms
             spans.append((fault.start_ms - tuning.max_drift_ms, end_ms))
     if 2 * skew_ms(plan.but(faults=())) > tuning.max_drift_ms:
@@ -81,8 +81,10 @@ def wrong_clocks(plan: Plan) -> list[Span]:
 
 def long_absences(plan: Plan) -> list[Span]:
     """The faults that may keep a member away for longer than `gc_hold`, or in which a process starts without a peer."""
-    tuning, lives, settle_ms = plan.tuned(), _lives(plan), _settle_ms(plan)
-    spans: list[Span] = [(f.start_ms, f.end_ms) for f in plan.faults if f.kind not in (*_CLOCKS, "memory", "leave")]
+    tuning, lives, settle_ms = plan.tuned(), _lives(plan), settling_ms(plan)
+    spans: list[Span] = [
+        (f.start_ms, f.end_ms) for f in plan.faults if f.kind not in (*CLOCK_FAULTS, "memory", "leave")
+    ]
     spans += [(op.at_us / 1_000, op.at_us / 1_000 + op.ttl_ms) for op in plan.ops if op.kind == "freeze"]
     strangers = [
         life.begin_ms
@@ -120,14 +122,14 @@ def _in_memory(plan: Plan) -> frozenset[str]:
     return frozenset(keys - {op.key for op in plan.ops if op.kind == "evict" or len(op.value) > largest})
 
 
-def _settle_ms(plan: Plan) -> float:
+def settling_ms(plan: Plan) -> float:
     """The time to notice a dead link, to dial again, and to exchange what is missing."""
     tuning = plan.tuned()
     return tuning.silent_ms + 2 * tuning.redial_ms + tuning.session_idle_ms + 10 * max(map(max, plan.matrix_ms))
 
 
 def _widened(plan: Plan, spans: Iterable[Span]) -> list[Span]:
-    settle_ms = _settle_ms(plan)
+    settle_ms = settling_ms(plan)
     return merged([(first, last + settle_ms) for first, last in spans])
 
 
@@ -163,7 +165,7 @@ def _safe_until(plan: Plan, lives: list[_Life]) -> dict[_Life, float]:
     until = {life: inf if life.end_ms == inf and life.node in (plan.core or [life.node]) else -inf for life in lives}
     full = [life for life in lives if not plan.machines[life.node].partial]
     spans = [(one, other, span) for one, other in permutations(full, 2) for span in _together(plan, one, other)]
-    settle_ms, changed = _settle_ms(plan), True
+    settle_ms, changed = settling_ms(plan), True
     while changed:
         changed = False
         for one, other, (first, last) in spans:

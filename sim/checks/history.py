@@ -55,7 +55,7 @@ class Circumstances:
     safe_until: Mapping[Hashable, float] = field(default_factory=dict)
     #: When some clock was wrong.
     wrong_clocks: Sequence[Span] = ()
-    #: For some processes, the parts of `wrong_clocks` and their aftermath in which that one had a wrong time.
+    #: For some processes, when that one had a wrong time. The plan bounds these spans (`wrong_times`).
     misled: Mapping[Hashable, Sequence[Span]] = field(default_factory=dict)
     #: When a member may have been away for longer than `gc_hold`, or was unknown to another one.
     long_absences: Sequence[Span] = ()
@@ -75,6 +75,13 @@ class Circumstances:
     def is_misdated(self, call: Call) -> bool:
         """Whether `call` was made by a wrong clock."""
         return overlaps(self.misled.get(call.process, self.wrong_clocks), call.begin_ms, call.end_ms)
+
+    def may_expire_early(self, read: Call) -> bool:
+        """Whether the time of the reader has been wrong, or that of two machines. One alone ends no entry of others."""
+        if overlaps(self.misled.get(read.process, self.wrong_clocks), 0, read.end_ms):
+            return True
+        machines = {tuple(spans) for spans in self.misled.values()}  # the processes of a machine share its spans
+        return sum(overlaps(spans, 0, read.end_ms) for spans in machines) > 1
 
     def is_safe(self, call: Call) -> bool:
         """Whether the effect of `call` has outlived all killed processes."""

@@ -135,7 +135,7 @@ class Judge:
         in_use = uses and not overlaps(given.faults, 0, write.end_ms)
         if given.full_ms <= read.end_ms and not in_use:
             return "full index"
-        if expires and any(overlaps(spans, 0, read.end_ms) for spans in given.misled.values() or [given.wrong_clocks]):
+        if expires and given.may_expire_early(read):
             return "wrong clock"
         if any(given.is_misdated(c) for c in calls if c.kind not in _READS):
             return "wrong clock"

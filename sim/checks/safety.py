@@ -30,6 +30,7 @@ from sim.checks.oracle import Write
 from sim.checks.pruning import Prunes
 from sim.checks.regions import REGIONS
 from sim.checks.upkeep import UPKEEP
+from sim.checks.wrong_times import Corrected
 from sim.engine.adapter import SimNode
 from sim.engine.released import hidden
 from sim.engine.timeline import MS
@@ -435,6 +436,7 @@ SAFETY: tuple[type[Check], ...] = (
     Acknowledged,
     Covered,
     Stamps,
+    Corrected,
     Expiry,
     Monotonic,
     *UPKEEP,

@@ -308,9 +308,8 @@ class SimNode:
             if wrong_ms > self.wrong_ms:
                 self.wrong_ms = wrong_ms
             if wrong_ms > self.clock_errors.tolerated_ms or self.clock_errors.is_wrong:
-                # Without correction, stamps stay ahead after the clock is right again.
-                ahead_ms = stamp_ms(self.replica.map.clock.last) - reading.wall_ms - self.tuning.max_drift_ms
-                self.clock_errors.note(now / MS, max(wrong_ms, ahead_ms + self.clock_errors.tolerated_ms))
+                ahead_ms = stamp_ms(self.replica.map.clock.last) - reading.wall_ms
+                self.clock_errors.note(now / MS, wrong_ms, stamps_ahead=ahead_ms > self.tuning.max_drift_ms)
             if reading.wall_ms > self.most_ms:
                 self.most_ms = reading.wall_ms
         return reading

@@ -8,15 +8,19 @@ Decision: exact integers, so that a clock is the same function on every platform
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from math import inf
 
 from crdtcache.core.clock import Reading
 from sim.engine.timeline import MS
 
-__all__ = ["EPOCH_MS", "ClockErrors", "MachineClock"]
+__all__ = ["CLOCK_FAULTS", "EPOCH_MS", "ClockErrors", "MachineClock"]
 
 EPOCH_MS = 1_700_000_000_000
 """The Unix time, in ms, at which every simulated world begins."""
+
+CLOCK_FAULTS = ("step", "jump", "drift", "rogue", "wrong")
+"""The kinds of faults that change a wall clock (`faults.KINDS`)."""
 
 _MILLION = 1_000_000
 
@@ -64,6 +68,21 @@ class MachineClock:
         self._settle(now)
         self._rate = _MILLION + ppm
 
+    def begin(self, now: int, kind: str, amount: int) -> None:
+        """A fault of one of the `CLOCK_FAULTS` begins."""
+        if kind == "drift":
+            self.drift(now, amount)
+        else:
+            self.step(now, amount)
+
+    def end(self, now: int, kind: str, amount: int) -> None:
+        """That fault ends."""
+        if kind == "step":
+            self.step(now, -amount)
+        elif kind != "jump":
+            self.drift(now, 0)
+            self.set_right(now)
+
     def _settle(self, now: int) -> None:
         self._base += (now - self._since) * self._rate // _MILLION
         self._since = now
@@ -73,23 +92,31 @@ class MachineClock:
 class ClockErrors:
     """When the processes of one machine have used a time that was further than `tolerated_ms` from true time.
 
-    A wrong clock of the plan may mislead any node, or none. These spans narrow what it excuses to the nodes that it
-    has misled. `tolerated_ms` is finite only if the plan has a wrong clock, so they excuse nothing by themselves.
+    The plan says when they may (`allowed`), and these spans only narrow that to when they did. A wrong time at any
+    other moment excuses nothing: it is noted as `unexplained`.
     """
 
-    def __init__(self) -> None:
-        self.tolerated_ms = inf
+    def __init__(self, tolerated_ms: float = inf, allowed: Sequence[tuple[float, float]] = ()) -> None:
+        self.tolerated_ms = tolerated_ms
+        self.allowed = allowed
         self.is_wrong = False
-        self.spans: list[tuple[float, float]] = []  # in ms of true time; the last one is open while `is_wrong`
+        self.spans: list[tuple[float, float]] = []  # in ms of true time
+        self.unexplained: tuple[float, float] | None = None  # the first such moment, and the error then
 
-    def note(self, now_ms: float, error_ms: float) -> None:
-        """A process has read its corrected clock."""
-        was_wrong, self.is_wrong = self.is_wrong, error_ms > self.tolerated_ms
-        if self.is_wrong and not was_wrong:
-            self.spans.append((now_ms, inf))
-        elif was_wrong and not self.is_wrong:
-            self.spans[-1] = self.spans[-1][0], now_ms
+    def note(self, now_ms: float, error_ms: float, *, stamps_ahead: bool = False) -> None:
+        """A process has read its corrected clock. Its stamps may stay ahead after that clock is right again."""
+        until_ms = next((last for first, last in self.allowed if first <= now_ms <= last), None)
+        if until_ms is None and error_ms > self.tolerated_ms:
+            self.unexplained = self.unexplained or (now_ms, error_ms)
+        is_wrong = error_ms > self.tolerated_ms or stamps_ahead
+        if self.is_wrong and not (is_wrong and now_ms <= self.spans[-1][1]):
+            first, last = self.spans[-1]
+            self.spans[-1], self.is_wrong = (first, min(last, now_ms)), False
+        if is_wrong and not self.is_wrong and until_ms is not None:
+            self.spans.append((now_ms, until_ms))
+            self.is_wrong = True
 
-    def add(self, begin_ms: float, end_ms: float) -> None:
-        """The writes of this span were given other times."""
-        self.spans.insert(0, (begin_ms, end_ms))
+    def add(self, begin_ms: float, end_ms: float, allowed: Sequence[tuple[float, float]]) -> None:
+        """The writes of this span were given other times. That counts as far as it is `allowed`."""
+        common = [(max(begin_ms, first), min(end_ms, last)) for first, last in allowed]
+        self.spans[:0] = [(first, last) for first, last in common if first <= last]

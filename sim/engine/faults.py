@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 from sim.engine.adapter import SimNode
+from sim.engine.clocks import CLOCK_FAULTS
 from sim.engine.network import Network
 from sim.engine.plan import Fault, Plan
 
@@ -96,10 +97,8 @@ def begin(fault: Fault, site: Site) -> None:
             node.stop(power=kind == "power")
         elif kind == "leave":
             node.stop(leave=True)
-        elif kind in ("step", "jump", "rogue", "wrong"):
-            node.clock.step(site.now, fault.amount)
-        elif kind == "drift":
-            node.clock.drift(site.now, fault.amount)
+        elif kind in CLOCK_FAULTS:
+            node.clock.begin(site.now, kind, fault.amount)
         elif kind == "memory":
             node.limit(fault.amount)
 
@@ -122,11 +121,8 @@ def end(fault: Fault, site: Site) -> None:
             node.service_ns = 0
         elif kind in ("crash", "power"):
             node.restart(power=kind == "power")
-        elif kind == "step":
-            node.clock.step(site.now, -fault.amount)
-        elif kind in ("drift", "rogue", "wrong"):
-            node.clock.drift(site.now, 0)
-            node.clock.set_right(site.now)
+        elif kind in CLOCK_FAULTS:
+            node.clock.end(site.now, kind, fault.amount)
             if kind == "rogue":
                 node.stop()
                 node.restart()

@@ -18,9 +18,10 @@ from sim.checks.losses import dropped_early, is_unrecorded
 from sim.checks.oracle import Oracle, Write
 from sim.checks.safety import SAFETY
 from sim.checks.settled import disagree_on_time, unsettled
+from sim.checks.wrong_times import wrong_times
 from sim.engine import faults
 from sim.engine.adapter import SimNode
-from sim.engine.clocks import EPOCH_MS
+from sim.engine.clocks import EPOCH_MS, ClockErrors
 from sim.engine.followers.crowd import Crowd
 from sim.engine.network import Network
 from sim.engine.plan import Fault, Op, Plan, skew_ms
@@ -59,8 +60,9 @@ class PlannedWorld:
         self.skew_ms = skew_ms(plan)
         self.wrong_clocks: Sequence[Span] = wrong_clocks(plan)
         self.long_absences: Sequence[Span] = long_absences(plan)
+        self.wrong_times = wrong_times(plan)
         for each in self.nodes if self.wrong_clocks else ():
-            each.clock_errors.tolerated_ms = correct_skew_ms(plan)
+            each.clock_errors = ClockErrors(correct_skew_ms(plan), self.wrong_times.by_machine[each.index])
         self._samples_ms: list[float] = []  # those during a fault
         self._faults = merged([(fault.start_ms, fault.end_ms) for fault in plan.faults])
         self.calm_at = 0
@@ -210,7 +212,7 @@ class PlannedWorld:
         self.count("began anew")
         ahead_ms = min(0, node.reading().wall_ms - self.unix_ms) - self.tuning.max_drift_ms
         for each in self.nodes if self.wrong_clocks else ():  # it moves the entries of all origins
-            each.clock_errors.add(self.now / MS + ahead_ms, self.now / MS)
+            each.clock_errors.add(self.now / MS + ahead_ms, self.now / MS, self.wrong_times.restamped)
         replicas = [n.replica for n in self.nodes if n.replica is not None]
         held = {entry[:2] for each in replicas for entry in each.table.entries.values()}
 

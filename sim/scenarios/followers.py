@@ -6,18 +6,17 @@ import random
 from dataclasses import replace
 
 from sim.engine import faults, workload
+from sim.engine.clocks import CLOCK_FAULTS
 from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of
 
 __all__ = ["with_followers"]
 
-_CLOCKS = ("step", "jump", "drift", "rogue", "wrong")
-
 
 def with_followers(rng: random.Random, plan: Plan, *, share: float, mishaps: int, logouts: int) -> Plan:
     """The plan with followers, which make the `share` of its operations. `logouts` are deletes that are waited for."""
-    wrong = {index for fault in plan.faults if fault.kind in _CLOCKS for index in fault.nodes}
+    wrong = {index for fault in plan.faults if fault.kind in CLOCK_FAULTS for index in fault.nodes}
     machines = list(plan.machines)
     for _ in range(rng.choice((2, 3, 4))):
         machine = rng.choice(machines[: rng.choice((1, len(machines)))])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sim.engine import faults
+from sim.engine import faults, workload
 from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of
@@ -184,8 +184,9 @@ def rogue_clock(seed: int, nodes: int | None) -> Plan:
         Fault("rogue", at, at + rng.randrange(500, 6_000), nodes=(count - 1,), amount=amount),
         faults.cut(faults.one(count, rng), 9_000, 12_000, "one"),
     ]
-    mix = {"put": 40, "delete": 15, "get": 20, "ttl": 12, "touch": 10, "clear": 1}
-    return make("rogue-clock", seed, nodes=count, calm_ms=18_000, faults=wrong, mix=mix)
+    mix = {"put": 40, "delete": 15, "get": 20, "ttl": 12, "touch": 10, "clear": 1 - seed % 2}
+    session = workload.sliding(rng, "session", [0], 1_200, 18_000, 4_000)  # it is judged if nothing is cleared
+    return make("rogue-clock", seed, nodes=count, calm_ms=18_000, faults=wrong, mix=mix, ops=session)
 
 
 @scenario

@@ -37,6 +37,7 @@ from sim.checks.touches import Touched
 from sim.checks.upkeep import FrameAge, Readable, Stalled, StaysForgotten
 from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refilled
 from sim.checks.verdicts import Verdicts, bound_ms
+from sim.checks.wrong_times import Corrected
 from sim.engine.plan import Op
 from sim.engine.runs import run
 from sim.engine.timeline import MS
@@ -104,6 +105,12 @@ def test_an_older_write_in_the_place_of_a_forgotten_one():
     check(world, NoOlderWrite).sample()
     forge(world, 1, "k", old)
     expect("I22", check(world, NoOlderWrite).sample)
+
+
+def test_a_time_that_is_further_off_than_any_clock(world):
+    world.nodes[1].replica.correction.state = world.nodes[1].replica.correction.state[0], 5_000
+    world.nodes[1].reading()
+    expect("I7", check(world, Corrected).sample)
 
 
 def test_a_container_that_grows(world):

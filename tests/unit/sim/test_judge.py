@@ -76,6 +76,13 @@ def test_an_exception_holds_for_its_time_only(excuses, does_not):
     assert broken(UNDONE, **does_not) == ["J4"]
 
 
+def test_one_wrong_clock_excuses_no_early_expiry_on_another_machine():
+    missed, wrong = [*SESSION, call(40, "b", "final")], [(25_000, 26_000)]
+    assert broken(missed, misled={"a": [], "b": [], "c": wrong}) == ["J6"]
+    assert broken(missed, misled={"a": [], "b": wrong}) == []
+    assert broken(missed, misled={"a": [], "b": [], "c": wrong, "d": [(25_000, 27_000)]}) == []
+
+
 def test_an_exception_holds_for_its_key_only():
     expired = call(30, "b", "put", "new", 5)
     assert broken([*UNDONE, expired]) == []
