@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Protocol
 from crdtcache.cache.arguments import Forms
 from crdtcache.cache.backend import Backend, NodeMapping
 from crdtcache.cache.events import Handler, Kind, Prefix
+from crdtcache.cache.fast_path import Shortcuts
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.reading import Reader
-from crdtcache.cache.shortcuts import Shortcuts
 from crdtcache.cache.state import State
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.writing import Writer
@@ -26,7 +26,7 @@ from crdtcache.followers.protocol.follower import Follower
 from crdtcache.loading.single_flight import Flights
 from crdtcache.native import extension, warn_of_fallback
 from crdtcache.network.control_socket import Control
-from crdtcache.network.state import Run
+from crdtcache.network.run_phase import Run
 from crdtcache.process.clocks import CorrectedClock, SystemClock
 from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former

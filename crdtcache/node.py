@@ -37,7 +37,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from crdtcache.assembly import Assembly
-from crdtcache.cache import shortcuts
+from crdtcache.cache import fast_path
 from crdtcache.cache.arguments import several
 from crdtcache.cache.counter import Counter
 from crdtcache.cache.events import Handler, Kind, Prefix, Scope
@@ -66,13 +66,13 @@ from crdtcache.core.wire.regional import regional_key
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo, Options, check_times, make_cached
 from crdtcache.loading.deferred import Deferred
+from crdtcache.loading.failure_backoff import Errors, checked_errors
+from crdtcache.loading.function_names import Names
 from crdtcache.loading.keys import Tags, flattened, listed
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.many import CachedMany, make_cached_many
-from crdtcache.loading.names import Names
 from crdtcache.loading.namespace import Namespace, RegionalNamespace
 from crdtcache.loading.other_nodes import Pace
-from crdtcache.loading.outages import Errors, checked_errors
 from crdtcache.loading.readers import Readers
 from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
 from crdtcache.loading.steps import add_tags, await_, block
@@ -1692,7 +1692,7 @@ def _confirms(confirm: object) -> bool:
     return confirm is not None
 
 
-shortcuts.install(Node, "_fast_path")
+fast_path.install(Node, "_fast_path")
 
 
 def parts_of(node: Node[Any, Any]) -> Assembly:

@@ -60,7 +60,7 @@ _LAST = ("unit/core/", "protocol/", "unit/sim/")
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-# The tests choose their own ports and clusters. A service's rule for xdist (`crdtcache.config.defaults`) is not wanted.
+# The tests choose their own ports and clusters. A service's rule for xdist (`config.host_defaults`) is not wanted.
 os.environ.pop("PYTEST_XDIST_WORKER", None)
 
 # A node without the extension says so on stderr, which many tests of processes expect to be empty.

@@ -16,7 +16,7 @@ log = logging.getLogger("crdtcache")
 
 
 def new_lock(settle: Callable[[], None]) -> threading.RLock:
-    """A reentrant lock. If writes were made without it (`cache.shortcuts`), the next holder first calls `settle`."""
+    """A reentrant lock. If writes were made without it (`cache.fast_path`), the next holder first calls `settle`."""
     return threading.RLock() if extension is None else cast("threading.RLock", _SettlingLock(settle))
 
 

@@ -126,7 +126,7 @@ class State:
         self.replica: Replica | None = None  # if the backend is its `operations`
         self.clock: Final = clock
         self.wall_ms: Final = getattr(clock, "wall_ms", None) or (lambda: clock.reading().wall_ms)
-        #: With the extension: does the plain lookups and writes (`cache.shortcuts`).
+        #: With the extension: does the plain lookups and writes (`cache.fast_path`).
         self.fast_path: compiled.FastPath | None = None
         self._flush: Callable[[], None]
         self.lock: Final = new_lock(lambda: self._flush())  # noqa: PLW0108 - `use_fast_path` sets it

@@ -3,8 +3,8 @@
 A rival that wrote the key did so before it received this node's write, or its own check would have failed. So its write
 is older than its ack, and arrives with it. Both nodes then see both writes and rank them alike.
 
-A value is written as a load is (`map.loads`), as of a time before now. So it never replaces a concurrent `set`, and
-it never removes the increments that a third node has made to a rival's number.
+A value is written as a load is (`map.load_order`), as of a time before now. So it never replaces a concurrent `set`,
+and it never removes the increments that a third node has made to a rival's number.
 
 The first increment of a counter must count on both sides of a split. So it is written as a register, and the register
 that was begun first wins. A loser takes its increment back. But registers are never evicted, and `add(key, 1)` is often

@@ -24,7 +24,7 @@ from functools import partial
 from typing import Any
 
 from crdtcache.cache.loads import Loads
-from crdtcache.config.defaults import program_name
+from crdtcache.config.host_defaults import program_name
 from crdtcache.config.units import DEFAULT, MISSING
 from crdtcache.core.map.keys import begins_with
 from crdtcache.errors import CrdtCacheError

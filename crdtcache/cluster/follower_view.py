@@ -20,7 +20,7 @@ from crdtcache.errors import JoinRefused
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.messages import portable_value
-from crdtcache.network.state import Run
+from crdtcache.network.run_phase import Run
 from crdtcache.process.wait import now
 
 __all__ = ["FollowerView"]

@@ -14,7 +14,7 @@ from crdtcache.core.members.connection import JoinStage
 from crdtcache.core.replica import Replica
 from crdtcache.errors import JoinRefused
 from crdtcache.followers.protocol.upstream import Upstream
-from crdtcache.network.state import Run
+from crdtcache.network.run_phase import Run
 from crdtcache.process.clocks import TimeSource
 
 __all__ = ["BOOTSTRAP_S", "ReplicaReadiness"]

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from crdtcache.config.defaults import WORKER
+from crdtcache.config.host_defaults import WORKER
 from crdtcache.config.units import QUOTES
 from crdtcache.errors import ConfigError
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.config import checks
-from crdtcache.config.defaults import beyond_limit, memory_limit, own_cluster, program_name
+from crdtcache.config.host_defaults import beyond_limit, memory_limit, own_cluster, program_name
 from crdtcache.config.ports import PortAddress, read_http, read_redis
 from crdtcache.config.security import TLS, exposed, read_secrets
 from crdtcache.config.units import byte_count, milliseconds, source_lag_ms

@@ -1,6 +1,6 @@
 """Plain own writes that go straight into the table, and are accounted for later, many at once.
 
-The fast path in C (`crdtcache.cache.shortcuts`) knows no rule. It gets a `Permit`: numbers that say which writes
+The fast path in C (`crdtcache.cache.fast_path`) knows no rule. It gets a `Permit`: numbers that say which writes
 and evictions need nothing but a change of the table. It is valid until the replica is next called. Before that call,
 `flush` does all else for the batch that `Operations.write` would have done for each write. So no other code
 ever sees the difference.

@@ -4,8 +4,8 @@ A stamp has 64 bits of hybrid logical time: Unix milliseconds << 16, and a 16-bi
 borrows the next millisecond. This module never reads the time; each call passes a `Reading`.
 
 Stamps are multiples of `STEP`. A load counts as begun between the latest change that its node knew and the next one
-that any node may make. The numbers between two stamps are for that (`map.loads`). The one exception is the stamp of a
-pinned write, which is `PIN` above such a multiple (`table.pins`).
+that any node may make. The numbers between two stamps are for that (`map.load_order`). The one exception is the stamp
+of a pinned write, which is `PIN` above such a multiple (`table.pins`).
 
 Decision: a stamp that is too far ahead of local time is parked until its time has come. One that is absurdly far ahead
 is rejected: the clock of its writer is broken. So a wrong stamp stops at the first node with a correct clock.

@@ -11,8 +11,8 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.compat import PartialMembers
 from crdtcache.core.gc.absences import Absences
 from crdtcache.core.link_state import Link
+from crdtcache.core.map.exception_recovery import recover
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.map.recovery import recover
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.members.directory import Directory
 from crdtcache.core.members.failure_detector import Detector

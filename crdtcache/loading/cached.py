@@ -29,12 +29,12 @@ from crdtcache.cache.loads import Loads
 from crdtcache.config.units import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ConfigError
-from crdtcache.loading.call import Call
+from crdtcache.loading.failure_backoff import Errors, checked_errors
+from crdtcache.loading.function_names import Names, function_name
 from crdtcache.loading.keys import KeyOf, Tags, TagsOf, key_maker, tag_maker
 from crdtcache.loading.loader import Loader
-from crdtcache.loading.names import Names, function_name
+from crdtcache.loading.miss import Call
 from crdtcache.loading.native_hits import awaiting, native_call
-from crdtcache.loading.outages import Errors, checked_errors
 from crdtcache.loading.results import Load, Rule, Ttl, invalidate, remove
 from crdtcache.loading.saving import Saving
 from crdtcache.loading.single_flight import Flights

@@ -1,8 +1,8 @@
 """Runs a function for the keys that one caller needs, and stores its results or handles its failure.
 
 A result that a transaction has computed from uncommitted rows is neither stored nor shared (`transactions`). If the
-function fails because its source is down, the caller gets the old value (`outages`), unless the failure has broken the
-caller's transaction (`transactions.has_broken`).
+function fails because its source is down, the caller gets the old value (`failure_backoff`), unless the failure has
+broken the caller's transaction (`transactions.has_broken`).
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from crdtcache.config.units import MISSING
 from crdtcache.core.clock import stamp_ms
 from crdtcache.loading import other_nodes
 from crdtcache.loading.django_transactions import follow_django
+from crdtcache.loading.failure_backoff import is_outage
 from crdtcache.loading.keys import KeyOf
 from crdtcache.loading.other_nodes import Pace
-from crdtcache.loading.outages import is_outage
 from crdtcache.loading.results import Load, Rule, forgiven, invalidate, store
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.steps import Run, Steps, inside

@@ -4,9 +4,9 @@ Calls that mean the same have the same key: arguments are bound to parameters an
 `f(x=1)` share one, and equal dicts are one argument in whatever order they were filled. Calls that differ have
 different keys, whatever text a visitor sends.
 
-Without `key=` the key is a tuple: the function's name (`names`), then each argument. Text, bytes and whole numbers
-stand as they are. An object with a `__cache_key__` (a value, or a method that returns one) stands as its class and
-that. A class stands as its name, anything else as its stored bytes.
+Without `key=` the key is a tuple: the function's name (`function_names`), then each argument. Text, bytes and
+whole numbers stand as they are. An object with a `__cache_key__` (a value, or a method that returns one) stands
+as its class and that. A class stands as its name, anything else as its stored bytes.
 
 Decision: an argument that has no encoding is a TypeError that names the parameter. The refused alternative is its
 `repr()`: it may hold an address of memory, and such a key is never found again. This also goes for the `self` of a
@@ -35,7 +35,7 @@ from crdtcache.cache.long_keys import SHORT_TEXT
 from crdtcache.core.entry import Key, Packed, key_bytes
 from crdtcache.core.map.keys import begins_with
 from crdtcache.errors import ConfigError, EncodeError
-from crdtcache.loading.names import Names, class_name, has_identity, identity, outer_names, plain_name
+from crdtcache.loading.function_names import Names, class_name, has_identity, identity, outer_names, plain_name
 from crdtcache.values.format import HALVES, encode_tree
 from crdtcache.values.type_hints import signature
 

@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any
 
 from crdtcache.config.units import MISSING
-from crdtcache.loading.call import Call
 from crdtcache.loading.execution import Execution, Source, arguments_of
+from crdtcache.loading.miss import Call
 from crdtcache.loading.other_nodes import SLOW_S
 from crdtcache.loading.results import Load, store, store_natively
 from crdtcache.loading.single_flight import Flights

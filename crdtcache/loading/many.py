@@ -30,9 +30,9 @@ from crdtcache.cache.loads import Loads
 from crdtcache.config.units import MISSING
 from crdtcache.errors import ConfigError
 from crdtcache.loading.cached import Cached, Options, check_function, is_async
-from crdtcache.loading.call import Call
 from crdtcache.loading.keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
 from crdtcache.loading.loader import Loader
+from crdtcache.loading.miss import Call
 from crdtcache.loading.results import Load
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.steps import Steps, await_, block

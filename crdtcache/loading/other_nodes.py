@@ -18,7 +18,7 @@ from typing import Final
 
 from crdtcache.cache.loads import Loads
 from crdtcache.config.units import MISSING
-from crdtcache.loading.outages import Outages
+from crdtcache.loading.failure_backoff import Outages
 from crdtcache.loading.results import Load, Rule
 from crdtcache.loading.steps import Step, Steps, Until
 from crdtcache.process.wait import now

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple, TypeAlias
 from crdtcache.cache.loads import Loads
 from crdtcache.cache.tags import is_tag
 from crdtcache.config.units import MISSING, Default, Seconds, milliseconds
-from crdtcache.core.map.loads import SourceLag
+from crdtcache.core.map.load_order import SourceLag
 from crdtcache.core.wire.regional import home_of, regional_key
 from crdtcache.errors import ConfigError, EncodeError, NotSaved, ValueTooLarge
-from crdtcache.loading.outages import Errors
+from crdtcache.loading.failure_backoff import Errors
 from crdtcache.loading.single_flight import Flight
 from crdtcache.loading.transactions import at_end, current
 from crdtcache.values.tag_envelope import Marks
@@ -175,7 +175,7 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
 
 
 def store_natively(cache: Loads, rule: Rule, load: Load) -> bool:
-    """`store` in C (`cache.shortcuts`), for a load without marks. False if that has declined, and changed nothing."""
+    """`store` in C (`cache.fast_path`), for a load without marks. False if that has declined, and changed nothing."""
     if cache.fast_path is None or not rule.is_uniform or rule.lag_ms or load.flight is None:
         return False
     stored = cache.fast_path.put_loaded(load.key, load.value, rule.ttl, load.as_of, rule.stale_ms)

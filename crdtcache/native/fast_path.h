@@ -1,4 +1,4 @@
-/* The plain lookups and writes of a node, without a Python frame. `crdtcache.cache.shortcuts` explains the design.
+/* The plain lookups and writes of a node, without a Python frame. `crdtcache.cache.fast_path` explains the design.
  *
  * A function here that returns NULL without an exception declines: nothing has changed, and the Python method runs.
  */

@@ -24,7 +24,7 @@ from typing import TypeAlias
 import trio
 
 from crdtcache.config.addresses import Address, parse
-from crdtcache.config.defaults import WORKER
+from crdtcache.config.host_defaults import WORKER
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError

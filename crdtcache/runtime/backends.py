@@ -24,7 +24,7 @@ from crdtcache.followers.protocol.near_cache import follower_limits
 from crdtcache.followers.protocol.role import RoleMachine
 from crdtcache.followers.sources import HostSource, Source
 from crdtcache.network.control_socket import Control
-from crdtcache.network.state import Run
+from crdtcache.network.run_phase import Run
 from crdtcache.process.wait import Waiters
 
 if TYPE_CHECKING:  # these import trio

@@ -1,6 +1,6 @@
 """The lifecycle of a node: start, changes of role, restarts after a failure, close, and forks.
 
-`network.state` has its phases. Where its drivers run:
+`network.run_phase` has its phases. Where its drivers run:
 
     trio      async with node      the driver runs in a nursery around the block
     asyncio   async with node      a private daemon thread runs trio; the caller's loop only waits for it
@@ -43,7 +43,7 @@ from crdtcache.followers.driver import FollowerDriver
 from crdtcache.loading.single_flight import Flights
 from crdtcache.network.conditions import PASSING_S, leaves
 from crdtcache.network.control_socket import is_answering
-from crdtcache.network.state import Phase, Run, Running
+from crdtcache.network.run_phase import Phase, Run, Running
 from crdtcache.process.app_servers import check_host, is_green
 from crdtcache.process.event_loops import aside, event_loop
 from crdtcache.process.exits import needed_at_exit

@@ -39,7 +39,7 @@ from crdtcache.followers.protocol.queue import QueuedWrite
 from crdtcache.followers.protocol.role import Retirement, Role, RoleMachine, unsent_writes
 from crdtcache.followers.protocol.upstream import Service, Upstream
 from crdtcache.followers.server import Server
-from crdtcache.network.state import Phase
+from crdtcache.network.run_phase import Phase
 from crdtcache.process.app_servers import is_green
 from crdtcache.process.forks import abandon
 from crdtcache.process.wait import now

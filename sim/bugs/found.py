@@ -11,7 +11,7 @@ from crdtcache.core.gc import tombstones
 from crdtcache.core.gc.absences import Absences
 from crdtcache.core.map import lwwmap, slices
 from crdtcache.core.map.clears import Clears
-from crdtcache.core.map.loads import LoadOrder
+from crdtcache.core.map.load_order import LoadOrder
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.replica_state import ReplicaState

@@ -7,7 +7,7 @@ from dataclasses import replace
 from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, MAX_KEY_DEPTH, STATE, is_key, live_entry
 from crdtcache.core.follower_relay import FollowerRelay, Record
-from crdtcache.core.map import recovery
+from crdtcache.core.map import exception_recovery
 from crdtcache.core.map.lwwmap import Verdict
 from crdtcache.core.map.slices import make_slice
 from crdtcache.core.members.readiness import JoinStage
@@ -215,7 +215,7 @@ def test_a_rebuild_shows_the_entries_and_keeps_expired_ones_hidden():
     world.run(20)
     world.cut("a", "b")
     world.run(200)
-    recovery.recover(world["a"].map, world.reading("a").mono_ns)
+    exception_recovery.recover(world["a"].map, world.reading("a").mono_ns)
     assert [bool(world["a"].table.shown(key)) for key in ("brief", "lasting")] == [False, True]
 
 

@@ -29,7 +29,7 @@ from crdtcache.core.entry import (
     key_bytes,
     live_entry,
 )
-from crdtcache.core.map import loads
+from crdtcache.core.map import load_order
 from crdtcache.core.map.counter_value import fits, number_of
 from crdtcache.core.map.keys import register_key, space_key, space_of, text_of
 from crdtcache.core.members.clock_correction import Correction
@@ -299,7 +299,7 @@ class Follower:
         self.evict_all(due, reading)
         return due, len(due) >= most
 
-    # ---- loads (`core.map.loads`) ---------------------------------------------------------------------------------
+    # ---- loads (`core.map.load_order`) ----------------------------------------------------------------------------
 
     def latest(self, key: Key) -> int:
         """The stamp of the latest change of `key` that is known here."""
@@ -316,7 +316,7 @@ class Follower:
 
     def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
         """The `as_of` of a load of `key` that begins now, for `put_loaded`."""
-        return loads.beginning(self.clock, self.tuning, self._known(key), reading, writes=writes)
+        return load_order.beginning(self.clock, self.tuning, self._known(key), reading, writes=writes)
 
     def put_loaded(
         self,
@@ -332,7 +332,7 @@ class Follower:
         """Write a value that was loaded since `as_of`; None if the key may have changed since then."""
         self.check_lease(reading.wall_ms)
         old, known = self.table.entries.get(key), self._known(key)
-        times = loads.ending(self.clock, self.tuning, old, known, as_of, reading, writes=writes)
+        times = load_order.ending(self.clock, self.tuning, old, known, as_of, reading, writes=writes)
         if times is None:
             return None
         stamp, as_of = self.clock.pin() if pin else times[0], times[1]

@@ -22,7 +22,7 @@ from crdtcache.core.entry import VALUE
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.followers.channel import Channel
 from crdtcache.followers.protocol.calls import Calls
-from crdtcache.network.state import Run
+from crdtcache.network.run_phase import Run
 from crdtcache.node import Node, parts_of
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
 from crdtcache import MISSING
-from crdtcache.loading import execution, outages, saving
+from crdtcache.loading import execution, failure_backoff, saving
 from crdtcache.testing import LocalCluster
 from tests.system.transactions.contention import Django, SqlAlchemy
 
@@ -83,7 +83,7 @@ def main(kind, folder, seconds, blind=None):
     import psycopg
 
     database = {"django": Django, "sqlalchemy": SqlAlchemy}[kind](folder)
-    outages._FIRST_MS = outages._LONGEST_MS = 5  # or nearly all calls would fall into a pause
+    failure_backoff._FIRST_MS = failure_backoff._LONGEST_MS = 5  # or nearly all calls would fall into a pause
     if blind:
         execution.has_broken = lambda *_: False
     database.run("drop table if exists item, orders")

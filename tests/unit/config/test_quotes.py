@@ -6,7 +6,7 @@ import pytest
 
 from crdtcache import ConfigError, Node
 from crdtcache.config import settings
-from crdtcache.config.defaults import beyond_limit, memory_limit
+from crdtcache.config.host_defaults import beyond_limit, memory_limit
 
 TWO = ["10.0.0.1", "[::1]:99"]
 

@@ -17,10 +17,10 @@ from types import SimpleNamespace
 import pytest
 
 from crdtcache import MISSING, MsgpackCodec, Node, Tuning
-from crdtcache.cache import shortcuts
+from crdtcache.cache import fast_path
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE
-from crdtcache.core.map.loads import beginning
+from crdtcache.core.map.load_order import beginning
 from crdtcache.node import parts_of
 from crdtcache.process import forks
 from crdtcache.runtime import backends
@@ -201,7 +201,7 @@ def run(seed, patch, calls=1_500, loads=0.0):
     # If the C code leaves a victim to Python, that asks for the oldest again, and SIEVE's hand may have turned since.
     others = 0 if SETTINGS[seed % len(SETTINGS)].get("policy") == "sieve" else 0.06
     patch.setattr(backends, "new_origin", lambda: OWN)
-    patch.setattr(shortcuts, "PATIENCE", 0)
+    patch.setattr(fast_path, "PATIENCE", 0)
     patch.setattr(forks.rng, "random", lambda: number % 10 / 10)  # for the jitter
     fast, plain = (Twin(clock, SETTINGS[seed % len(SETTINGS)], native=native) for native in (True, False))
     flush = fast.state.replica.batches.flush

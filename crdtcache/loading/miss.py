@@ -22,9 +22,9 @@ from crdtcache.config.units import MISSING
 from crdtcache.loading import other_nodes
 from crdtcache.loading.background import is_connection
 from crdtcache.loading.execution import Execution, Source, arguments_of
+from crdtcache.loading.failure_backoff import is_outage
 from crdtcache.loading.keys import Call as Arguments
 from crdtcache.loading.other_nodes import SLOW_S
-from crdtcache.loading.outages import is_outage
 from crdtcache.loading.results import Load
 from crdtcache.loading.single_flight import Flight, Flights, Joining
 from crdtcache.loading.steps import Steps, inherit, running

@@ -12,13 +12,13 @@ import warnings
 import pytest
 
 from crdtcache import Node
-from crdtcache.cache import shortcuts
+from crdtcache.cache import fast_path
 from crdtcache.node import parts_of
 from crdtcache.testing import LocalCluster
 from tests.pages import TOP
 from tests.unit.native import needs_extension
+from tests.unit.native.test_fast_path import logged
 from tests.unit.native.test_hard_times import ENTRY, TOUCHED, filled
-from tests.unit.native.test_shortcuts import logged
 from tests.waiting import eventually
 
 pytestmark = needs_extension
@@ -26,7 +26,7 @@ pytestmark = needs_extension
 
 @pytest.fixture(autouse=True)
 def _from_the_first_write(monkeypatch):
-    monkeypatch.setattr(shortcuts, "PATIENCE", 0)
+    monkeypatch.setattr(fast_path, "PATIENCE", 0)
 
 
 def test_to_a_peer_and_to_the_disk(tmp_path):
@@ -46,7 +46,7 @@ def test_to_a_peer_and_to_the_disk(tmp_path):
 
 def test_a_failed_allocation_anywhere_loses_no_write():
     pytest.importorskip("_testcapi")
-    subprocess.run([sys.executable, "-m", "tests.unit.native.test_shortcuts"], cwd=TOP, check=True)
+    subprocess.run([sys.executable, "-m", "tests.unit.native.test_fast_path"], cwd=TOP, check=True)
 
 
 def test_a_fork_has_the_unflushed_writes_and_another_origin():

@@ -19,7 +19,7 @@ import freezegun
 import pytest
 
 from crdtcache import MISSING, MsgpackCodec, Node
-from crdtcache.cache import shortcuts
+from crdtcache.cache import fast_path
 from crdtcache.node import parts_of
 from crdtcache.process.forks import same_process
 from tests.unit.native import needs_extension
@@ -30,7 +30,7 @@ pytestmark = needs_extension
 
 @pytest.fixture(autouse=True)
 def _from_the_first_write(monkeypatch):
-    monkeypatch.setattr(shortcuts, "PATIENCE", 0)
+    monkeypatch.setattr(fast_path, "PATIENCE", 0)
 
 
 def frames(call):
@@ -385,7 +385,7 @@ def fail_each_allocation(peers):
     """In a process of its own, because it would hit the threads of other tests, too."""
     import _testcapi as testcapi
 
-    shortcuts.PATIENCE = 0
+    fast_path.PATIENCE = 0
     node, failures = Node(peers, maxsize=3, ttl=60), 0
     for allocation in range(150):
         node["before"] = {"n": allocation}
