@@ -23,7 +23,6 @@ from crdtcache.core.link_state import DIRECT, Link
 from crdtcache.core.map.slices import make_slice
 from crdtcache.core.members.members import Member
 from crdtcache.core.repair.answers import offer_of
-from crdtcache.core.repair.session import SCANNED
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.regional_batches import Deferral
@@ -277,8 +276,8 @@ class Outbox:
             size += len(messages[-1])
             session.sent_bytes += len(messages[-1])
             session.active_ns = reading.mono_ns
-            if isinstance(message, Offer) and not message.entries and len(self._map.table.entries) > SCANNED:
-                break  # it has cost a scan, and many of them would be a long critical section
+            if session.cost_a_scan(message):
+                break  # many of them would be a long critical section
 
     def send_context(self, link: Link, reading: Reading) -> None:
         """Queue a context message: the rows of this replica, and the members that it has met.

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtcache.core import outbox
 from crdtcache.core.gc import keys
 from crdtcache.core.map import clears
 from crdtcache.core.repair import session
@@ -51,8 +50,7 @@ def test_a_bootstrap_sends_each_entry_once_although_several_dicts_note_what_was_
 
 def test_one_frame_of_a_bootstrap_scans_one_window_of_keys_that_were_sent_already(monkeypatch):
     monkeypatch.setattr(session, "needs_order", lambda *_: True)
-    monkeypatch.setattr(session, "SCANNED", 8)
-    monkeypatch.setattr(outbox, "SCANNED", 8)
+    monkeypatch.setattr(session, "_SCANNED", 8)
     empty_by_poll, poll, offer_of = [], Replica.poll, session.offer_of
 
     def counted(number, window, keys, *others):

@@ -38,7 +38,7 @@ from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.digest import LEAF, ROOT
 from crdtcache.core.wire import messages as wire
 
-__all__ = ["EXPECTED", "SCANNED", "Phase", "Session", "needs_order"]
+__all__ = ["EXPECTED", "Phase", "Session", "needs_order"]
 
 
 class Phase(IntEnum):
@@ -59,7 +59,7 @@ EXPECTED: dict[Phase, tuple[type[wire.InSession], ...]] = {
 _MOST_IN_DICT = 160_000  # keys; to resize a dict of a million takes 80 ms under the lock
 _FIRST = 64  # 1/_FIRST of a map is sent to a joiner first: the entries that were used last
 _FILLING = 4  # the factor on windows in flight during a bootstrap, in which new writes to the joiner may wait
-SCANNED = 4_096  # the entries that are scanned for one window
+_SCANNED = 4_096  # the entries that are scanned for one window
 
 
 def needs_order(budget: Budget, their_max_bytes: int) -> bool:
@@ -169,6 +169,10 @@ class Session:
         """Both sides offered all, and everything is answered and sent."""
         return self.windows.ended and self.their_end and not self.windows.unanswered and not self.answers
 
+    def cost_a_scan(self, message: wire.Message) -> bool:
+        """Whether `message` is an empty window of a large map: it is short, but a whole scan has gone into it."""
+        return isinstance(message, wire.Offer) and not message.entries and len(self._map.table.entries) > _SCANNED
+
     def next_message(self, budget: int) -> wire.Message | None:
         """The next message, of at most about `budget` bytes; None while waiting for the peer."""
         if self.answers:
@@ -222,7 +226,7 @@ class Session:
                     unsent = filterfalse(sent.__contains__, unsent)
                 batch += unsent
                 scanned += len(keys)
-                if (batch and len(batch) >= most // 2) or scanned >= SCANNED:  # a full cache has sent all by use
+                if (batch and len(batch) >= most // 2) or scanned >= _SCANNED:  # a full cache has sent all by use
                     yield batch
                     batch, scanned = [], 0
         if batch:
@@ -261,7 +265,7 @@ class Session:
             return
         dead = iter(list(self._map.tombstones))
         entries, most = self._map.table.entries, self._map.tuning.window_entries
-        while scanned := list(islice(dead, SCANNED)):
+        while scanned := list(islice(dead, _SCANNED)):
             batch = []
             for key in scanned:
                 entry = entries.get(key)
