@@ -30,13 +30,13 @@ from sim.checks.oracle import Write
 from sim.checks.pruning import Prunes
 from sim.checks.regions import REGIONS
 from sim.checks.upkeep import UPKEEP
-from sim.checks.wrong_times import Corrected
 from sim.engine.adapter import SimNode
 from sim.engine.released import hidden
 from sim.engine.timeline import MS
 
 __all__ = [
     "SAFETY",
+    "Corrected",
     "Covered",
     "Acknowledged",
     "Expiry",
@@ -180,6 +180,23 @@ class Covered(Check):
     def _elsewhere(self, node: SimNode, version: Version) -> bool:
         others = [other.replica for other in self.world.nodes if other is not node and other.replica is not None]
         return any(other.map.context.covers(*version) for other in others)
+
+
+class Corrected(Check):
+    """I7: a replica has the true time, unless a wrong clock of the plan explains its error (T3, T4)."""
+
+    name = "I7"
+
+    def sample(self) -> None:
+        """Check when each machine had a wrong time, and by how much."""
+        worst_ms = self.world.wrong_times.worst_ms
+        for node in self.world.nodes:
+            if node.clock_errors.unexplained:
+                at_ms, error_ms = node.clock_errors.unexplained
+                text = f"its time was off by {error_ms} ms at {at_ms / 1_000:.3f} s, which no wrong clock explains"
+                raise self.fail(text, node=node.index)
+            if node.wrong_ms > worst_ms:
+                raise self.fail(f"its time was off by {node.wrong_ms} ms, far more than any clock", node=node.index)
 
 
 class Stamps(Check):

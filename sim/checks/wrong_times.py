@@ -1,8 +1,8 @@
-"""When the time of a process may be wrong, by the plan alone, and the check that it is right at all other times.
+"""When the time of a process may be wrong, by the plan alone.
 
 A wrong clock may mislead any replica that corrects its own, or none. So the checks excuse only the replicas that did
 have a wrong time, which they read from the core. A fault of the correction would then excuse itself. Therefore no such
-excuse exceeds the spans of this module (`ClockErrors`), and a wrong time outside of them is a violation.
+excuse exceeds the spans of this module (`ClockErrors`), and a wrong time outside of them is a violation of I7.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ from itertools import pairwise
 from math import inf
 from typing import NamedTuple
 
-from sim.checks.base import Check
 from sim.checks.excuses import correct_skew_ms, settling_ms
 from sim.checks.history import Span, merged
 from sim.engine.clocks import CLOCK_FAULTS, MachineClock
@@ -19,7 +18,7 @@ from sim.engine.machines import Machine
 from sim.engine.plan import Plan
 from sim.engine.timeline import MS
 
-__all__ = ["Corrected", "WrongTimes", "wrong_times"]
+__all__ = ["WrongTimes", "wrong_times"]
 
 
 class WrongTimes(NamedTuple):
@@ -40,23 +39,6 @@ class _Error(NamedTuple):
     end_ms: float
     behind_ms: int
     ahead_ms: int
-
-
-class Corrected(Check):
-    """I7: a replica has the true time, unless a wrong clock of the plan explains its error (T3, T4)."""
-
-    name = "I7"
-
-    def sample(self) -> None:
-        """Check when each machine had a wrong time, and by how much."""
-        worst_ms = self.world.wrong_times.worst_ms
-        for node in self.world.nodes:
-            if node.clock_errors.unexplained:
-                at_ms, error_ms = node.clock_errors.unexplained
-                text = f"its time was off by {error_ms} ms at {at_ms / 1_000:.3f} s, which no wrong clock explains"
-                raise self.fail(text, node=node.index)
-            if node.wrong_ms > worst_ms:
-                raise self.fail(f"its time was off by {node.wrong_ms} ms, far more than any clock", node=node.index)
 
 
 def wrong_times(plan: Plan) -> WrongTimes:

@@ -24,6 +24,7 @@ from sim.checks.regions import REGIONS
 from sim.checks.safety import (
     SAFETY,
     Acknowledged,
+    Corrected,
     Covered,
     Expiry,
     FreshLoads,
@@ -37,7 +38,6 @@ from sim.checks.touches import Touched
 from sim.checks.upkeep import FrameAge, Readable, Stalled, StaysForgotten
 from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refilled
 from sim.checks.verdicts import Verdicts, bound_ms
-from sim.checks.wrong_times import Corrected
 from sim.engine.plan import Op
 from sim.engine.runs import run
 from sim.engine.timeline import MS

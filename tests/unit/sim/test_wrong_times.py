@@ -8,7 +8,8 @@ import pytest
 
 from sim import bugs
 from sim.checks.clients import Clients
-from sim.checks.wrong_times import Corrected, WrongTimes, wrong_times
+from sim.checks.safety import Corrected
+from sim.checks.wrong_times import WrongTimes, wrong_times
 from sim.engine import world
 from sim.engine.clocks import ClockErrors
 from sim.engine.faults import between, cut
