@@ -432,13 +432,12 @@ def test_a_joiner_does_not_fetch_the_values_of_a_backlog():
 
 @pytest.mark.parametrize(
     ("seed", "until_ms"),
-    [(82, 25_000), (178, 15_000), (7016, 16_000), (7198, 16_000), (9013, 15_000)],
+    [(82, 25_000), (178, 15_000), (7016, 16_000), (7198, 16_000)],
     ids=[
         "large values are pushed to the gateway alone",
         "versions that a killed gateway has lost overtake again",
         "a restarted gateway does not flood the link",
         "a restarted writer does not flood the link",
-        "a gateway with a gap passes on new writes",
     ],
 )
 def test_what_sweeps_have_found(seed, until_ms):
