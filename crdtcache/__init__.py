@@ -102,7 +102,7 @@ def __getattr__(name: str) -> object:
     if name == "Unknown":
         import warnings
 
-        from crdtcache.values.unknown import Unknown
+        from crdtcache.values.custom_codec import Unknown
 
         text = "crdtcache.Unknown is deprecated and never returned: a value that cannot be decoded is a miss"
         warnings.warn(text, DeprecationWarning, stacklevel=2)

@@ -9,7 +9,7 @@ from crdtcache.cache.arguments import Forms
 from crdtcache.cache.backend import Backend, NodeMapping
 from crdtcache.cache.events import Handler, Kind, Prefix
 from crdtcache.cache.fast_path import Shortcuts
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.cache.subscriptions import Subscription

@@ -65,18 +65,17 @@ from crdtcache.core.report import STATS, Peer
 from crdtcache.core.wire.regional import regional_key
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo, Options, check_times, make_cached
+from crdtcache.loading.cached_many import CachedMany, make_cached_many
+from crdtcache.loading.call_keys import Tags, flattened, listed
+from crdtcache.loading.cluster_single_flight import Pace
 from crdtcache.loading.deferred import Deferred
 from crdtcache.loading.failure_backoff import Errors, checked_errors
 from crdtcache.loading.function_names import Names
-from crdtcache.loading.keys import Tags, flattened, listed
 from crdtcache.loading.loader import Loader
-from crdtcache.loading.many import CachedMany, make_cached_many
 from crdtcache.loading.namespace import Namespace, RegionalNamespace
-from crdtcache.loading.other_nodes import Pace
-from crdtcache.loading.readers import Readers
 from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
-from crdtcache.loading.steps import add_tags, await_, block
-from crdtcache.loading.write_through import Target, invalidate_tags, invalidating, writing
+from crdtcache.loading.sync_and_async import add_tags, await_, block
+from crdtcache.loading.write_through import Readers, Target, invalidate_tags, invalidating, writing
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.event_loops import aside, event_loop, in_thread, refuse_loop
 from crdtcache.process.reloads import close_in_supervisor

@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 from crdtcache import native
+from crdtcache.core.table import new_table
 from crdtcache.core.table.budget import INDEX_BYTES
-from crdtcache.core.table.choice import new_table
 from crdtcache.core.table.python_table import PythonTable
 
 #: The table that nodes choose, with the accounting of the Python table. It fits into a limit as that does.

@@ -12,7 +12,7 @@ from crdtcache.cache.long_keys import short_key
 from crdtcache.config.settings import Settings, digest_seed
 from crdtcache.config.units import DEFAULT, MAX_MS, Default, Seconds, milliseconds, moment_ms
 from crdtcache.core.entry import Key, Packed, Value
-from crdtcache.core.map.keys import counter_of, space_of
+from crdtcache.core.map.internal_keys import counter_of, space_of
 from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.errors import KeyTypeError
 from crdtcache.native import compiled, extension

@@ -12,8 +12,8 @@ from typing import Any, Protocol
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Entry, Key, Value, Version
+from crdtcache.core.events import Event
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.core.outcome import Event
 from crdtcache.core.table.table import Table
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.tuning import Tuning

@@ -7,8 +7,8 @@ from typing import Literal, TypeAlias
 
 from crdtcache.config.units import MISSING
 from crdtcache.core.entry import LIVE, STATE, VALUE, Entry, Key, Packed, Version, version_of
-from crdtcache.core.outcome import Change, PeerDown, PeerGone, PeerUp
-from crdtcache.core.outcome import Event as Outcome
+from crdtcache.core.events import Change, PeerDown, PeerGone, PeerUp
+from crdtcache.core.events import Event as Outcome
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.values.format import decode
 

@@ -5,7 +5,7 @@ anything has changed, and then the Python method runs. It calls back for single 
 
 A lookup only reads the table. A write needs a permit, stamps and stores an entry, and records it
 in a batch. It takes no lock, because it runs no Python code meanwhile, and only while the node's lock is free. Whoever
-takes the lock next first flushes the batch (see `core.batches`), which revokes the permit. A permit is
+takes the lock next first flushes the batch (see `core.batched_writes`), which revokes the permit. A permit is
 requested only during a run of writes. The result of a cached function is written in the same way (`put_loaded`).
 
 Decision: the batch is flushed later, in Python. Refused: C code that keeps the log, the context and the journal. It
@@ -21,7 +21,7 @@ from crdtcache.cache.arguments import Forms
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.config.units import DEFAULT, MISSING, milliseconds
-from crdtcache.core.batches import Batch, Batches
+from crdtcache.core.batched_writes import Batch, Batches
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Version
 from crdtcache.native import compiled, extension

@@ -27,8 +27,7 @@ from typing import Any, TypeVar, cast
 from crdtcache.cache.arguments import Forms
 from crdtcache.cache.hot_keys import HotKeys
 from crdtcache.cache.state import State
-from crdtcache.cache.tagged_hits import TaggedHits
-from crdtcache.cache.tags import PREFIX, accepts
+from crdtcache.cache.tags import PREFIX, TaggedHits, accepts
 from crdtcache.config.units import MISSING
 from crdtcache.core.entry import (
     DEAD,
@@ -41,7 +40,7 @@ from crdtcache.core.entry import (
     Packed,
     is_key,
 )
-from crdtcache.core.gc.keys import is_note
+from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.process.forks import notice, same_process
 from crdtcache.values.pickled import PICKLED, BadSignature

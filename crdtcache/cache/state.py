@@ -28,9 +28,9 @@ from crdtcache.core.entry import (
     Packed,
     Version,
 )
-from crdtcache.core.outcome import Dial
+from crdtcache.core.events import Dial
 from crdtcache.core.replica import Replica
-from crdtcache.core.table.choice import new_table
+from crdtcache.core.table import new_table
 from crdtcache.core.table.table import Table
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled

@@ -26,8 +26,8 @@ from xxhash import xxh3_64_intdigest
 from crdtcache.cache.events import CHANGES, KINDS, OWN_AFFAIR, Event, Handler, Prefix, event_of, kind_of
 from crdtcache.cache.handlers import HandlerThread
 from crdtcache.core.entry import Key, Packed, key_bytes
-from crdtcache.core.outcome import Change
-from crdtcache.core.outcome import Event as Outcome
+from crdtcache.core.events import Change
+from crdtcache.core.events import Event as Outcome
 
 __all__ = ["Buffer", "Subscription", "Subscriptions"]
 

@@ -1,4 +1,4 @@
-"""The replica of a host as a process of its own, for `one_copy_per_host="process"`. `followers.spawn` starts it.
+"""The replica of a host as a process of its own, for `one_copy_per_host="process"`. `spawn_replica` starts it.
 
     SERVING --the last worker has gone, and peers are connected--> RESTING --a worker connects--> SERVING
 
@@ -35,7 +35,7 @@ from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
-from crdtcache.followers.spawn import LOCK_FILE
+from crdtcache.followers.spawn_replica import LOCK_FILE
 from crdtcache.node import parts_of
 from crdtcache.process.log import HarmlessFormatter
 from crdtcache.process.pids import ProcessId, is_alive

@@ -23,10 +23,10 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.config.host_defaults import program_name
 from crdtcache.config.units import DEFAULT, MISSING
-from crdtcache.core.map.keys import begins_with
+from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.errors import CrdtCacheError
 from crdtcache.values.pickled import sealed
 

@@ -14,7 +14,7 @@ from crdtcache.cluster.replica_view import Changer
 from crdtcache.cluster.view import Cluster, Readiness, Trace
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Key, Value, Version
-from crdtcache.core.map.keys import text_of
+from crdtcache.core.map.internal_keys import text_of
 from crdtcache.core.report import Peer, peer_of
 from crdtcache.errors import JoinRefused
 from crdtcache.followers.connection import Connection

@@ -8,14 +8,14 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from crdtcache.cluster.acks import AckWait, Reach, Stalled, check_reach
-from crdtcache.cluster.conditions import isolation_of, pressure_of
 from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value, has_all_voters
 from crdtcache.cluster.readiness import ReplicaReadiness
 from crdtcache.cluster.repair import Repairing
+from crdtcache.cluster.replica_conditions import isolation_of, pressure_of
 from crdtcache.cluster.view import Trace
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Entry, Key, Value, Version, version_of
-from crdtcache.core.listing import keys_below, keys_in, scan
+from crdtcache.core.key_listing import keys_below, keys_in, scan
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer, row_of
 from crdtcache.followers.protocol.calls import Done, Until, Wait
@@ -108,7 +108,7 @@ class ReplicaView:
             return keys_below(self._replica, "", known=True)
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
-        """The next cursor, and about `count` keys that begin with `prefix`. See `listing.scan`."""
+        """The next cursor, and about `count` keys that begin with `prefix`. See `key_listing.scan`."""
         with self._lock:
             return scan(self._replica, cursor, count, prefix)
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from html import escape
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from crdtcache.cluster.conditions import unreachable_regions
+from crdtcache.cluster.replica_conditions import unreachable_regions
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VALUE, Entry, Key, Version, version_of
 from crdtcache.core.members.clock_correction import Correction

@@ -80,7 +80,7 @@ class Cluster(Protocol):
         ...
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
-        """The next cursor, and about `count` keys that begin with `prefix`. See `listing.scan`."""
+        """The next cursor, and about `count` keys that begin with `prefix`. See `key_listing.scan`."""
         ...
 
     def trace(self, key: Key) -> Trace:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.follower_relay import FollowerRelay
-from crdtcache.core.gc.keys import Rounds
+from crdtcache.core.gc.evicted_keys import Rounds
 from crdtcache.core.gc.memory_limits import MemoryLimits
 from crdtcache.core.gc.tombstones import Sweeper
 from crdtcache.core.inbox import Inbox

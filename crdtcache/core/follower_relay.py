@@ -30,7 +30,7 @@ from crdtcache.core.entry import (
     order_of,
 )
 from crdtcache.core.gc.memory_limits import MemoryLimits
-from crdtcache.core.map.keys import counter_of
+from crdtcache.core.map.internal_keys import counter_of
 from crdtcache.core.map.lwwmap import Verdict
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.replica_state import ReplicaState, recovering

@@ -24,10 +24,10 @@ from crdtcache.core.entry import (
     is_pinned,
     live_entry,
 )
+from crdtcache.core.events import Event
 from crdtcache.core.map import expiry, forgetting
-from crdtcache.core.map.keys import named, space_key
+from crdtcache.core.map.internal_keys import named, space_key
 from crdtcache.core.members.members import Standing
-from crdtcache.core.outcome import Event
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of, is_foreign

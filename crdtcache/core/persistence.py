@@ -14,7 +14,7 @@ from crdtcache.core.gc.tombstones import watermark
 from crdtcache.core.map import checkpoint, eviction
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
 from crdtcache.core.map.forgetting import clear_step
-from crdtcache.core.map.horizon import Piece
+from crdtcache.core.map.gc_watermark import Piece
 from crdtcache.core.replica_state import ReplicaState, recovering
 
 __all__ = ["Persistence"]

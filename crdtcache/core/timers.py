@@ -15,11 +15,11 @@ from typing import Final, NamedTuple
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.compat import full_members
 from crdtcache.core.components import Exchange
+from crdtcache.core.events import Dial
 from crdtcache.core.links import Links
 from crdtcache.core.map import forgetting
 from crdtcache.core.members.clock_correction import offset_of
 from crdtcache.core.operations import Operations
-from crdtcache.core.outcome import Dial
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.wire.frames import encode
 

@@ -5,9 +5,8 @@
 | `scenario` | the regions with their delays, and the timetable |
 | `workload`, `traffic` | the work that the services cache; their requests and writes |
 | `processes`, `relay` | child processes and their pipes; the network between them, with its faults |
-| `evidence` | the events that each process saw, and the data that every process must show |
 | `service` | one process with a `Node` in it |
-| `verdict`, `measurements`, `board` | the checks; the measurements; the screen |
+| `verdict`, `measurements`, `board` | the evidence and its checks; the measurements; the screen |
 | `conductor`, `run` | the scenario, played on the processes; the command |
 
 Decision: separate processes over real sockets, observed only through the public API. Several nodes in one process

@@ -27,12 +27,11 @@ from typing import Any
 import trio
 
 from crdtcache.demo.board import Board, BoardData
-from crdtcache.demo.evidence import Ledger, stamp_ms
 from crdtcache.demo.measurements import Latencies, ServiceFigures
 from crdtcache.demo.processes import Child, ChildGone, Crew
 from crdtcache.demo.scenario import Geography, patience, slots
 from crdtcache.demo.traffic import BACKLOG_S, LINK_BITS, MAXSIZE, PAGES, SESSIONS, plan_writes, review_pools
-from crdtcache.demo.verdict import Arrivals, Facts
+from crdtcache.demo.verdict import Arrivals, Facts, Ledger, stamp_ms
 
 __all__ = ["Conductor"]
 

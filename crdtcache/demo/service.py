@@ -22,9 +22,9 @@ from typing import Any
 import trio
 
 from crdtcache import Node
-from crdtcache.demo.evidence import PROBE, Witness, honours
 from crdtcache.demo.processes import commands, run_child, say
 from crdtcache.demo.traffic import MAX_BYTES, MAXSIZE, OVERLOAD, PAGE, Crawl, Overload, Zipf, review_pools
+from crdtcache.demo.verdict import PROBE, Witness, honours
 from crdtcache.demo.workload import analyse, standard_modules
 
 __all__ = ["ServiceSettings", "main"]

@@ -13,11 +13,11 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtcache.core.entry import Entry, Key
-from crdtcache.followers import mirror
-from crdtcache.followers.protocol.attachment import Attachment
+from crdtcache.followers import shared_memory
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import Broken, Identity, is_visible
+from crdtcache.followers.protocol.stream_and_lease import Attachment
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.event_loops import event_loop
 
@@ -88,7 +88,7 @@ class Connection:
         """Switch to a new connection."""
         with self.lock:
             self.detach("another replica is nearer")
-            mirror.expect(channel, self.follower)
+            shared_memory.expect(channel, self.follower)
             self.channel = channel
             self.attachment.connected(self.clock.reading())
             self.flush()

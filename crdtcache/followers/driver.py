@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 from crdtcache.errors import ConfigError
 from crdtcache.followers.channel import Channel, await_readable
 from crdtcache.followers.connection import Connection
-from crdtcache.followers.protocol.role import RoleMachine
+from crdtcache.followers.protocol.role_machine import RoleMachine
 from crdtcache.followers.sources import Source
 from crdtcache.network.conditions import PASSING_S, Conditions
 from crdtcache.network.control_socket import Control

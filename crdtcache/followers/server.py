@@ -19,7 +19,7 @@ from contextlib import AbstractContextManager
 from typing import Final, Protocol
 
 from crdtcache.core.clock import Reading
-from crdtcache.followers import mirror
+from crdtcache.followers import shared_memory
 from crdtcache.followers.channel import Channel
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.messages import FRAME_BYTES, Broken
@@ -204,7 +204,7 @@ class Server:
         else:
             channel = Channel(connection, self.limit)
             self._add(channel, self._clock.reading(), beside=True)
-            channel.to_pass = mirror.offer(self.upstream.table)
+            channel.to_pass = shared_memory.offer(self.upstream.table)
 
     def _add(self, channel: Channel, reading: Reading, *, beside: bool) -> None:
         number = next(self._numbers)

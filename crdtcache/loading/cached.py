@@ -1,6 +1,6 @@
 """Cached functions: the result of each call is stored under a key that its arguments make.
 
-A hit costs a key (`keys`) and a `get`; `loader` says what happens on a miss.
+A hit costs a key (`call_keys`) and a `get`; `loader` says what happens on a miss.
 
 >>> from crdtcache import Node
 >>> cache = Node(listen=None)
@@ -25,20 +25,20 @@ from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, cast, overload
 
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.config.units import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ConfigError
+from crdtcache.loading.after_commit import Saving
+from crdtcache.loading.call_keys import KeyOf, Tags, TagsOf, key_maker, tag_maker
 from crdtcache.loading.failure_backoff import Errors, checked_errors
 from crdtcache.loading.function_names import Names, function_name
-from crdtcache.loading.keys import KeyOf, Tags, TagsOf, key_maker, tag_maker
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.miss import Call
 from crdtcache.loading.native_hits import awaiting, native_call
 from crdtcache.loading.results import Load, Rule, Ttl, invalidate, remove
-from crdtcache.loading.saving import Saving
 from crdtcache.loading.single_flight import Flights
-from crdtcache.loading.steps import await_, block, inside
+from crdtcache.loading.sync_and_async import await_, block, inside
 from crdtcache.loading.transactions import at_end, current, entered, is_changing, unseen
 from crdtcache.native import compiled
 from crdtcache.values.registry import register_result

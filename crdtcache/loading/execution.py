@@ -11,18 +11,18 @@ import functools
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.tags import VOID
 from crdtcache.config.units import MISSING
 from crdtcache.core.clock import stamp_ms
-from crdtcache.loading import other_nodes
+from crdtcache.loading import cluster_single_flight
+from crdtcache.loading.call_keys import KeyOf
+from crdtcache.loading.cluster_single_flight import Pace
 from crdtcache.loading.django_transactions import follow_django
 from crdtcache.loading.failure_backoff import is_outage
-from crdtcache.loading.keys import KeyOf
-from crdtcache.loading.other_nodes import Pace
 from crdtcache.loading.results import Load, Rule, forgiven, invalidate, store
 from crdtcache.loading.single_flight import Flights
-from crdtcache.loading.steps import Run, Steps, inside
+from crdtcache.loading.sync_and_async import Run, Steps, inside
 from crdtcache.loading.transactions import Failures, Transaction, current, has_broken, is_changing, still_open, unseen
 from crdtcache.process.wait import now
 from crdtcache.values.tag_envelope import Marks
@@ -119,7 +119,7 @@ class Execution:
         """Let the callers go on that wait for `load`, here and on other nodes."""
         try:
             if load.announced is not None:
-                other_nodes.withdraw(self._cache, load)
+                cluster_single_flight.withdraw(self._cache, load)
         finally:
             flight, load.flight = load.flight, None
             if flight is not None and (load.leads or flight.read is not None):

@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any
 
 from crdtcache.config.units import MISSING
+from crdtcache.loading.cluster_single_flight import SLOW_S
 from crdtcache.loading.execution import Execution, Source, arguments_of
 from crdtcache.loading.miss import Call
-from crdtcache.loading.other_nodes import SLOW_S
 from crdtcache.loading.results import Load, store, store_natively
 from crdtcache.loading.single_flight import Flights
-from crdtcache.loading.steps import Run, await_, block, inherit
+from crdtcache.loading.sync_and_async import Run, await_, block, inherit
 from crdtcache.loading.transactions import current, unseen
 from crdtcache.process.wait import now
 

@@ -1,13 +1,14 @@
 """One caller's way to the values that it has missed: from another caller, from another node, or from the function.
 
 The first caller that misses a key runs the function, in its own thread or task, and the others wait for it
-(`single_flight`, `other_nodes`). A caller in a transaction that has written runs it for itself alone (`transactions`).
+(`single_flight`, `cluster_single_flight`). A caller in a transaction that has written runs it for itself alone
+(`transactions`).
 
 In the last `stale_ms` of its time a loaded value is stale. The first caller that finds it so runs the function again,
 and the other callers get the stale value.
 
 Decision: a renewal is the caller's own run, unless the function has `refresh_ahead` or `soft_timeout`. In the
-`background` a user's code runs without the caller's transaction and cancellation.
+`background_refresh` a user's code runs without the caller's transaction and cancellation.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ from math import inf
 from typing import Any
 
 from crdtcache.config.units import MISSING
-from crdtcache.loading import other_nodes
-from crdtcache.loading.background import is_connection
+from crdtcache.loading import cluster_single_flight
+from crdtcache.loading.background_refresh import is_connection
+from crdtcache.loading.call_keys import Call as Arguments
+from crdtcache.loading.cluster_single_flight import SLOW_S
 from crdtcache.loading.execution import Execution, Source, arguments_of
 from crdtcache.loading.failure_backoff import is_outage
-from crdtcache.loading.keys import Call as Arguments
-from crdtcache.loading.other_nodes import SLOW_S
 from crdtcache.loading.results import Load
 from crdtcache.loading.single_flight import Flight, Flights, Joining
-from crdtcache.loading.steps import Steps, inherit, running
+from crdtcache.loading.sync_and_async import Steps, inherit, running
 from crdtcache.loading.transactions import Transaction, current, has_changed
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import now
@@ -190,7 +191,7 @@ class Call(Execution):
         may_wait = self._may_wait() and not (self._plain and event_loop() is not None)
         loads = self._still_needed(loads)
         shared = [load for load in loads if not load.is_private]
-        if may_wait and (yield from other_nodes.fetch(cache, name, shared, took_s)):
+        if may_wait and (yield from cluster_single_flight.fetch(cache, name, shared, took_s)):
             loads = self._still_needed(loads)
         theirs: set[Load] = set()
         # A renewal is announced even if the function is usually quick: nobody waits for it, and today it may hang.
@@ -199,9 +200,9 @@ class Call(Execution):
             joins = is_slow and may_wait and not any(run.flights for run in running())
             announced = [load for load in loads if load.leads and (joins or load.is_stale)]
             pauses = (self._pause_s(loads), self.near_s) if may_wait and is_slow else (0.0, 0.0)
-            yield from other_nodes.announce(cache, self._source.rule, announced, *pauses)
+            yield from cluster_single_flight.announce(cache, self._source.rule, announced, *pauses)
             # In this order: a node stores its result before it withdraws its announcement.
-            theirs = {load for load in loads if other_nodes.is_loaded_elsewhere(cache, load)}
+            theirs = {load for load in loads if cluster_single_flight.is_loaded_elsewhere(cache, load)}
             loads = self._still_needed(loads)
         if own := [load for load in loads if load not in theirs]:
             yield from self._run(own)  # before any wait, because the other nodes may wait for these
@@ -210,7 +211,7 @@ class Call(Execution):
                 load.serve_old()
                 self._release(load)
         if self._error is None and (loads := [load for load in loads if load.value is MISSING]):
-            yield from other_nodes.await_loads(cache, name, loads, took_s)
+            yield from cluster_single_flight.await_loads(cache, name, loads, took_s)
             if loads := self._still_needed(loads):
                 yield from self._run(loads)
 

@@ -31,11 +31,11 @@ from itertools import islice
 from typing import Any, Self, TypeVar, cast
 
 from crdtcache.cache.arguments import several
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.reading import Items, Values
 from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds
 from crdtcache.core.entry import Version, key_bytes
-from crdtcache.core.map.keys import begins_with
+from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.errors import ConfigError
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.results import Rule, awaited, plainly, source

@@ -1,6 +1,6 @@
 """Hits of cached functions in C (`crdtcache/native/cached.c`), where the extension runs.
 
-The C code binds the arguments, makes the key if it has the usual form (`keys.UsualKey`), looks it up, and checks that
+The C code binds the arguments, makes the key if it has the usual form (`UsualKey`), looks it up, and checks that
 the value is fresh. For other arguments, in a transaction, and inside another load, it calls the Python function.
 """
 
@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from crdtcache.config.units import MISSING
-from crdtcache.loading.keys import KeyOf, TagsOf
+from crdtcache.loading.call_keys import KeyOf, TagsOf
 from crdtcache.loading.loader import Loader
-from crdtcache.loading.steps import inside
+from crdtcache.loading.sync_and_async import inside
 from crdtcache.loading.transactions import entered
 from crdtcache.native import compiled
 

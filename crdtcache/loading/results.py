@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from datetime import timedelta
 from typing import Any, NamedTuple, TypeAlias
 
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.tags import is_tag
 from crdtcache.config.units import MISSING, Default, Seconds, milliseconds
 from crdtcache.core.map.load_order import SourceLag

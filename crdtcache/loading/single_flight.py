@@ -4,7 +4,7 @@ The first caller that misses a key leads: it runs the function. Callers that mis
 given a copy of the leader's value or exception. A caller that comes after the key was changed does not wait for a
 load that began before: it leads a new one. If the leader is cancelled, one of the waiting callers leads next.
 
-A caller inside a flight must not wait for a flight that waits for its own. `steps.inside` tells which flights a
+A caller inside a flight must not wait for a flight that waits for its own. `inside` tells which flights a
 caller is inside: those of its own calls, of its task's parent, and of the caller of its worker thread. Every wait is an
 edge from these flights to the one that is waited for. A wait that would close a circle is not begun, and the caller
 runs the function itself. So recursion ends, and so do two loads that need each other; it costs one extra run.
@@ -33,8 +33,8 @@ from math import inf
 from types import TracebackType
 from typing import Any, Final
 
-from crdtcache.loading.background import Background
-from crdtcache.loading.steps import running
+from crdtcache.loading.background_refresh import Background
+from crdtcache.loading.sync_and_async import running
 from crdtcache.process.event_loops import event_loop, sleeper
 from crdtcache.process.wait import now
 from crdtcache.values.tag_envelope import Marks

@@ -29,7 +29,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final
 
-from crdtcache.loading.steps import Run, running
+from crdtcache.loading.sync_and_async import Run, running
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import now
 

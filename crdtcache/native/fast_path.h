@@ -29,7 +29,7 @@ typedef struct {
     Displaced displaced[2 * BATCH]; /* evicted entries, and replaced ones other than own values */
 } Batch;
 
-/* The numbers of `crdtcache.core.batches.Permit`. */
+/* The numbers of `crdtcache.core.batched_writes.Permit`. */
 typedef struct {
     unsigned long long origin, last, step, oldest_victim, newest_victim, least_as_of, longest_load;
     long long largest_victim, most_ghost_bytes;

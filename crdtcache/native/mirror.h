@@ -1,6 +1,6 @@
 /* The mirror: copies of a replica's values in shared memory, which the followers of its host read.
  *
- * `crdtcache.followers.mirror` explains the design. It exists on Linux; elsewhere no table ever has one.
+ * `crdtcache.followers.shared_memory` explains the design. It exists on Linux; elsewhere no table ever has one.
  */
 #ifndef CRDTCACHE_MIRROR_H
 #define CRDTCACHE_MIRROR_H

@@ -270,7 +270,7 @@ static bool append(PyObject *list, PyObject *item)
     return is_appended;
 }
 
-/* The lists of `crdtcache.core.batches.Batch`. The lock is held, so the batch does not change meanwhile. */
+/* The lists of `crdtcache.core.batched_writes.Batch`. The lock is held, so the batch does not change meanwhile. */
 PyObject *fast_batch(FastPath *fast, PyObject *unused)
 {
     enum { STAMPS, KEYS, REPLACED_KEYS, REPLACED, EVICTED_KEYS, EVICTED, LOADS };

@@ -18,7 +18,7 @@ import time
 from collections.abc import Iterator
 from math import inf
 
-from crdtcache.core.outcome import Anew, Event, PeerDown, PeerGone, PeerUp
+from crdtcache.core.events import Anew, Event, PeerDown, PeerGone, PeerUp
 from crdtcache.errors import ConfigError
 
 __all__ = ["PASSING_S", "Conditions", "leaves"]

@@ -24,7 +24,7 @@ from typing import Any
 
 import trio
 
-from crdtcache.core.outcome import Change, Dial, Event, LinkBroken
+from crdtcache.core.events import Change, Dial, Event, LinkBroken
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError

@@ -14,14 +14,14 @@ from crdtcache.config.settings import Settings, digest_seed
 from crdtcache.core.clock import Reading
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.replica import Replica
-from crdtcache.core.table.choice import new_table
+from crdtcache.core.table import new_table
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.driver import FollowerDriver
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.near_cache import follower_limits
-from crdtcache.followers.protocol.role import RoleMachine
+from crdtcache.followers.protocol.role_machine import RoleMachine
 from crdtcache.followers.sources import HostSource, Source
 from crdtcache.network.control_socket import Control
 from crdtcache.network.run_phase import Run
@@ -171,7 +171,7 @@ def follower_driver(
 
         source: Source = PeerSource(connection, settings, credentials_of(settings), role.larger)
     elif settings.one_copy_per_host == "process":
-        from crdtcache.followers.spawn import ProcessSource
+        from crdtcache.followers.spawn_replica import ProcessSource
 
         source = ProcessSource(connection, host_lock, settings, sys.modules["crdtcache"].__version__)
     else:

@@ -1,8 +1,8 @@
-"""The backend of one node, and how it is exchanged for that of another role. `followers.protocol.role` decides when.
+"""The backend of one node, and how it is exchanged for that of another role. `RoleMachine` decides when.
 
     default                        a replica; a follower of a much larger member while its index does not fit (F9, F10)
     one_copy_per_host=True         the replica if it gets the lock of its host, else a follower of the process with it
-    one_copy_per_host="process"    always a follower, of a replica in a process of its own (`spawn`)
+    one_copy_per_host="process"    always a follower, of a replica in a process of its own (`spawn_replica`)
     follow=True                    always a follower, of the nearest replica
 
 No object changes its role. A node that does builds a new backend, and gives it the writes that the old one still owes.
@@ -25,7 +25,7 @@ from crdtcache.cluster.readiness import ReplicaReadiness
 from crdtcache.cluster.replica_view import ReplicaView
 from crdtcache.cluster.view import Cluster, Readiness
 from crdtcache.config.settings import Settings, digest_seed
-from crdtcache.core.outcome import Event
+from crdtcache.core.events import Event
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer
 from crdtcache.core.wire.messages import MemberRow
@@ -35,9 +35,9 @@ from crdtcache.followers.driver import FollowerDriver
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import ADD, Identity
-from crdtcache.followers.protocol.queue import QueuedWrite
-from crdtcache.followers.protocol.role import Retirement, Role, RoleMachine, unsent_writes
+from crdtcache.followers.protocol.role_machine import Retirement, Role, RoleMachine, unsent_writes
 from crdtcache.followers.protocol.upstream import Service, Upstream
+from crdtcache.followers.protocol.write_queue import QueuedWrite
 from crdtcache.followers.server import Server
 from crdtcache.network.run_phase import Phase
 from crdtcache.process.app_servers import is_green

@@ -11,7 +11,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.state import State
 from crdtcache.cluster.acks import Reach, Replicated
 from crdtcache.cluster.confirmed_add import add_here

@@ -24,7 +24,7 @@ from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.table.table import Table
 from crdtcache.process.platforms import DURABLE_COMMITS
-from crdtcache.storage.records import FORMAT
+from crdtcache.storage.disk_format import FORMAT
 from crdtcache.storage.sqlite_file import SqliteFile
 
 __all__ = ["ENTRIES", "Contents", "Database", "Removed", "Staged", "Unreadable", "set_aside", "staging_for"]

@@ -26,7 +26,7 @@ from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import wait_until
 from crdtcache.storage.database import ENTRIES
-from crdtcache.storage.records import portions
+from crdtcache.storage.disk_format import portions
 from crdtcache.storage.sqlite_file import is_damage
 from crdtcache.storage.value_file import ValueFile, remove_values
 

@@ -25,7 +25,7 @@ from typing import Any, TypeVar
 
 from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
-from crdtcache.core.map.horizon import Piece
+from crdtcache.core.map.gc_watermark import Piece
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.errors import NotSaved
@@ -34,8 +34,7 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
 from crdtcache.process.platforms import lock_for_file
 from crdtcache.storage.database import Database, Removed, Staged, Unreadable, set_aside, staging_for
-from crdtcache.storage.overflow import Overflow
-from crdtcache.storage.records import (
+from crdtcache.storage.disk_format import (
     decode_accounted,
     decode_changes,
     encode_accounted,
@@ -44,6 +43,7 @@ from crdtcache.storage.records import (
     encode_used,
     portions,
 )
+from crdtcache.storage.overflow import Overflow
 from crdtcache.storage.sqlite_file import is_damage
 
 __all__ = ["Saver"]

@@ -26,13 +26,14 @@ or encrypts wraps `MsgpackCodec`:
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias, cast
 
 from crdtcache.core.entry import Packed, Value
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.values.format import decode, encode
 
-__all__ = ["Codec", "Decoder", "Encoder", "MsgpackCodec", "decoder", "encoder"]
+__all__ = ["Codec", "Decoder", "Encoder", "MsgpackCodec", "Unknown", "decoder", "encoder"]
 
 Encoder: TypeAlias = Callable[[object, int | None], Value]
 Decoder: TypeAlias = Callable[[Packed], object]
@@ -130,3 +131,12 @@ def decoder(codec: Codec | None) -> Decoder:
             raise EncodeError(f"a value of {len(packed)} bytes cannot be decoded by {codec!r}: {error!r}") from error
 
     return decode_by
+
+
+@dataclass(frozen=True, slots=True)
+class Unknown:
+    """Deprecated. No lookup returns it: a value that cannot be decoded is a miss, see `stats()["unreadable"]`."""
+
+    tag: int | str
+    payload: object = field(hash=False)
+    whole: bool = False

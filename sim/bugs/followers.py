@@ -8,14 +8,14 @@ from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.core.map.log import Log
 from crdtcache.core.repair.handover import Handover
 from crdtcache.core.spread.gaps import Gaps
-from crdtcache.followers.protocol.attachment import Attachment
 from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.follower_state import FollowerState, Holders
 from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import LISTEN, USED
-from crdtcache.followers.protocol.queue import Queue
+from crdtcache.followers.protocol.stream_and_lease import Attachment
 from crdtcache.followers.protocol.upstream import Upstream
+from crdtcache.followers.protocol.write_queue import Queue
 from sim.bugs import Patch, bug
 
 

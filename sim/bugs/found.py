@@ -8,7 +8,7 @@ from crdtcache.core import clock, outbox
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Value, cleared
 from crdtcache.core.gc import tombstones
-from crdtcache.core.gc.absences import Absences
+from crdtcache.core.gc.absent_members import Absences
 from crdtcache.core.map import lwwmap, slices
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.load_order import LoadOrder

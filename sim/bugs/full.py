@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.clock import stamp_ms
-from crdtcache.core.gc.keys import Rounds, is_note
+from crdtcache.core.gc.evicted_keys import Rounds, is_note
 from crdtcache.core.gc.memory_limits import MemoryLimits
-from crdtcache.core.map.horizon import Horizon
+from crdtcache.core.map.gc_watermark import Horizon
 from crdtcache.core.table.expiry import Wheel
 from crdtcache.core.table.python_table import PythonTable
 from sim.bugs import Patch, bug

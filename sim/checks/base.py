@@ -15,7 +15,7 @@ from sim.engine.timeline import MS, SECOND
 if TYPE_CHECKING:
     from crdtcache.core.clock import Reading
     from crdtcache.core.entry import Entry, Key
-    from crdtcache.core.outcome import Change
+    from crdtcache.core.events import Change
     from crdtcache.tuning import Tuning
     from sim.checks.oracle import Oracle, Write
     from sim.checks.wrong_times import WrongTimes

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 
 from crdtcache.core.entry import DEAD, LIVE, STATE, VALUE
-from crdtcache.core.outcome import Change
+from crdtcache.core.events import Change
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.regional import home_of
 from sim.checks.base import Check, Watched, text_of

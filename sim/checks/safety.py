@@ -20,8 +20,8 @@ from crdtcache.core.entry import (
     cleared,
     order_of,
 )
-from crdtcache.core.map.keys import named
-from crdtcache.core.outcome import Change
+from crdtcache.core.events import Change
+from crdtcache.core.map.internal_keys import named
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Watched, expiry_ms, is_awaited, misled, text_of
 from sim.checks.loads import FreshLoads

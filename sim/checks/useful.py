@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sized
 
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import AS_OF, GHOST, LIVE, STAMP, STATE, VALUE, Key
-from crdtcache.core.outcome import Change
+from crdtcache.core.events import Change
 from crdtcache.core.replica import Replica
 from sim.checks import losses
 from sim.checks.base import Check, Watched, text_of

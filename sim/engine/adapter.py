@@ -18,10 +18,10 @@ from typing import Any, Protocol
 from crdtcache.core import replica as core
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, GHOST, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Order, Version
-from crdtcache.core.map.keys import counter_of, space_key
+from crdtcache.core.events import Anew, Change, Dial, LinkBroken, PeerGone
+from crdtcache.core.map.internal_keys import counter_of, space_key
 from crdtcache.core.map.load_order import SourceLag
 from crdtcache.core.members.clock_correction import Correction, offset_of
-from crdtcache.core.outcome import Anew, Change, Dial, LinkBroken, PeerGone
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.table.table import NewTable

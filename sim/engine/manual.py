@@ -15,7 +15,7 @@ from itertools import combinations
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
-from crdtcache.core.outcome import Change, Event, LinkBroken
+from crdtcache.core.events import Change, Event, LinkBroken
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.table.table import NewTable

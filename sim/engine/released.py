@@ -22,7 +22,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, Final
 
-from crdtcache.core import outcome
+from crdtcache.core import events
 from crdtcache.core.entry import Key, Packed
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
 from crdtcache.core.replica import Replica
@@ -125,8 +125,8 @@ def _kind(*, stubborn: bool) -> Any:
             how["greeted_as"] = how.pop("own_origin", None)
             return super().connected(link, old_hello(*hello[: len(old_hello._fields)]), reading, **how)
 
-        def take_events(self) -> list[outcome.Event]:
-            return [getattr(outcome, type(event).__name__)(*event) for event in super().take_events()]
+        def take_events(self) -> list[events.Event]:
+            return [getattr(events, type(event).__name__)(*event) for event in super().take_events()]
 
         def horizon(self, _: Any) -> tuple[()]:
             return ()

@@ -7,8 +7,8 @@ from math import ceil
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, Entry, Key, Version
-from crdtcache.core.map.keys import space_of
-from crdtcache.core.outcome import Anew, Change
+from crdtcache.core.events import Anew, Change
+from crdtcache.core.map.internal_keys import space_of
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Violation
 from sim.checks.ending import ENDING, Converges, latest_round

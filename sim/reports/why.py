@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from crdtcache.core.entry import DEAD, STATE, Order, order_of
-from crdtcache.core.outcome import Change
+from crdtcache.core.events import Change
 from sim.checks.base import Check, Violation, text_of
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode

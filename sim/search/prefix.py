@@ -25,7 +25,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from crdtcache.core.entry import Key
-from crdtcache.core.outcome import Event
+from crdtcache.core.events import Event
 from sim.engine.manual import WALL_MS
 from sim.engine.plan import PlanError
 from sim.engine.stage import TranscriptStage

@@ -24,8 +24,8 @@ from typing import Any, NamedTuple, TypeVar
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key
-from crdtcache.core.map.context import Context
-from crdtcache.core.outcome import Event, LinkBroken
+from crdtcache.core.events import Event, LinkBroken
+from crdtcache.core.map.causal_context import Context
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.digest import LEAF, MASK, ROOT, Digest, contents_of
 from crdtcache.core.wire.messages import Hello

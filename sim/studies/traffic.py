@@ -13,7 +13,7 @@ import random
 from statistics import median
 from typing import NamedTuple
 
-from crdtcache.core.outcome import Change
+from crdtcache.core.events import Change
 from crdtcache.core.spread.topology import Receiver, Topology, group_of
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import MemberRow, Slice

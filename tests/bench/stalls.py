@@ -17,7 +17,7 @@ from contextlib import contextmanager
 
 from crdtcache import Node
 from crdtcache.cache import state
-from crdtcache.core.gc import keys
+from crdtcache.core.gc import evicted_keys
 from crdtcache.native import compiled
 from crdtcache.node import parts_of
 from tests.waiting import eventually
@@ -63,8 +63,8 @@ def swept(node: Node) -> None:
 def begin_round(node: Node) -> None:
     """A round over all keys, although no ghosts fill the memory."""
     cache = parts_of(node).state
-    rounds, span = cache.replica._parts.rounds, keys._SPAN.pack(0, cache.replica.map.clock.last)
-    cache.change_now(lambda reading: rounds._write(keys._ROUND, span, reading), None)
+    rounds, span = cache.replica._parts.rounds, evicted_keys._SPAN.pack(0, cache.replica.map.clock.last)
+    cache.change_now(lambda reading: rounds._write(evicted_keys._ROUND, span, reading), None)
 
 
 def main() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from crdtcache.core.entry import Packed
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.wire.messages import Row
-from crdtcache.storage.records import encode_accounted, encode_changes
+from crdtcache.storage.disk_format import encode_accounted, encode_changes
 
 T = 0x0194_1F29_7C00_0000
 A, B = 0xA1A2_A3A4_A5A6_A7A8, 0xB1

@@ -9,9 +9,15 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.core.entry import GHOST
-from crdtcache.core.map.horizon import Piece
+from crdtcache.core.map.gc_watermark import Piece
 from crdtcache.core.value_bytes import announced
-from crdtcache.storage.records import decode_accounted, decode_changes, encode_accounted, encode_changes, encode_horizon
+from crdtcache.storage.disk_format import (
+    decode_accounted,
+    decode_changes,
+    encode_accounted,
+    encode_changes,
+    encode_horizon,
+)
 from sim.engine import released
 from tests.compat import contents
 from tests.compat.golden import SETTINGS

@@ -8,10 +8,10 @@ from collections import deque
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import VALUE
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.core.table.choice import new_table
-from crdtcache.followers.protocol.attachment import Attachment
+from crdtcache.core.table import new_table
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import Broken, Identity
+from crdtcache.followers.protocol.stream_and_lease import Attachment
 from crdtcache.followers.protocol.upstream import Upstream
 from sim.engine.manual import MS, WALL_MS, World
 

@@ -19,7 +19,7 @@ from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
 from crdtcache.core.gc import tombstones
 from crdtcache.core.link_state import FrameTimes, Link
 from crdtcache.core.map import clock_rewind
-from crdtcache.core.map.context import Context
+from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import ExpiredEntries

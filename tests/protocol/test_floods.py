@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import live_entry
-from crdtcache.core.outcome import LinkBroken
+from crdtcache.core.events import LinkBroken
 from crdtcache.core.repair.session import Phase, Session
 from crdtcache.core.wire.messages import (
     ContextMessage,

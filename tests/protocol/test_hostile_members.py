@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtcache.core.outcome import LinkBroken
+from crdtcache.core.events import LinkBroken
 from crdtcache.core.wire.frames import encode, frame
 from crdtcache.core.wire.messages import ContextMessage, MemberRow
 from sim.engine.manual import FAST, MS, World

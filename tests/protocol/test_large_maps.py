@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtcache.core.gc import keys
+from crdtcache.core.gc import evicted_keys
 from crdtcache.core.map import clears
 from crdtcache.core.repair import session
 from crdtcache.core.replica import Replica
@@ -54,8 +54,8 @@ def test_one_frame_of_a_bootstrap_scans_one_window_of_keys_that_were_sent_alread
     empty_by_poll, poll, offer_of = [], Replica.poll, session.offer_of
 
     def counted(number, window, keys, *others):
-        empty_by_poll[-1] += not keys
-        return offer_of(number, window, keys, *others)
+        empty_by_poll[-1] += not evicted_keys
+        return offer_of(number, window, evicted_keys, *others)
 
     monkeypatch.setattr(session, "offer_of", counted)
     monkeypatch.setattr(Replica, "poll", lambda *arguments: empty_by_poll.append(0) or poll(*arguments))
@@ -70,16 +70,16 @@ def test_one_frame_of_a_bootstrap_scans_one_window_of_keys_that_were_sent_alread
 
 @pytest.mark.parametrize("per_step", [1, 3, 7])
 def test_a_round_that_handles_its_names_in_steps_keeps_every_key_in_use(monkeypatch, per_step):
-    monkeypatch.setattr(keys, "_NAMES_PER_STEP", per_step)
-    names_by_step, step, update = [], keys.Rounds.step, keys._Names.update
+    monkeypatch.setattr(evicted_keys, "_NAMES_PER_STEP", per_step)
+    names_by_step, step, update = [], evicted_keys.Rounds.step, evicted_keys._Names.update
 
     def counted(known, names):
         names_by_step[-1] += len(names)
         update(known, names)
 
-    monkeypatch.setattr(keys._Names, "update", counted)
-    monkeypatch.setattr(keys.Rounds, "step", lambda *arguments: names_by_step.append(0) or step(*arguments))
-    world = Cluster(tuning=replace(TUNING, inline_bytes=keys._HEAD.size + 2 * 4))  # two names in a batch
+    monkeypatch.setattr(evicted_keys._Names, "update", counted)
+    monkeypatch.setattr(evicted_keys.Rounds, "step", lambda *arguments: names_by_step.append(0) or step(*arguments))
+    world = Cluster(tuning=replace(TUNING, inline_bytes=evicted_keys._HEAD.size + 2 * 4))  # two names in a batch
     world.write("a", FLAGS, "b")
     world.write("a", OTHERS, "c")
     world.stream("a", 500)
@@ -92,7 +92,7 @@ def test_a_round_that_handles_its_names_in_steps_keeps_every_key_in_use(monkeypa
 
 @given(st.lists(st.integers(0, 2**32 - 1) | st.sampled_from([0, 1 << 12, 0xD800 << 12, 2**32 - 1])), st.data())
 def test_the_names_of_a_round_act_as_a_set(numbers, data):
-    names, added = keys._Names(), numbers[: data.draw(st.integers(0, len(numbers)))]
+    names, added = evicted_keys._Names(), numbers[: data.draw(st.integers(0, len(numbers)))]
     names.update(added)
     assert [number in names for number in numbers] == [number in added for number in numbers]
     assert (names.count, bool(names)) == (len(set(added)), bool(added))

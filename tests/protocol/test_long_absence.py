@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import VALUE
-from crdtcache.core.outcome import Change, Event
+from crdtcache.core.events import Change, Event
 from sim.engine.manual import FAST, World
 
 HOLD_MS = 1_200

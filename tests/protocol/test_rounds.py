@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.cluster.conditions import pressure_of
+from crdtcache.cluster.replica_conditions import pressure_of
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STATE
 from crdtcache.core.map.forgetting import forget_unnamed
 from crdtcache.core.replica import Replica
@@ -179,7 +179,7 @@ def test_a_member_that_does_not_answer_is_spared_and_holds_up_no_round(monkeypat
 @pytest.mark.parametrize(("remembers", "stale"), [(True, 0), (False, 10)], ids=["F5", "without F5"])
 def test_an_older_write_from_beyond_a_split_does_not_replace_a_forgotten_one(monkeypatch, remembers, stale):
     if not remembers:
-        monkeypatch.setattr("crdtcache.core.map.horizon.Horizon.refuses", lambda *_: False)
+        monkeypatch.setattr("crdtcache.core.map.gc_watermark.Horizon.refuses", lambda *_: False)
     world = Cluster()
     world.cut_off("c")
     world.write("c", FLAGS, "c", value="old")
@@ -267,7 +267,7 @@ def test_a_small_node_is_outgrown_only_while_a_much_larger_one_is_there(limit):
 
 
 def test_a_python_table_says_when_the_values_of_others_squeeze_its_own(monkeypatch):
-    monkeypatch.setattr("crdtcache.core.table.choice.TABLE", "python")
+    monkeypatch.setattr("crdtcache.core.table.TABLE", "python")
     world = Cluster("a", maxsize=460, max_bytes=2 * LIMIT)
     small = world.add("s", maxsize=None, max_bytes=LIMIT)
     world.link_all()

@@ -105,7 +105,7 @@ def test_only_the_core_touches_the_map_of_a_replica():
 
 
 def test_the_pure_folders_load_no_runtime():
-    modules = [module_of(path) for path in PURE if path.name != "native.py"]  # `choice` imports it if it is built
+    modules = [module_of(path) for path in PURE if path.name != "native.py"]  # `core.table` imports it if it is built
     loaded = loaded_by("\n".join(f"import crdtcache.{module}" for module in modules))
     forbidden = ("trio", "asyncio", "socket", "crdtcache.network", "crdtcache.node")
     assert checks.loaded_too_much(loaded, forbidden) == []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST
-from crdtcache.core.gc.keys import Rounds
+from crdtcache.core.gc.evicted_keys import Rounds
 from crdtcache.core.map import eviction, expiry, forgetting
 from crdtcache.core.members.members import Member
 from crdtcache.core.replica_state import ReplicaState

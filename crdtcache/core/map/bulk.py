@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterable
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE, ORIGIN, STAMP, Entry, Key
+from crdtcache.core.events import Change
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.outcome import Change
 from crdtcache.core.wire.messages import ItemColumns, Slice
 
 __all__ = ["take_new", "take_slice"]

@@ -14,8 +14,8 @@ from functools import partial
 from itertools import islice
 
 from crdtcache.core.entry import DEAD, STATE, Entry, Key
-from crdtcache.core.map.context import Context
-from crdtcache.core.map.keys import FOLDED, begins_with, counter_of, named, register_key, space_key, space_of
+from crdtcache.core.map.causal_context import Context
+from crdtcache.core.map.internal_keys import FOLDED, begins_with, counter_of, named, register_key, space_key, space_of
 from crdtcache.core.table.table import Table
 
 __all__ = ["Clears"]

@@ -31,9 +31,9 @@ from crdtcache.core.entry import (
     is_pinned,
     order_of,
 )
-from crdtcache.core.map.keys import named
+from crdtcache.core.events import Moved
+from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.outcome import Moved
 
 __all__ = ["earlier", "rewind"]
 

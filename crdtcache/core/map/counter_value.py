@@ -38,7 +38,7 @@ from crdtcache.core.entry import (
     Value,
     cleared,
 )
-from crdtcache.core.map.keys import FOLDED, register_key
+from crdtcache.core.map.internal_keys import FOLDED, register_key
 
 __all__ = ["Tally", "amount", "fits", "number_of", "sum_of", "with_later_expiry"]
 

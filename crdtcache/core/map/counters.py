@@ -36,8 +36,8 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.author import Author
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counter_value import Tally, amount, fits, number_of, sum_of, with_later_expiry
+from crdtcache.core.map.internal_keys import FOLDED, counter_of, named, register_key
 from crdtcache.core.map.journal import Journal
-from crdtcache.core.map.keys import FOLDED, counter_of, named, register_key
 from crdtcache.core.map.removal_queues import ExpiredEntries
 from crdtcache.core.table.digest import GROUPS
 from crdtcache.core.table.table import Table

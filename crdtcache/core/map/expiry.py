@@ -11,7 +11,7 @@ from typing import Final
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, ORIGIN, STATE, TOUCH, Entry, Key, cleared, expired_entry
 from crdtcache.core.map import eviction
-from crdtcache.core.map.keys import named
+from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.removal_queues import Cutoff
 

@@ -34,7 +34,7 @@ from crdtcache.core.entry import (
     Key,
     is_pinned,
 )
-from crdtcache.core.map.keys import named, space_of
+from crdtcache.core.map.internal_keys import named, space_of
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.digest import contents_of, hash64

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from crdtcache.core.entry import Entry, Key, Version
-from crdtcache.core.outcome import Change
+from crdtcache.core.events import Change
 
 __all__ = ["Journal"]
 
@@ -25,7 +25,7 @@ class Journal:
         self.on_change: Callable[[Key | None], None] | None = None  # with followers: `Relay.watch`
         self.watched: dict[Key, int] = {}  # `on_change` ignores plain writes and evictions of other keys
         self.spill: Callable[[Key, Entry], bool] | None = None  # keeps an evicted value for the disk, if it has room
-        self.notes: dict[Key, None] = {}  # key GC rounds and their answers that `gc.keys` has not read yet
+        self.notes: dict[Key, None] = {}  # key GC rounds and their answers that `gc.evicted_keys` has not read yet
         self.lacking: dict[Key, None] = {}  # writes that came without their values, and are to be asked for (E9)
         self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # those that no member could give
         self.overwritten = self.evicted = self.expired = self.unsafe_gc = self.shed = self.dropped_counters = 0

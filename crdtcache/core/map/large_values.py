@@ -9,7 +9,7 @@ from typing import NamedTuple, cast
 
 from crdtcache.core.clock import MS, NEVER, Reading, stamp_ms
 from crdtcache.core.entry import DEAD, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, Value, beats, is_pinned
-from crdtcache.core.map.context import Context
+from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.table.table import Table
 from crdtcache.core.value_bytes import ANNOUNCED, announced, wire_size

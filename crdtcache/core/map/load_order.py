@@ -15,7 +15,7 @@ from crdtcache.core.entry import AS_OF, LOADING, STAMP, Entry, Key, Value, live_
 from crdtcache.core.map.author import Author
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counters import Counters
-from crdtcache.core.map.keys import space_of
+from crdtcache.core.map.internal_keys import space_of
 from crdtcache.core.table.table import Table
 from crdtcache.tuning import Tuning
 

@@ -15,7 +15,7 @@ __all__ = ["Cutoff", "ExpiredEntries", "Tombstones"]
 
 
 class Cutoff(NamedTuple):
-    """Which expired entries may die at one moment. `gc.absences` computes it. Times are in Unix ms."""
+    """Which expired entries may die at one moment. `gc.absent_members` computes it. Times are in Unix ms."""
 
     #: Entries that expired until this time are due, if the frontiers allow it.
     usual_ms: int

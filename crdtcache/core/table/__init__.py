@@ -1,1 +1,20 @@
 """The entries of one process in memory, as a data structure. It knows no peer, context or tombstone rule."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crdtcache.core.table.python_table import PythonTable
+from crdtcache.core.table.table import Table
+from crdtcache.native import TABLE
+
+__all__ = ["new_table"]
+
+if TABLE == "native":
+    from crdtcache.core.table.native import IS_SIEVE, NativeTable
+
+
+def new_table(maxsize: int | None, max_bytes: int | None, policy: str = "lru", **options: Any) -> Table:
+    """A `NewTable`: the native one where the extension runs, unless the policy exists only in Python."""
+    kind = NativeTable if TABLE == "native" and policy in IS_SIEVE else PythonTable
+    return kind(maxsize, max_bytes, policy, **options)

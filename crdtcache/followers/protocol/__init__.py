@@ -6,7 +6,7 @@ it caches.
 
 The rules are N1 to N9 in `core/RULES.md`.
 
-`follower` and `queue` are the follower's side, `upstream` is the replica's, and `messages` has the frames between them.
-The replica applies the writes in `core.follower_relay`. `crdtcache.followers` has the sockets, and `crdtcache.runtime`
-changes the role of a process.
+`follower`, `write_queue` and `stream_and_lease` are the follower's side, `upstream` is the replica's, and `messages`
+has the frames between them. The replica applies the writes in `core.follower_relay`. `crdtcache.followers` has the
+sockets, and `crdtcache.runtime` changes the role of a process.
 """

@@ -29,18 +29,18 @@ from crdtcache.core.entry import (
     key_bytes,
     live_entry,
 )
+from crdtcache.core.events import Change, Event
 from crdtcache.core.map import load_order
 from crdtcache.core.map.counter_value import fits, number_of
-from crdtcache.core.map.keys import register_key, space_key, space_of, text_of
+from crdtcache.core.map.internal_keys import register_key, space_key, space_of, text_of
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.core.outcome import Change, Event
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CounterError
 from crdtcache.followers.protocol.calls import ASK_NS, Call, Calls
 from crdtcache.followers.protocol.messages import ADD, WRITE, is_visible
 from crdtcache.followers.protocol.messages import TOUCH as RENEW
 from crdtcache.followers.protocol.near_cache import Near
-from crdtcache.followers.protocol.queue import Queue, QueuedWrite
+from crdtcache.followers.protocol.write_queue import Queue, QueuedWrite
 from crdtcache.tuning import Tuning
 
 __all__ = ["Follower", "Mirror"]
@@ -50,7 +50,7 @@ _NOTHING: Final = dead_entry(0, 0)
 
 
 class Mirror(Protocol):
-    """A reader of the values that the upstream has copied to shared memory (`followers.mirror`)."""
+    """A reader of the values that the upstream has copied to shared memory (`followers.shared_memory`)."""
 
     #: Keys that were read from the mirror. The upstream does not see these reads, and would evict the keys.
     used: set[Key]

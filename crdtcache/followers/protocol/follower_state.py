@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from crdtcache.core.entry import VALUE, Entry, Key
-from crdtcache.core.map.keys import named, space_of
+from crdtcache.core.map.internal_keys import named, space_of
 from crdtcache.core.table.budget import weight
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.calls import Wait

@@ -19,7 +19,7 @@ import msgpack
 
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, STATE, VALUE, Entry, Key, Packed, is_key, key_bytes
 from crdtcache.core.entry import pack as pack_plain
-from crdtcache.core.map.keys import REGISTER_BYTES
+from crdtcache.core.map.internal_keys import REGISTER_BYTES
 from crdtcache.core.wire.regional import exported
 from crdtcache.tuning import LONGEST_KEY
 
@@ -43,7 +43,7 @@ FOUND: Final = 2  # number of the GET, entry
 REPLY: Final = 3  # number of the CALL, result, error
 FLUSH: Final = 4  # a namespace, or nil for all keys
 PEERS: Final = 5  # the upstream itself, the other members, and the followers of its host
-CHANGE: Final = 6  # the fields of `core.outcome.Change`
+CHANGE: Final = 6  # the fields of `core.events.Change`
 MEMBER: Final = 7  # "up", "down" or "gone", origin, name, region, reason
 RETIRE: Final = 8  # the upstream is about to leave, and serves on meanwhile
 DISMISS: Final = 9  # it reads to the end of the stream, and sends nothing more

@@ -14,18 +14,18 @@ from typing import Any, Final
 
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import EXPIRES, Key, Version, is_key
-from crdtcache.core.outcome import Change, Event, PeerDown, PeerGone, PeerUp
+from crdtcache.core.events import Change, Event, PeerDown, PeerGone, PeerUp
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer, row_of
 from crdtcache.core.spread.topology import GROUPS
 from crdtcache.errors import KeyTypeError
 from crdtcache.followers.protocol import messages
-from crdtcache.followers.protocol.attachment import Attachment
 from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.follower_state import Batch, FollowerState, Holders, Pending
 from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import Broken, Identity, check_numbers, checked_key, pack, portable
+from crdtcache.followers.protocol.stream_and_lease import Attachment
 
 __all__ = ["Service", "Upstream"]
 

@@ -33,7 +33,7 @@ from crdtcache.process.wait import await_until
 from crdtcache.server.http.access import fields_of, has_tag
 from crdtcache.server.redis.conversion import text_of
 from crdtcache.server.redis.keyspace import Keyspace, LoadingError
-from crdtcache.server.redis.replies import CommandError
+from crdtcache.server.redis.protocol import CommandError
 
 __all__ = ["KeyResource"]
 

@@ -1,4 +1,4 @@
-"""The writes of a pipeline or of MSET, straight into the native table, under a permit of `core.batches`.
+"""The writes of a pipeline or of MSET, straight into the native table, under a permit of `core.batched_writes`.
 
 The native `set` of a node cannot serve here: it works only while the lock is free, and commands run under the lock.
 """
@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import Final
 
-from crdtcache.core.batches import Batch, Permit
+from crdtcache.core.batched_writes import Batch, Permit
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE, ORIGIN, STATE, Key, Value
 from crdtcache.core.replica import Replica

@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 from crdtcache.core.entry import Key
 from crdtcache.server.redis.commands import COMMANDS, Command, find
-from crdtcache.server.redis.replies import LARGEST, LOADING, NOTHING, CommandError, error
+from crdtcache.server.redis.protocol import LARGEST, LOADING, NOTHING, CommandError, error
 from crdtcache.server.redis.server import RedisServer
 from crdtcache.server.redis.tracking import Recipient
 

@@ -8,7 +8,7 @@ from typing import Final
 from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import command, container
 from crdtcache.server.redis.connection_commands import checked_name
-from crdtcache.server.redis.replies import OK, CommandError, bulk, number
+from crdtcache.server.redis.protocol import OK, CommandError, bulk, number
 from crdtcache.server.redis.string_commands import integer
 
 _SYNTAX: Final = "ERR syntax error"

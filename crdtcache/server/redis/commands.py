@@ -13,8 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
-from crdtcache.server.redis.protocol import whole_number
-from crdtcache.server.redis.replies import CommandError
+from crdtcache.server.redis.protocol import CommandError, whole_number
 
 __all__ = ["COMMANDS", "ONE_KEY", "SUBCOMMANDS", "Command", "check_count", "command", "container", "find"]
 

@@ -9,7 +9,7 @@ from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import command
 from crdtcache.server.redis.conversion import DATABASES
 from crdtcache.server.redis.keyspace import LoadingError
-from crdtcache.server.redis.replies import (
+from crdtcache.server.redis.protocol import (
     EMPTY,
     LARGEST,
     NOTHING,

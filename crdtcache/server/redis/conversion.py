@@ -23,7 +23,7 @@ import json
 from typing import Any, Final
 
 from crdtcache.core.entry import Key
-from crdtcache.server.redis.replies import CommandError
+from crdtcache.server.redis.protocol import CommandError
 
 __all__ = ["DATABASES", "NAMESPACES", "database_of", "key_in", "locate", "name_of", "text_of", "text_or_bytes"]
 

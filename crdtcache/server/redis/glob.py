@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
 
-from crdtcache.server.redis.replies import CommandError
+from crdtcache.server.redis.protocol import CommandError
 
 __all__ = ["matcher"]
 

@@ -16,7 +16,7 @@ from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import ONE_KEY, command, container
 from crdtcache.server.redis.conversion import DATABASES, text_of
 from crdtcache.server.redis.glob import matcher
-from crdtcache.server.redis.replies import DISABLED, OK, ONE, ZERO, CommandError, array, bulk, bulks, number, simple
+from crdtcache.server.redis.protocol import DISABLED, OK, ONE, ZERO, CommandError, array, bulk, bulks, number, simple
 from crdtcache.server.redis.string_commands import integer
 
 _SYNTAX: Final = "ERR syntax error"

@@ -22,8 +22,7 @@ from crdtcache.errors import CounterError, EncodeError
 from crdtcache.server.node_interface import AllKeys, Backing, PortCounts
 from crdtcache.server.redis.batched import write_all
 from crdtcache.server.redis.conversion import NAMESPACES, key_in, locate, text_of, text_or_bytes
-from crdtcache.server.redis.protocol import whole_number
-from crdtcache.server.redis.replies import LOADING, CommandError
+from crdtcache.server.redis.protocol import LOADING, CommandError, whole_number
 from crdtcache.values.format import PLAIN
 from crdtcache.values.registry import read_data
 from crdtcache.values.tag_envelope import is_tagged, unwrap

@@ -10,7 +10,7 @@ from crdtcache.core.entry import Key
 from crdtcache.process.forks import rng
 from crdtcache.server.redis.conversion import NAMESPACES, database_of, locate
 from crdtcache.server.redis.keyspace import Keyspace
-from crdtcache.server.redis.replies import CommandError
+from crdtcache.server.redis.protocol import CommandError
 
 __all__ = ["any_name", "apart_from_others", "names", "scan", "sizes"]
 

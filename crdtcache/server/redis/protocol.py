@@ -1,4 +1,4 @@
-r"""Splits the bytes of a Redis client into commands.
+r"""RESP, the protocol of Redis: splits the bytes of a client into commands, and encodes the replies.
 
     *2\r\n$3\r\nGET\r\n$7\r\nuser:42\r\n        [b"GET", b"user:42"]
     GET user:42\r\n                              the same, typed by hand
@@ -6,21 +6,51 @@ r"""Splits the bytes of a Redis client into commands.
 Decision: the parser of this module is exact, and needs no package. It limits what a stranger can make it store, and its
 errors have the words of Redis. `hiredis` is six times as fast, but it knows neither limits nor commands typed by hand.
 So it gets whole commands only, and this module parses everything else.
+
+Replies are in RESP2, which every client reads, or in RESP3, which `HELLO 3` asks for.
+
+    OK                +OK            a number          :42
+    text or bytes     $3 abc         nothing           $-1 (RESP2), _ (RESP3)
+    an error          -ERR ...       a list            *2 ...
+
+Decision: a command returns finished bytes. A tree of objects that is encoded later takes longer than most commands.
 """
 
 from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
+
+__all__ = [
+    "DISABLED",
+    "EMPTY",
+    "LARGEST",
+    "LOADING",
+    "NOTHING",
+    "OK",
+    "ONE",
+    "READ_BYTES",
+    "ZERO",
+    "CommandError",
+    "Requests",
+    "array",
+    "bulk",
+    "bulks",
+    "error",
+    "number",
+    "push",
+    "simple",
+    "table",
+    "whole_number",
+]
 
 hiredis: Any = None
 if getattr(sys, "_is_gil_enabled", lambda: True)():  # its import would turn the GIL on for the whole process
     with suppress(ImportError):  # pip install 'crdtcache[redis]'
         import hiredis
-
-__all__ = ["READ_BYTES", "Requests", "whole_number"]
 
 READ_BYTES: Final = 65_536
 """How much is read from a socket at a time. A larger pipeline arrives in parts."""
@@ -34,6 +64,21 @@ _END: Final = b":1\r\n"  # follows the data; `hiredis` returns it as 1 if no com
 
 _ARRAY: Final = ord("*")
 _SIZES: Final = {b"$%d" % size: size for size in range(64)}  # most parts are as short as this
+
+OK: Final = b"+OK\r\n"
+EMPTY: Final = b"*0\r\n"
+ZERO: Final = b":0\r\n"
+ONE: Final = b":1\r\n"
+DISABLED: Final = b"-ERR this process has disabled its cache for now\r\n"
+LOADING: Final = "LOADING this node is being filled by its peers; try again"
+NOTHING: Final = {2: b"$-1\r\n", 3: b"_\r\n"}
+"""The reply for a missing value, by version of the protocol."""
+
+Items: TypeAlias = Iterable[tuple[str, bytes]]
+
+
+LARGEST: Final = 1 << 27
+"""The most bytes of the values in one reply. They are copied while the lock of the node is held."""
 
 
 class Requests:
@@ -258,3 +303,55 @@ def _quoted(line: bytes, at: int, part: bytearray) -> int:
     if at == len(line) or (at + 1 < len(line) and line[at + 1] not in _SPACE):
         raise _Fault("unbalanced quotes in request")
     return at + 1
+
+
+class CommandError(Exception):
+    """Fault: the client's, or a limit of this cache: the command cannot be carried out. State: nothing has changed.
+
+    Do: read the text, which begins with a code as in Redis: ERR, WRONGTYPE, NOAUTH.
+    """
+
+
+def bulk(value: bytes) -> bytes:
+    r"""A text of any bytes.
+
+    >>> bulk(b"abc")
+    b'$3\r\nabc\r\n'
+    """
+    return b"$%d\r\n%b\r\n" % (len(value), value)
+
+
+def number(value: int) -> bytes:
+    """A whole number."""
+    return b":%d\r\n" % value
+
+
+def simple(text: str) -> bytes:
+    """A short text without line ends, such as a type."""
+    return b"+%b\r\n" % text.encode()
+
+
+def error(text: str) -> bytes:
+    """An error. Line ends would end it too early, so they become spaces."""
+    return b"-%b\r\n" % text.replace("\r", " ").replace("\n", " ").encode("utf-8", "surrogateescape")
+
+
+def array(parts: list[bytes]) -> bytes:
+    """A list of replies."""
+    return b"*%d\r\n%b" % (len(parts), b"".join(parts))
+
+
+def bulks(values: Iterable[bytes]) -> bytes:
+    """A list of texts."""
+    return array([bulk(value) for value in values])
+
+
+def table(version: int, items: Items) -> bytes:
+    """Names with replies: a map in RESP3, a flat list in RESP2."""
+    parts = [bulk(name.encode()) + reply for name, reply in items]
+    return b"%b%d\r\n%b" % (b"*" if version == 2 else b"%", len(parts) * (2 if version == 2 else 1), b"".join(parts))
+
+
+def push(version: int, parts: list[bytes]) -> bytes:
+    """A message that no command asked for. RESP2 has only lists for it."""
+    return b"%b%d\r\n%b" % (b"*" if version == 2 else b">", len(parts), b"".join(parts))

@@ -16,7 +16,7 @@ from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import COMMANDS, command, container, find
 from crdtcache.server.redis.key_commands import check_flush_mode
 from crdtcache.server.redis.lua import SOURCE_BYTES
-from crdtcache.server.redis.replies import NOTHING, OK, ONE, ZERO, CommandError, array, error
+from crdtcache.server.redis.protocol import NOTHING, OK, ONE, ZERO, CommandError, array, error
 from crdtcache.server.redis.string_commands import integer
 
 _GROUPS: Final = ("string", "key")  # a script may call these commands

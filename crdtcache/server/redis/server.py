@@ -19,7 +19,7 @@ from crdtcache.core.entry import Key
 from crdtcache.server.redis.conversion import locate, name_of
 from crdtcache.server.redis.keyspace import Keyspace
 from crdtcache.server.redis.lua.runner import LuaRunner, Scripts
-from crdtcache.server.redis.replies import bulk, push
+from crdtcache.server.redis.protocol import bulk, push
 from crdtcache.server.redis.tracking import Recipient, TrackedKeys
 
 __all__ = ["RedisServer"]

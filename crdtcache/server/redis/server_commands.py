@@ -13,7 +13,7 @@ from crdtcache.server.redis.commands import COMMANDS, SUBCOMMANDS, Command, chec
 from crdtcache.server.redis.connection_commands import VERSION
 from crdtcache.server.redis.conversion import DATABASES
 from crdtcache.server.redis.glob import matcher
-from crdtcache.server.redis.replies import EMPTY, OK, CommandError, array, bulk, bulks, number, simple, table
+from crdtcache.server.redis.protocol import EMPTY, OK, CommandError, array, bulk, bulks, number, simple, table
 
 _SECTIONS: Final = ("server", "clients", "memory", "persistence", "stats", "replication", "cpu", "cluster", "keyspace")
 

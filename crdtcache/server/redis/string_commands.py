@@ -10,8 +10,7 @@ import trio
 
 from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import ONE_KEY, command
-from crdtcache.server.redis.protocol import whole_number
-from crdtcache.server.redis.replies import LARGEST, OK, ONE, ZERO, CommandError, array, bulk, number
+from crdtcache.server.redis.protocol import LARGEST, OK, ONE, ZERO, CommandError, array, bulk, number, whole_number
 
 _SYNTAX: Final = "ERR syntax error"
 _NO_NUMBER: Final = "ERR value is not an integer or out of range"

@@ -21,7 +21,7 @@ from typing import Final
 
 from crdtcache.server.redis.commands import Command
 from crdtcache.server.redis.keyspace import Keyspace
-from crdtcache.server.redis.replies import NOTHING, bulk, bulks, push
+from crdtcache.server.redis.protocol import NOTHING, bulk, bulks, push
 
 __all__ = ["CHANNEL", "TrackedKeys", "Recipient", "Tracking"]
 

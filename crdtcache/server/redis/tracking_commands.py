@@ -7,7 +7,7 @@ from typing import Any, Final
 from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import command
 from crdtcache.server.redis.glob import matcher
-from crdtcache.server.redis.replies import OK, CommandError, bulk, bulks, number, push, table
+from crdtcache.server.redis.protocol import OK, CommandError, bulk, bulks, number, push, table
 from crdtcache.server.redis.string_commands import integer
 from crdtcache.server.redis.tracking import Tracking
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from crdtcache.errors import EncodeError
-from crdtcache.values.libraries.encoding import Encoding, exactly, loaded
+from crdtcache.values.libraries import Encoding, exactly, loaded
 
 __all__ = ["ENCODINGS"]
 

@@ -8,7 +8,7 @@ import sys
 from typing import Any, Final
 
 from crdtcache.errors import EncodeError
-from crdtcache.values.libraries.encoding import Encoding, exactly, loaded
+from crdtcache.values.libraries import Encoding, exactly, loaded
 
 __all__ = ["ENCODINGS", "arrow", "read_table", "write_table"]
 

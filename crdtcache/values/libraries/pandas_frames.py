@@ -16,8 +16,8 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from crdtcache.errors import EncodeError
+from crdtcache.values.libraries import Encoding, exactly, loaded
 from crdtcache.values.libraries.arrow_frames import arrow, read_table, write_table
-from crdtcache.values.libraries.encoding import Encoding, exactly, loaded
 from crdtcache.values.value_types import Real
 
 __all__ = ["ENCODINGS"]

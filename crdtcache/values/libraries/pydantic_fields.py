@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from crdtcache.errors import EncodeError
-from crdtcache.values.libraries.encoding import Encoding, class_named, name_of
+from crdtcache.values.libraries import Encoding, class_named, name_of
 
 __all__ = ["ENCODINGS"]
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from crdtcache.errors import EncodeError
 from crdtcache.values.graphs import Table, position_of, resolve
-from crdtcache.values.libraries.encoding import Encoding, class_named, exactly, is_mapped, loaded, name_of
+from crdtcache.values.libraries import Encoding, class_named, exactly, is_mapped, loaded, name_of
 
 __all__ = ["ENCODINGS"]
 

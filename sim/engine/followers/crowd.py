@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, VALUE, Entry, Key, Order, Version
+from crdtcache.core.events import Anew
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.core.outcome import Anew
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import MemberRow
 from crdtcache.followers.protocol.follower_state import FollowerState

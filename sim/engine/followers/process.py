@@ -7,12 +7,12 @@ from typing import Protocol
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Version, order_of
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.followers.protocol.attachment import Attachment
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import WRITE, Broken, Identity
-from crdtcache.followers.protocol.queue import QueuedWrite
-from crdtcache.followers.protocol.role import RoleMachine
+from crdtcache.followers.protocol.role_machine import RoleMachine
+from crdtcache.followers.protocol.stream_and_lease import Attachment
+from crdtcache.followers.protocol.write_queue import QueuedWrite
 from sim.engine.adapter import LONGEST_LOAD_MS, SimNode
 from sim.engine.followers.serving import Made, UpstreamProcess
 from sim.engine.followers.stream import DOWN, UP, Stream

@@ -1,4 +1,4 @@
-"""Carries out what `followers.protocol.role` decides, as `runtime.lifecycle` does in a real process."""
+"""Carries out what `followers.protocol.role_machine` decides, as `runtime.lifecycle` does in a real process."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from crdtcache.core.entry import Version
-from crdtcache.followers.protocol.role import Retirement, Role, RoleMachine, unsent_writes
+from crdtcache.followers.protocol.role_machine import Retirement, Role, RoleMachine, unsent_writes
 from sim.engine.adapter import SimNode
 from sim.engine.followers.process import Process
 from sim.engine.followers.serving import Made, UpstreamProcess

@@ -22,14 +22,14 @@ from crdtcache.core.entry import (
     Order,
     Version,
 )
-from crdtcache.core.map.keys import counter_of
-from crdtcache.core.outcome import Change, Event
+from crdtcache.core.events import Change, Event
+from crdtcache.core.map.internal_keys import counter_of
 from crdtcache.core.replica import Replica
 from crdtcache.followers.protocol import messages
-from crdtcache.followers.protocol.attachment import Attachment
 from crdtcache.followers.protocol.calls import Wait
 from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Broken
+from crdtcache.followers.protocol.stream_and_lease import Attachment
 from crdtcache.followers.protocol.upstream import Upstream
 from sim.checks.losses import is_unrecorded
 from sim.checks.oracle import Write

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, LIVE, Entry, Key
 from crdtcache.core.map.bulk import take_new, take_slice
-from crdtcache.core.map.keys import space_key
+from crdtcache.core.map.internal_keys import space_key
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.slices import apply_slice
 from crdtcache.core.table.python_table import POLICIES

@@ -27,7 +27,7 @@ from typing import Any
 
 import trio
 
-from crdtcache.demo.evidence import Ledger
+from crdtcache.demo.verdict import Ledger
 from crdtcache.tuning import Tuning
 from sim.checks.history import Circumstances, Span
 from sim.checks.judge import Judge

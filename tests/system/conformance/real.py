@@ -21,7 +21,7 @@ from functools import partial
 import trio
 from trio.testing import MemoryReceiveStream, MemorySendStream, MockClock
 
-from crdtcache.core.outcome import Anew, Change
+from crdtcache.core.events import Anew, Change
 from crdtcache.network.driver import Driver
 from crdtcache.network.transport import REPLACEMENT, Listening, parse
 from sim.checks.base import Check, Violation

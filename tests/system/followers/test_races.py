@@ -15,7 +15,7 @@ import time
 
 import pytest
 
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.state import State
 from crdtcache.cluster import follower_view
 from crdtcache.core.entry import VALUE

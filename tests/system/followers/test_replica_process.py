@@ -21,7 +21,7 @@ from crdtcache import ConfigError, Node, Tuning
 from crdtcache.cli import replica
 from crdtcache.cli.commands import main
 from crdtcache.config.security import new_secret
-from crdtcache.followers import spawn
+from crdtcache.followers import spawn_replica
 from crdtcache.process.clocks import SystemClock
 from tests.ports import free_port
 from tests.system.followers.support import Worker, address_of, eventually, replicas_in
@@ -218,7 +218,7 @@ def test_a_worker_calls_the_function_in_peers_runs_handlers_and_logs_for_the_rep
 def test_a_worker_logs_a_traceback_of_the_replica_as_a_traceback(caplog):
     records, error = replica._Records(), (ValueError, ValueError("why"), None)
     records.handle(logging.LogRecord("crdtcache", logging.ERROR, "", 0, "a stranger\nsays", (), error))
-    spawn._log_for_replica(*records.waiting.pop())
+    spawn_replica._log_for_replica(*records.waiting.pop())
     assert [(each.getMessage(), each.exc_text) for each in caplog.records] == [(r"a stranger\nsays", "ValueError: why")]
 
 

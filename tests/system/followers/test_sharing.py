@@ -367,7 +367,7 @@ from crdtcache.followers.host_lock import HostLock
 HostLock.holder = lambda self, holder=HostLock.holder: (holder(self), time.sleep(0.3))[0]
 """
 OUT_OF_PATIENCE_WITH_THE_BOOTSTRAP = """
-from crdtcache.followers.protocol.role import Retirement
+from crdtcache.followers.protocol.role_machine import Retirement
 Retirement._waits = lambda self, successor: not successor
 """
 

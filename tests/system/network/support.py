@@ -15,7 +15,7 @@ from crdtcache.config.security import exposed
 from crdtcache.config.settings import digest_seed
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import VALUE
-from crdtcache.core.outcome import Change, Event
+from crdtcache.core.events import Change, Event
 from crdtcache.core.replica import Replica
 from crdtcache.network import transport
 from crdtcache.network.certificates import from_secrets

@@ -14,7 +14,7 @@ import pytest
 import trio
 import trio.lowlevel
 
-from crdtcache.core.outcome import PeerDown
+from crdtcache.core.events import PeerDown
 from crdtcache.core.wire.frames import encode, frame
 from crdtcache.core.wire.messages import Pull
 from crdtcache.errors import ConfigError

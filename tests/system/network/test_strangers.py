@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 import trio
 
-from crdtcache.core.outcome import Dial
+from crdtcache.core.events import Dial
 from crdtcache.core.wire.frames import frame
 from crdtcache.network.admission import Strangers
 from crdtcache.network.link import joined

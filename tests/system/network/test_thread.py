@@ -19,7 +19,7 @@ import trio
 from trio._core._run import unrolled_run
 
 from crdtcache import Node
-from crdtcache.core.outcome import PeerDown
+from crdtcache.core.events import PeerDown
 from crdtcache.errors import ConfigError
 from crdtcache.network import transport as discovery
 from tests.extras import without_warnings

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 from crdtcache import MISSING
-from crdtcache.loading import saving, transactions
+from crdtcache.loading import after_commit, transactions
 from crdtcache.testing import LocalCluster
 
 ROWS, THREADS = 20, 8
@@ -149,7 +149,7 @@ def main(kind, folder, seconds, blind=None):
         end = time.monotonic() + float(seconds)
         found = list(pool.map(lambda n: work(services[n % 2], database, prices, n, end), range(THREADS)))
         rechecked = threading.Event()
-        saving.later(rechecked.set)
+        after_commit.later(rechecked.set)
         assert rechecked.wait(60)
         assert cluster.converged(60)
         truth = [database.run(f"select price from item where id = {row}") for row in range(ROWS)]

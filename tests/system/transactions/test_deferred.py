@@ -114,7 +114,7 @@ def test_no_other_caller_is_given_a_result_from_inside_a_transaction(cache):
 
 def test_a_load_on_another_node_that_began_before_the_commit_does_not_stay(monkeypatch):
     rechecks = []
-    monkeypatch.setattr("crdtcache.loading.saving.later", rechecks.append)
+    monkeypatch.setattr("crdtcache.loading.after_commit.later", rechecks.append)
     with LocalCluster(2) as cluster:
         here, there = cluster
         cluster.latency("200ms")

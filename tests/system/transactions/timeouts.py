@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
 from crdtcache import MISSING
-from crdtcache.loading import execution, failure_backoff, saving
+from crdtcache.loading import after_commit, execution, failure_backoff
 from crdtcache.testing import LocalCluster
 from tests.system.transactions.contention import Django, SqlAlchemy
 
@@ -96,7 +96,7 @@ def main(kind, folder, seconds, blind=None):
         end = time.monotonic() + float(seconds)
         outcomes = [*itertools.chain(*pool.map(lambda n: work(services[n % 2], orders, n, end), range(THREADS)))]
         rechecked = threading.Event()
-        saving.later(rechecked.set)
+        after_commit.later(rechecked.set)
         assert rechecked.wait(60)
         assert cluster.converged(60)
         truth, saved = dict(holder.execute("select * from item")), set(holder.execute("select id from orders"))

@@ -9,7 +9,7 @@ import pytest
 
 from crdtcache.cache.events import KINDS, Event
 from crdtcache.config.units import MISSING
-from crdtcache.core.outcome import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
+from crdtcache.core.events import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.node import Node
 from tests.node_clock import FakeClock

@@ -7,14 +7,14 @@ import tracemalloc
 import pytest
 
 from crdtcache import Node
-from crdtcache.cache import tagged_hits
+from crdtcache.cache import tags as tagging
 from crdtcache.values.tag_envelope import unwrap
 
 
 @pytest.fixture
 def parsed(monkeypatch):
     envelopes = []
-    monkeypatch.setattr(tagged_hits, "unwrap", lambda envelope: envelopes.append(envelope) or unwrap(envelope))
+    monkeypatch.setattr(tagging, "unwrap", lambda envelope: envelopes.append(envelope) or unwrap(envelope))
     return envelopes
 
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.demo.evidence import Ledger, honours, stamp_ms
-from crdtcache.demo.verdict import Arrivals, Facts, decide, percentile
+from crdtcache.demo.verdict import Arrivals, Facts, Ledger, decide, honours, percentile, stamp_ms
 
 WALL = 1_700_000_000_000
 NODES = ["eu-1", "us-1", "ap-1"]

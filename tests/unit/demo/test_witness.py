@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from crdtcache.demo.evidence import Witness
+from crdtcache.demo.verdict import Witness
 
 WALL = 1_700_000_000_000
 

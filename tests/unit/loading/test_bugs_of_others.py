@@ -27,7 +27,7 @@ import pytest
 
 from crdtcache import ConfigError, EncodeError, Node
 from crdtcache.config.units import MISSING
-from crdtcache.loading import single_flight, steps
+from crdtcache.loading import single_flight, sync_and_async
 from tests.unit.loading.test_cached import in_threads, waiters
 from tests.waiting import eventually
 
@@ -732,7 +732,7 @@ def test_a_task_that_a_load_has_begun_is_not_inside_that_load_for_ever(node):
 
         @node.cached
         async def page(number):
-            around.append(len(steps.inside.get()))
+            around.append(len(sync_and_async.inside.get()))
             if number == 9:
                 ended.set()
             else:  # the next page is loaded ahead

@@ -16,7 +16,7 @@ from functools import partial
 import pytest
 
 from crdtcache.core.entry import GHOST, Packed, live_entry
-from crdtcache.core.table.choice import new_table
+from crdtcache.core.table import new_table
 from crdtcache.native import compiled
 from tests.tables import POLICIES_IN_C, needs_native, on_both_tables
 from tests.unit.native.twins import START_MS

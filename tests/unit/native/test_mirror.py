@@ -11,8 +11,8 @@ from crdtcache import Tuning
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import DEAD, GHOST, VALUE, Packed, live_entry
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.core.table.choice import new_table
-from crdtcache.followers import mirror
+from crdtcache.core.table import new_table
+from crdtcache.followers import shared_memory
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 from tests.unit.native.twins import ODD_KEYS
@@ -31,9 +31,9 @@ VALUES = ["", "x", "text", "é€😀", b"", b"r", Packed(b"\x01\x90"), 0, -(2**
 class Host:
     def __init__(self, maxsize=1_000, max_bytes=2_000_000):
         self.table = new_table(maxsize, max_bytes, seed=1)
-        self.descriptor = mirror.offer(self.table)
+        self.descriptor = shared_memory.offer(self.table)
         self.follower = Follower(new_table(None, None), None, Correction(1_000, NOW), Random(1), Tuning())
-        mirror._open(self.follower, os.dup(self.descriptor))
+        shared_memory._open(self.follower, os.dup(self.descriptor))
         self.follower.attached, self.follower.lease_ms = True, NOW_MS + 3_000
         self.follower.review_mirror()
 
@@ -144,5 +144,5 @@ def test_a_file_of_another_layout_is_not_read():
     with pytest.raises(ValueError, match="another release"):
         compiled.MirrorReader(other, Packed, None, None)
     host.follower.use_mirror(None)
-    mirror._open(host.follower, other)
+    shared_memory._open(host.follower, other)
     assert host.follower.mirror is None

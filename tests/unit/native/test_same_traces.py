@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from crdtcache.core.table.choice import new_table
+from crdtcache.core.table import new_table
 from crdtcache.core.table.python_table import PythonTable
 from sim.engine.adapter import SimNode
 from sim.engine.runs import run

@@ -8,8 +8,8 @@ from __future__ import annotations
 from crdtcache.core.clock import PIN
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, LOADING, STAMP, STATE, VALUE, Packed
 from crdtcache.core.map.clears import _belongs
-from crdtcache.core.map.keys import text_of
-from crdtcache.core.table.choice import new_table
+from crdtcache.core.map.internal_keys import text_of
+from crdtcache.core.table import new_table
 from crdtcache.core.table.digest import GROUPS, LEAF, ROOT
 from crdtcache.core.table.python_table import PythonTable
 

@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.lowlevel
 
-from crdtcache.core.outcome import Dial, PeerDown, PeerUp
+from crdtcache.core.events import Dial, PeerDown, PeerUp
 from crdtcache.errors import ConfigError
 from crdtcache.network import admission
 from crdtcache.network import transport as discovery

@@ -10,8 +10,8 @@ import pytest
 
 from crdtcache.core.clock import Clock
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, dead_entry, live_entry
+from crdtcache.core.events import Change
 from crdtcache.core.gc.origins import prune
-from crdtcache.core.outcome import Change
 from sim.bugs import planted
 from sim.checks.base import Check, Violation
 from sim.checks.clients import Clients

@@ -23,7 +23,7 @@ import trio
 
 from crdtcache.process.platforms import POSIX, apart_from_terminal, ask_with_gil, close_here
 from crdtcache.server.redis.lua import CACHE_BYTES, MEMORY_BYTES, TIME_S
-from crdtcache.server.redis.replies import CommandError
+from crdtcache.server.redis.protocol import CommandError
 
 __all__ = ["Scripts", "LuaRunner"]
 

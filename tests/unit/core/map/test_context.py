@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from crdtcache.core.clock import STEP, Clock, Guard
 from crdtcache.core.entry import live_entry
-from crdtcache.core.map.context import Context
+from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.log import Column, Log
 from crdtcache.core.spread.gaps import Gaps
 from crdtcache.core.wire.frames import Limits, decode

@@ -10,7 +10,7 @@ from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import COUNT, EXPIRES, VALUE, Entry, Key, dead_entry, expired_entry, live_entry
 from crdtcache.core.map import expiry, forgetting
 from crdtcache.core.map.counter_value import Tally
-from crdtcache.core.map.keys import FOLDED, register_key
+from crdtcache.core.map.internal_keys import FOLDED, register_key
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.tuning import Tuning
 

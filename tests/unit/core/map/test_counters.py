@@ -9,7 +9,7 @@ import pytest
 
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, STATE
 from crdtcache.core.map.counter_value import Tally
-from crdtcache.core.map.keys import counter_of, register_key
+from crdtcache.core.map.internal_keys import counter_of, register_key
 from crdtcache.errors import CounterError, KeyTypeError
 from sim.engine.manual import FAST, World
 

@@ -6,9 +6,9 @@ import random
 from dataclasses import replace
 from itertools import pairwise
 
+from crdtcache.core.events import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
 from crdtcache.core.members.directory import Directory
 from crdtcache.core.members.members import Members, Standing
-from crdtcache.core.outcome import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
 from crdtcache.core.wire.messages import MemberRow, Pull
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 

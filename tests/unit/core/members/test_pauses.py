@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from crdtcache.core.events import Dial
 from crdtcache.core.members.pauses import PAUSE_NS
-from crdtcache.core.outcome import Dial
 from crdtcache.tuning import Tuning
 from sim.engine.manual import HOUR_MS, MS, World
 

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from crdtcache.core.clock import NEVER, PIN, STEP, Reading, stamp_ms
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, LIVE, ORIGIN, STATE, VALUE, Entry, Key, Version
+from crdtcache.core.events import Change, PeerDown, PeerGone, PeerUp
 from crdtcache.core.follower_relay import ceiling
 from crdtcache.core.members.clock_correction import ClockOffset, offset_of
-from crdtcache.core.outcome import Change, PeerDown, PeerGone, PeerUp
 from crdtcache.core.report import Peer, peer_of
 from crdtcache.core.wire.messages import MemberRow
 from crdtcache.followers.protocol import messages

@@ -33,7 +33,7 @@ import msgpack
 
 from crdtcache.cache.long_keys import SHORT_TEXT
 from crdtcache.core.entry import Key, Packed, key_bytes
-from crdtcache.core.map.keys import begins_with
+from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.function_names import Names, class_name, has_identity, identity, outer_names, plain_name
 from crdtcache.values.format import HALVES, encode_tree

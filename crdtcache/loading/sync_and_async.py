@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator
 from contextvars import ContextVar, Token
 from typing import Any, Final, Protocol, TypeAlias
 
-from crdtcache.cache.loads import Loads, Moment
+from crdtcache.cache.loader_api import Loads, Moment
 from crdtcache.cache.tags import VOID
 from crdtcache.process.log import span
 from crdtcache.process.wait import await_until, wait_until

@@ -17,7 +17,7 @@ from collections.abc import Callable, Hashable
 from contextlib import suppress
 from typing import Final
 
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.config.units import Default, Seconds
 from crdtcache.core.entry import Value
 from crdtcache.core.wire.regional import home_of

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from crdtcache.core.entry import DEAD, STATE, Key
-from crdtcache.core.gc.keys import is_note
-from crdtcache.core.map.keys import counter_of, text_of
+from crdtcache.core.gc.evicted_keys import is_note
+from crdtcache.core.map.internal_keys import counter_of, text_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.digest import GROUP_BITS
 

@@ -19,8 +19,8 @@ from typing import Final
 from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.replica import Replica
 from crdtcache.followers.protocol.messages import WRITE
-from crdtcache.followers.protocol.queue import QueuedWrite
 from crdtcache.followers.protocol.upstream import Upstream
+from crdtcache.followers.protocol.write_queue import QueuedWrite
 from crdtcache.tuning import Tuning
 
 __all__ = ["Retirement", "Role", "RoleMachine", "unsent_writes"]

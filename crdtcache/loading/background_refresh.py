@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine, Hashable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Final
 
-from crdtcache.loading.steps import Steps, Until, await_, block, inside
+from crdtcache.loading.sync_and_async import Steps, Until, await_, block, inside
 from crdtcache.loading.transactions import entered
 from crdtcache.process.event_loops import event_loop
 

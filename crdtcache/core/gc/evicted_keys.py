@@ -27,7 +27,7 @@ from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading, stamp_ms
 from crdtcache.core.compat import full_members
 from crdtcache.core.entry import GHOST, LOADING, ORIGIN, STAMP, STATE, TOUCH, VALUE, Key
 from crdtcache.core.map.forgetting import forget_unnamed, names_of, room_of
-from crdtcache.core.map.keys import begins_with
+from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.core.members.members import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.digest import GROUPS

@@ -16,11 +16,11 @@ from __future__ import annotations
 from collections.abc import Generator, Hashable
 from typing import Final
 
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.config.units import MISSING
 from crdtcache.loading.failure_backoff import Outages
 from crdtcache.loading.results import Load, Rule
-from crdtcache.loading.steps import Step, Steps, Until
+from crdtcache.loading.sync_and_async import Step, Steps, Until
 from crdtcache.process.wait import now
 
 __all__ = ["SLOW_S", "Pace", "announce", "await_loads", "fetch", "is_loaded_elsewhere", "withdraw"]

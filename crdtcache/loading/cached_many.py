@@ -26,16 +26,16 @@ from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, ParamSpec, TypeVar
 
-from crdtcache.cache.loads import Loads
+from crdtcache.cache.loader_api import Loads
 from crdtcache.config.units import MISSING
 from crdtcache.errors import ConfigError
 from crdtcache.loading.cached import Cached, Options, check_function, is_async
-from crdtcache.loading.keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
+from crdtcache.loading.call_keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.miss import Call
 from crdtcache.loading.results import Load
 from crdtcache.loading.single_flight import Flights
-from crdtcache.loading.steps import Steps, await_, block
+from crdtcache.loading.sync_and_async import Steps, await_, block
 
 __all__ = ["CachedMany", "make_cached_many"]
 
