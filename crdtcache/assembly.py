@@ -43,7 +43,6 @@ if TYPE_CHECKING:  # these import trio, or the packages of the web port
     from crdtcache.network.client_port import ClientPorts
     from crdtcache.server.redis.keyspace import Keyspace
 
-__all__ = ["Assembly"]
 
 speak_on_stderr()
 

@@ -53,14 +53,7 @@ from crdtcache.config.ports import read_token
 from crdtcache.config.security import TLS
 from crdtcache.config.settings import Peers, Settings
 from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds, milliseconds, moment, seconds, span_ms
-from crdtcache.core.entry import (
-    EXPIRES,
-    VALUE,
-    Entry,
-    Packed,
-    Version,
-    version_of,
-)
+from crdtcache.core.entry import EXPIRES, VALUE, Entry, Packed, Version, version_of
 from crdtcache.core.report import STATS, Peer
 from crdtcache.core.wire.regional import regional_key
 from crdtcache.errors import ConfigError, EncodeError

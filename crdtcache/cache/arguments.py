@@ -22,8 +22,6 @@ from crdtcache.values.custom_codec import decoder, encoder
 from crdtcache.values.pickled import NO_KEY, PICKLED, Pickles, Sealed, in_use
 from crdtcache.values.tag_envelope import Marks, is_tagged, overhead, unwrap
 
-__all__ = ["SHORT_KEY", "Forms", "several"]
-
 T = TypeVar("T")
 
 log = logging.getLogger("crdtcache")

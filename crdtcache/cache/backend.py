@@ -18,8 +18,6 @@ from crdtcache.core.table.table import Table
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.tuning import Tuning
 
-__all__ = ["Backend", "NodeMapping", "ToUpstream"]
-
 
 class Backend(Protocol):
     """The methods are documented in `core.operations.Operations`."""

@@ -9,8 +9,6 @@ from crdtcache.cache.backend import NodeMapping
 from crdtcache.config.units import Default, Seconds
 from crdtcache.process.forks import free, in_children
 
-__all__ = ["Counter"]
-
 _taking = threading.RLock()  # two threads must not both take the same count
 in_children(lambda: free(_taking))
 

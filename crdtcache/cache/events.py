@@ -12,8 +12,6 @@ from crdtcache.core.events import Event as Outcome
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.values.format import decode
 
-__all__ = ["CHANGES", "KINDS", "OWN_AFFAIR", "Event", "Handler", "Kind", "Prefix", "Scope", "event_of", "kind_of"]
-
 Kind: TypeAlias = Literal[
     "set", "deleted", "expired", "evicted", "overwritten", "peer_up", "peer_down", "peer_gone", "lost"
 ]

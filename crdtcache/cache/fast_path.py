@@ -30,8 +30,6 @@ from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values import format as values
 from crdtcache.values.tag_envelope import TAGGED
 
-__all__ = ["Shortcuts", "install"]
-
 PATIENCE = 32
 """So many writes take the Python method at first, and after a permit that was of little use."""
 

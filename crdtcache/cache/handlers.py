@@ -20,8 +20,6 @@ from queue import Empty, SimpleQueue
 from crdtcache.errors import WouldBlock
 from crdtcache.process.exits import at_exit, not_at_exit
 
-__all__ = ["HandlerThread"]
-
 _IDLE_S = 1.0
 _SLOW_S = 1.0  # a handler that runs for longer is a condition
 _SHOWN_S = 60.0  # for so long after the last one, dropped events are a condition

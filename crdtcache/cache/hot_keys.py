@@ -16,8 +16,6 @@ from typing import Any, Final, Protocol
 
 from crdtcache.process.forks import rng
 
-__all__ = ["NEVER_SAMPLED", "Countdown", "HotKeys"]
-
 NEVER_SAMPLED: Final = 1 << 62
 _PERIOD_S: Final = 0.1
 _PER_PERIOD: Final = 16  # with more samples, the gaps double; with less than a quarter as many, they are halved

@@ -41,8 +41,6 @@ from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.format import size
 from crdtcache.values.tag_envelope import Marks, is_tagged, unwrap, wrap
 
-__all__ = ["Loads", "Moment"]
-
 log = logging.getLogger("crdtcache")
 
 Moment: TypeAlias = tuple[int, int]

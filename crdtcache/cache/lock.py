@@ -10,8 +10,6 @@ from typing import Any, cast
 
 from crdtcache.native import compiled, extension
 
-__all__ = ["Postponed", "new_lock"]
-
 log = logging.getLogger("crdtcache")
 
 

@@ -24,8 +24,6 @@ from crdtcache.core.entry import Key, key_bytes
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.subclasses import plain_key
 
-__all__ = ["SHORTENED", "SHORT_TEXT", "short_key"]
-
 _BEGINNING: Final = 200  # bytes of a long key that its short key keeps
 SHORTENED: Final = re.compile(rb"(?s)^.{%d,%d}\.\.\.([0-9a-f]{32}|.{16})$" % (_BEGINNING - 3, _BEGINNING))
 """The bytes of a short key that stands for a long one. A few other keys look the same."""

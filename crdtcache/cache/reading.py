@@ -13,14 +13,7 @@ from __future__ import annotations
 import logging
 import re
 import time
-from collections.abc import (
-    Callable,
-    ItemsView,
-    Iterable,
-    Iterator,
-    Mapping,
-    ValuesView,
-)
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from itertools import islice
 from typing import Any, TypeVar, cast
 
@@ -29,24 +22,12 @@ from crdtcache.cache.hot_keys import HotKeys
 from crdtcache.cache.state import State
 from crdtcache.cache.tags import PREFIX, TaggedHits, accepts
 from crdtcache.config.units import MISSING
-from crdtcache.core.entry import (
-    DEAD,
-    EXPIRES,
-    LIVE,
-    STATE,
-    VALUE,
-    Entry,
-    Key,
-    Packed,
-    is_key,
-)
+from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STATE, VALUE, Entry, Key, Packed, is_key
 from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.process.forks import notice, same_process
 from crdtcache.values.pickled import PICKLED, BadSignature
 from crdtcache.values.tag_envelope import TAGGED, Marks, is_tagged, unwrap
-
-__all__ = ["Items", "Reader", "Values"]
 
 T = TypeVar("T")
 

@@ -10,10 +10,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import (
-    Callable,
-    Iterator,
-)
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Protocol, TypeVar, cast
 
@@ -22,12 +19,7 @@ from crdtcache.cache.hot_keys import NEVER_SAMPLED, Countdown
 from crdtcache.cache.lock import Postponed, new_lock
 from crdtcache.cache.subscriptions import Subscriptions
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import (
-    Entry,
-    Key,
-    Packed,
-    Version,
-)
+from crdtcache.core.entry import Entry, Key, Packed, Version
 from crdtcache.core.events import Dial
 from crdtcache.core.replica import Replica
 from crdtcache.core.table import new_table
@@ -37,8 +29,6 @@ from crdtcache.native import compiled
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.forks import notice, same_process
 from crdtcache.process.wait import StartOnUse, Wakeable
-
-__all__ = ["OverflowLookup", "State"]
 
 T = TypeVar("T")
 

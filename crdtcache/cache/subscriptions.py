@@ -29,8 +29,6 @@ from crdtcache.core.entry import Key, Packed, key_bytes
 from crdtcache.core.events import Change
 from crdtcache.core.events import Event as Outcome
 
-__all__ = ["Buffer", "Subscription", "Subscriptions"]
-
 _MOST_WAITING = 10_000  # events for each handler
 _MOST_BYTES = 16_000_000  # of values in one buffer
 

@@ -47,21 +47,6 @@ from crdtcache.core.wire.regional import GUARD
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.tag_envelope import Marks, is_tagged, unwrap, wrap
 
-__all__ = [
-    "PREFIX",
-    "VOID",
-    "TaggedHits",
-    "accepts",
-    "invalidate",
-    "is_guard",
-    "is_kept",
-    "is_tag",
-    "keep_alive",
-    "marks_of",
-    "renew_guard",
-    "tag_keys",
-]
-
 PREFIX: Final = "__tag__:"
 VOID: Final = (PREFIX, 0, 0)
 """A mark that is never valid, because no tag has an empty name."""

@@ -17,8 +17,6 @@ from crdtcache.cache.events import Event
 from crdtcache.cache.subscriptions import Buffer, Subscription
 from crdtcache.process.event_loops import refuse_loop, sleeper
 
-__all__ = ["Watch"]
-
 _POLL_S = 0.5  # how often a thread that waits checks whether the process ends
 
 

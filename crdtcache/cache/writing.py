@@ -11,11 +11,7 @@ on all nodes would have to wait for them, and no write of a replica waits. A fol
 from __future__ import annotations
 
 import time
-from collections.abc import (
-    Container,
-    Iterable,
-    Mapping,
-)
+from collections.abc import Container, Iterable, Mapping
 from datetime import datetime
 from functools import partial
 from typing import Any, Final, cast
@@ -26,24 +22,13 @@ from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.config.units import DEFAULT, MISSING, Default, Seconds
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import (
-    EXPIRES,
-    LIVE,
-    STATE,
-    VALUE,
-    Entry,
-    Key,
-    Value,
-    Version,
-)
+from crdtcache.core.entry import EXPIRES, LIVE, STATE, VALUE, Entry, Key, Value, Version
 from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of
 from crdtcache.errors import ValueTooLarge
 from crdtcache.process.forks import notice, same_process
 from crdtcache.values.tag_envelope import Marks, is_tagged, overhead, unwrap, wrap
-
-__all__ = ["Writer"]
 
 _new_version: Final = tuple.__new__  # a third of the cost of calling Version
 _YEARS_S: Final = 1 << 32  # a shorter ttl needs no check

@@ -21,8 +21,6 @@ from crdtcache import __version__
 from crdtcache.cli.output import node_line, prepare_output, status_lines, text_of, top_lines, write_lines
 from crdtcache.errors import ConfigError
 
-__all__ = ["main"]
-
 _Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"  # noqa: SLF001 - it has no public name
 _Ask: TypeAlias = Callable[..., dict[str, Any]]
 _FETCH_S = 10.0  # the longest time that `get` waits for an evicted value

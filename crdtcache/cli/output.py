@@ -17,8 +17,6 @@ from typing import Any, TextIO
 from crdtcache.network.control_client import hot_keys_of
 from crdtcache.process.log import harmless
 
-__all__ = ["harmless", "node_line", "prepare_output", "status_lines", "text_of", "top_lines", "write_lines"]
-
 
 def prepare_output() -> None:
     """Let every line be printed, whatever the output of this process is."""

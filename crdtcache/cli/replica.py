@@ -43,8 +43,6 @@ from crdtcache.process.platforms import now, other_user
 from crdtcache.process.socket_folder import listen_at
 from crdtcache.process.wait import await_until
 
-__all__ = ["main"]
-
 _REVIEW_S: Final = 0.25
 _DRAIN_S: Final = 30.0  # after SIGTERM: systemd signals all processes at once, and workers finish their requests
 _REPLACE_S: Final = 2.0  # for so long no worker has had the settings of this replica

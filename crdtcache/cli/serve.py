@@ -25,8 +25,6 @@ from crdtcache.process.log import HarmlessFormatter
 from crdtcache.process.platforms import unix_user
 from crdtcache.process.socket_folder import check_own, is_stale
 
-__all__ = ["serve"]
-
 
 def serve(options: argparse.Namespace) -> int:
     """Run the node that the environment and `options` describe."""

@@ -22,8 +22,6 @@ from crdtcache.followers.protocol.messages import Identity
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable, now
 
-__all__ = ["Reach", "AckWait", "Replicated", "Stalled", "check_reach"]
-
 Reach = Literal["one", "region", "majority", "regions", "all"] | int
 """How far a write is to get before a wait is over; a number: so many other nodes."""
 

@@ -29,8 +29,6 @@ from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, Entry, Ke
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.budget import weight
 
-__all__ = ["Bid", "Election", "add_here", "bid_count", "bid_value", "has_all_voters"]
-
 
 class Bid(NamedTuple):
     """The write of one candidate, made at `wall_ms`. `counted`: its increment, if it begins a counter."""

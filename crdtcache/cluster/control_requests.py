@@ -30,8 +30,6 @@ from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.errors import CrdtCacheError
 from crdtcache.values.pickled import sealed
 
-__all__ = ["answer", "changes"]
-
 
 def answer(node: Any, loads: Loads, request: object) -> dict[str, Any]:
     """Carry out one request on a `Node`, and return the answer. A bad request gets an `error`, and raises nothing."""

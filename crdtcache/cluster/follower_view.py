@@ -23,8 +23,6 @@ from crdtcache.followers.protocol.messages import portable_value
 from crdtcache.network.run_phase import Run
 from crdtcache.process.wait import now
 
-__all__ = ["FollowerView"]
-
 T = TypeVar("T")
 
 _TAKEOVER_S: Final = 3.0  # by then, another replica has taken over from one that has ended

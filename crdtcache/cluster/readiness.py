@@ -17,8 +17,6 @@ from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.network.run_phase import Run
 from crdtcache.process.clocks import TimeSource
 
-__all__ = ["BOOTSTRAP_S", "ReplicaReadiness"]
-
 BOOTSTRAP_S: Final = 10.0
 """The longest that lookups and clients of the ports wait for a bootstrap."""
 

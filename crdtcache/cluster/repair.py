@@ -17,8 +17,6 @@ from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable, now
 
-__all__ = ["RepairReport", "Repairing"]
-
 
 class RepairReport(NamedTuple):
     """The result of `Node.repair`. `ok`: whether at least one peer was compared with, and all that were asked.

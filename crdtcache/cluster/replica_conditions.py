@@ -20,8 +20,6 @@ from crdtcache.core.report import Peer
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.python_table import PythonTable
 
-__all__ = ["isolation_of", "pressure_of", "unreachable_regions"]
-
 _ALL_SILENT: Final = 3  # times `silent_ms` until it counts that no other host answers
 _ONE_SILENT: Final = 10  # the same for one seed among others
 _MOST_NAMED: Final = 3

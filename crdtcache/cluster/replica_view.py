@@ -25,8 +25,6 @@ from crdtcache.followers.protocol.upstream import Service, Upstream
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable
 
-__all__ = ["Changer", "ReplicaView"]
-
 T = TypeVar("T")
 
 

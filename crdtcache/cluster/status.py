@@ -20,18 +20,6 @@ from crdtcache.native import TABLE
 if TYPE_CHECKING:
     from crdtcache.network.link import Traffic
 
-__all__ = [
-    "Conflict",
-    "Region",
-    "conflicts_of",
-    "lag_conditions",
-    "page",
-    "portrait",
-    "regions_of",
-    "sentence",
-    "summary",
-]
-
 
 _LATE_MS = 10_000  # a greater replication lag is a condition
 _DELETED_SOON_MS = 1_000  # an adapter deletes the key after a value was refused

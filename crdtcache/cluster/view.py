@@ -11,8 +11,6 @@ from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.report import Peer
 from crdtcache.followers.protocol.calls import Wait
 
-__all__ = ["Cluster", "Readiness", "Trace"]
-
 
 class Readiness(Enum):
     """How far a caller may rely on the lookups of a node, in either role.

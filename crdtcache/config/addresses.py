@@ -15,8 +15,6 @@ from crdtcache.config.host_defaults import WORKER
 from crdtcache.config.units import QUOTES
 from crdtcache.errors import ConfigError
 
-__all__ = ["ANY", "DEFAULT_PORT", "Address", "parse", "parse_peers", "split_peers", "without_scheme"]
-
 DEFAULT_PORT = 2738 + WORKER  # "CRDT" on a phone pad
 ANY = "*"  # in `listen`: all addresses of both families
 _IN_NO_HOST = "/@,;[]$(){}#" + QUOTES  # as in $(POD_IP)

@@ -26,8 +26,6 @@ from crdtcache.config.units import QUOTES, bare
 from crdtcache.errors import ConfigError
 from crdtcache.native import SWITCH
 
-__all__ = ["READABLE", "from_env", "from_url", "in_variables"]
-
 # NAME=TEXT, in small letters and without the prefix
 _KUBERNETES = re.compile(r"(\w+_)?(service_(host|port(_\w+)?)=.*|port=\w+://.*|port_\d+_\w+=.*)", re.DOTALL)
 _UNEXPANDED = re.compile(r"\$[({A-Z]")

@@ -16,8 +16,6 @@ from functools import cache
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-__all__ = ["WORKER", "beyond_limit", "memory_limit", "own_cluster", "program_name"]
-
 _log = logging.getLogger("crdtcache")
 
 _found = re.fullmatch(r"gw(\d+)", os.environ.get("PYTEST_XDIST_WORKER", ""))

@@ -10,8 +10,6 @@ from crdtcache.config.addresses import Address, parse, without_scheme
 from crdtcache.config.security import LEAST_BITS, bits
 from crdtcache.errors import ConfigError
 
-__all__ = ["PortAddress", "read_http", "read_redis", "read_token"]
-
 _PORTS = {"redis": 6379, "http": 2739}
 
 

@@ -14,8 +14,6 @@ from pathlib import Path
 from crdtcache.config.units import bare
 from crdtcache.errors import ConfigError
 
-__all__ = ["LEAST_BITS", "TLS", "bits", "exposed", "new_secret", "read_file", "read_secrets"]
-
 LEAST_BITS = 80  # of a secret that others can test guesses against
 
 # Text that was meant to be replaced by a secret. Each pattern is too regular to occur in a random one.

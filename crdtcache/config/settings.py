@@ -27,8 +27,6 @@ from crdtcache.core.table.budget import INDEX_BYTES, weight
 from crdtcache.errors import ConfigError
 from crdtcache.tuning import LONGEST_KEY, Tuning
 
-__all__ = ["ARGUMENTS", "Peers", "Settings", "digest_seed"]
-
 Peers: TypeAlias = "str | Iterable[str] | Callable[[], Iterable[str]] | None"
 
 _REFUSED: Final[Any] = object()

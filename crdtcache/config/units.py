@@ -19,24 +19,6 @@ from typing import Final, TypeAlias
 
 from crdtcache.errors import ConfigError
 
-__all__ = [
-    "DEFAULT",
-    "MISSING",
-    "NUMBER",
-    "QUOTES",
-    "Default",
-    "Missing",
-    "Seconds",
-    "bare",
-    "byte_count",
-    "milliseconds",
-    "moment",
-    "moment_ms",
-    "seconds",
-    "source_lag_ms",
-    "span_ms",
-]
-
 Seconds: TypeAlias = "float | int | timedelta | str"
 
 QUOTES = "\"'\u201c\u201d\u201e\u2018\u2019"

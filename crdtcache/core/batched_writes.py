@@ -17,8 +17,6 @@ from crdtcache.core.components import Exchange
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, ORIGIN, STAMP, STATE, Entry, Key
 from crdtcache.core.replica_state import ReplicaState, recovering
 
-__all__ = ["Batch", "Batches", "Permit"]
-
 _ANY: Final = (1 << 64) - 1  # no stamp is greater
 _MOST_EVICTIONS: Final = 1_024
 _UNREAD: Final = Reading(0, 0)

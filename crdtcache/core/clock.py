@@ -19,8 +19,6 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import NamedTuple
 
-__all__ = ["COUNTER_BITS", "MS", "NEVER", "PIN", "STEP", "Clock", "Guard", "Reading", "stamp_ms"]
-
 COUNTER_BITS = 16
 STEP = 64
 PIN = 32

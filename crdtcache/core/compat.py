@@ -25,19 +25,6 @@ from crdtcache.core.spread.topology import GROUPS, Delivery, Receiver, Role, Top
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Answer, Question, Slice, TooOld
 
-__all__ = [
-    "PartialMembers",
-    "TopologyWithPartial",
-    "awaits_fill",
-    "closes_gaps",
-    "full_links",
-    "full_members",
-    "inherit",
-    "note_slice",
-    "offered",
-    "reopen",
-]
-
 
 def full_links(links: Iterable[Link]) -> list[Link]:
     """The links to members that know all keys."""

@@ -18,8 +18,6 @@ from crdtcache.core.spread.backlog import Backlog
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.values.pushes import Pushes
 
-__all__ = ["Exchange"]
-
 
 class Exchange:
     """The components that exchange entries with peers. The interfaces of a `Replica` share them."""

@@ -28,41 +28,6 @@ import xxhash
 from crdtcache.core.clock import PIN, STEP
 from crdtcache.errors import EncodeError, KeyTypeError
 
-__all__ = [
-    "AS_OF",
-    "COUNT",
-    "DEAD",
-    "EXPIRES",
-    "GHOST",
-    "LIVE",
-    "LOADING",
-    "MAX_KEY_DEPTH",
-    "ORIGIN",
-    "STAMP",
-    "STATE",
-    "TOUCH",
-    "TOUCHER",
-    "VALUE",
-    "Entry",
-    "Key",
-    "Order",
-    "Packed",
-    "Value",
-    "Version",
-    "beats",
-    "cleared",
-    "dead_entry",
-    "expired_entry",
-    "is_key",
-    "is_pinned",
-    "key_bytes",
-    "live_entry",
-    "merge",
-    "order_of",
-    "pack",
-    "version_of",
-]
-
 Key: TypeAlias = "str | bytes | int | tuple[Key, ...]"
 
 

@@ -13,8 +13,6 @@ from typing import NamedTuple
 from crdtcache.core.entry import Entry, Key
 from crdtcache.core.wire.messages import Hello, MemberRow
 
-__all__ = ["Anew", "Change", "Dial", "Event", "LinkBroken", "Moved", "PeerDown", "PeerGone", "PeerUp"]
-
 
 class Change(NamedTuple):
     """A visible value changed here. `kind` is "set", "deleted", "expired", "evicted" or "overwritten".

@@ -37,8 +37,6 @@ from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.spread.topology import Role
 
-__all__ = ["Record", "FollowerRelay", "ceiling"]
-
 _AHEAD = 10 << COUNTER_BITS  # 10 ms, or 10,000 stamps
 
 

@@ -10,8 +10,6 @@ from crdtcache.core.map.internal_keys import counter_of, text_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.digest import GROUP_BITS
 
-__all__ = ["keys_below", "keys_in", "scan"]
-
 _GROUPS: Final = 1 << GROUP_BITS
 _EXAMINED: Final = 1_000  # the least number of keys that one `scan` examines before it returns with fewer than `count`
 _FEW: Final = 5_000  # up to this many values, scanning all is cheaper than an index, which each write must maintain

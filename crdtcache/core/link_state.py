@@ -17,8 +17,6 @@ from crdtcache.core.values.pace import FetchPace
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Gone, Hello, Question, Row, TooOld
 
-__all__ = ["DIRECT", "FrameTimes", "Link", "Outgoing"]
-
 DIRECT = (Delivery.COPY, Delivery.GATEWAY)
 """The kinds of delivery by which a peer gets own writes directly from this replica."""
 

@@ -32,8 +32,6 @@ from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of, is_foreign
 
-__all__ = ["Operations"]
-
 _new_version = tuple.__new__  # a third of the cost of calling Version
 _FOLDS = 64  # the idle registers of a counter are folded whenever the sum is a multiple of this
 

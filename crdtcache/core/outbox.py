@@ -31,8 +31,6 @@ from crdtcache.core.wire.frames import encode, frame
 from crdtcache.core.wire.messages import ContextMessage, ItemColumns, Offer, Row
 from crdtcache.tuning import LARGEST_FRAME
 
-__all__ = ["MOST_ROWS", "Outbox"]
-
 _T = TypeVar("_T")
 MOST_ROWS = 8_000  # in one message; at 28 bytes each, they fit a frame that peers accept
 _MOST_MEMBERS = 500

@@ -17,8 +17,6 @@ from crdtcache.core.map.forgetting import clear_step
 from crdtcache.core.map.gc_watermark import Piece
 from crdtcache.core.replica_state import ReplicaState, recovering
 
-__all__ = ["Persistence"]
-
 _TIMES = 8_192  # of the horizon, in one piece
 
 

@@ -25,9 +25,6 @@ from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Message
 from crdtcache.errors import CounterError, KeyTypeError
 
-__all__ = ["COUNTS", "ReplicaState", "recovering"]
-
-
 COUNTS = (
     "begun_anew",
     "compared_unequal",

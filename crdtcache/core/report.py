@@ -14,8 +14,6 @@ from crdtcache.core.members.members import Standing
 from crdtcache.core.replica_state import COUNTS, ReplicaState, recovering
 from crdtcache.core.spread import versions_ahead
 
-__all__ = ["STATS", "Peer", "Report", "peer_of", "row_of"]
-
 STATS = (
     *COUNTS,
     *("overwritten", "evicted", "expired", "unsafe_gc", "forgotten", "refused_late", "counters_dropped"),

@@ -23,8 +23,6 @@ from crdtcache.core.operations import Operations
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.wire.frames import encode
 
-__all__ = ["Timers"]
-
 _LATE_NS = 250 * MS  # a deadline that passed so long ago shows that this process was stalled
 _MOST_TURNS = 3
 _FILL_MS = 20_000

@@ -19,8 +19,6 @@ import xxhash
 
 from crdtcache.core.entry import Key, Packed, Value
 
-__all__ = ["ANNOUNCED", "announced", "part_of", "value_of", "wire_size"]
-
 _PACKED, _BYTES, _TEXT, _OTHER = range(4)
 ANNOUNCED: Final = frozenset((Packed, bytes, str))
 """The types of values that can be large."""

@@ -17,8 +17,6 @@ from crdtcache.demo.measurements import Delivery, ServiceFigures, totals
 from crdtcache.demo.scenario import PHASES
 from crdtcache.demo.verdict import Finding
 
-__all__ = ["Board", "BoardData", "matrix_lines", "render", "verdict_lines"]
-
 _BOLD, _DIM, _RED, _GREEN, _YELLOW, _CYAN = (f"\x1b[{code}m" for code in (1, 2, 31, 32, 33, 36))
 _END = "\x1b[0m"
 _STATE = {"running": _GREEN, "cut off": _YELLOW, "killed": _RED, "starting": _DIM}

@@ -33,8 +33,6 @@ from crdtcache.demo.scenario import Geography, patience, slots
 from crdtcache.demo.traffic import BACKLOG_S, LINK_BITS, MAXSIZE, PAGES, SESSIONS, plan_writes, review_pools
 from crdtcache.demo.verdict import Arrivals, Facts, Ledger, stamp_ms
 
-__all__ = ["Conductor"]
-
 _RELAY = "relay"
 _FRAME = 0.25  # seconds between redraws
 _LOOK = 0.05  # seconds between looks at the digests

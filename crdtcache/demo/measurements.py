@@ -13,8 +13,6 @@ from typing import Any, NamedTuple
 from crdtcache.demo.scenario import Geography
 from crdtcache.demo.verdict import percentile
 
-__all__ = ["Delivery", "Latencies", "Outage", "ServiceFigures", "Totals", "totals"]
-
 _RATE_WINDOW = 3.0  # seconds over which a rate is taken
 
 

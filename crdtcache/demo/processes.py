@@ -25,8 +25,6 @@ import trio
 
 from crdtcache.process.platforms import apart_from_terminal
 
-__all__ = ["Child", "ChildGone", "Crew", "commands", "run_child", "say"]
-
 MAX_LINE = 16_000_000
 """Bytes; a longer line is a bug of the sender, not a report."""
 

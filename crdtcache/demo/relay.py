@@ -11,8 +11,6 @@ import trio
 from crdtcache.demo.processes import commands, run_child, say
 from crdtcache.testing.proxy import Relay
 
-__all__ = ["main"]
-
 
 async def _run() -> None:
     targets: dict[str, tuple[str, int]] = {}

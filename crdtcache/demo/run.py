@@ -28,8 +28,6 @@ from crdtcache.demo.verdict import Finding, decide
 from crdtcache.demo.workload import standard_modules
 from crdtcache.errors import ConfigError
 
-__all__ = ["Options", "document", "run"]
-
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 

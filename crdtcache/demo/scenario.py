@@ -17,8 +17,6 @@ from typing import NamedTuple
 
 from crdtcache.errors import ConfigError
 
-__all__ = ["DEFAULT_SECONDS", "MIN_SECONDS", "PHASES", "Geography", "Slots", "patience", "slots"]
-
 DEFAULT_REGIONS = ("eu", "us", "ap")
 MAX_SERVICES = 24
 """Each service is a process of its own; two cores run about eight of them well."""

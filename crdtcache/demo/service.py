@@ -27,8 +27,6 @@ from crdtcache.demo.traffic import MAX_BYTES, MAXSIZE, OVERLOAD, PAGE, Crawl, Ov
 from crdtcache.demo.verdict import PROBE, Witness, honours
 from crdtcache.demo.workload import analyse, standard_modules
 
-__all__ = ["ServiceSettings", "main"]
-
 _REPORT_EVERY = 0.5  # seconds
 _POLL_EVERY = 0.01  # seconds between looks at what is still missing
 _PROBE_SLOTS = 16

@@ -18,22 +18,6 @@ import trio
 
 from crdtcache import Event, Node
 
-__all__ = [
-    "BACKLOG_S",
-    "LINK_BITS",
-    "MAXSIZE",
-    "MAX_BYTES",
-    "OVERLOAD",
-    "PAGE",
-    "PAGES",
-    "SESSIONS",
-    "Crawl",
-    "Overload",
-    "Pools",
-    "Zipf",
-    "plan_writes",
-    "review_pools",
-]
 MAXSIZE, MAX_BYTES = 1_200, 2_400_000
 """The limits of each service. All keys of the phases before "fill" fit into them."""
 PAGES = 5_000

@@ -24,8 +24,6 @@ from typing import Any, NamedTuple, cast
 
 from crdtcache import Event
 
-__all__ = ["PROBE", "Arrivals", "Facts", "Finding", "Ledger", "Witness", "decide", "honours", "percentile", "stamp_ms"]
-
 _COUNTER_BITS = 16
 
 PROBE = "probe:"

@@ -15,8 +15,6 @@ from typing import Any
 
 from crdtcache.errors import ConfigError
 
-__all__ = ["analyse", "measure", "standard_modules"]
-
 SMALLEST, LARGEST = 2_000, 40_000  # bytes of source
 _SKIP = {"test", "tests", "idlelib", "lib2to3", "turtledemo", "pydoc_data", "ensurepip", "encodings"}
 _BRANCHES = (ast.If, ast.For, ast.AsyncFor, ast.While, ast.IfExp, ast.ExceptHandler, ast.Assert, ast.match_case)

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
     from crdtcache.network.tls import TlsStream
 
-__all__ = ["ANY_LENGTH", "Channel", "await_readable"]
 
 ANY_LENGTH: Final = (1 << 32) - 1
 """The limit for the frames of an upstream, which is trusted as a member is."""

@@ -24,7 +24,6 @@ from crdtcache.process.event_loops import event_loop
 if TYPE_CHECKING:
     from crdtcache.followers.channel import Channel
 
-__all__ = ["Connection"]
 
 _THREAD_NS: Final = 1_000_000_000
 _LOOP_NS: Final = 20_000_000

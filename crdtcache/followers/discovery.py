@@ -30,8 +30,6 @@ from crdtcache.network.tls import NONE, Credentials, CredentialSource, TlsStream
 from crdtcache.process.forks import close_in_children, rng
 from crdtcache.process.platforms import now
 
-__all__ = ["PeerSource"]
-
 T = TypeVar("T")
 
 _AT_ONCE: Final = 4  # replicas that are dialled together; the one that answers first has the shortest round trip

@@ -35,7 +35,6 @@ if TYPE_CHECKING:  # these import trio
     from crdtcache.network.client_port import ClientPorts
     from crdtcache.network.link import Traffic
 
-__all__ = ["FollowerDriver"]
 
 # a writer sends by itself if the last send is at least this long ago; otherwise the loop sends
 _BATCH_NS: Final = 1_000_000

@@ -18,8 +18,6 @@ from pathlib import Path
 from crdtcache.process.platforms import lock_for_file
 from crdtcache.process.socket_folder import directory, own_directory
 
-__all__ = ["HostLock"]
-
 FORMAT = 2  # of the frames at the socket; processes of release 0.2.0 have 1, and share a copy of their own
 _LONGEST = 103  # bytes of the path of a Unix socket; Linux takes 107
 _NAME_BYTES = 1_024

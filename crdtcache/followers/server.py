@@ -28,8 +28,6 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.platforms import now, other_user
 from crdtcache.process.socket_folder import RECHECK_S, listen_at
 
-__all__ = ["Server"]
-
 _TICK_S: Final = 0.1
 _BUSY_S: Final = (0.001, 0.02)  # bounds of the poll interval while a follower or a member waits: a quarter of that wait
 

@@ -27,8 +27,6 @@ from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 from crdtcache.process.platforms import forbid_shrinking
 
-__all__ = ["expect", "offer"]
-
 _BYTES_OF_A_VALUE: Final = 500  # a guess, for the size of the index if only `max_bytes` limits the values
 _UNLIMITED_BYTES: Final = 1 << 32
 

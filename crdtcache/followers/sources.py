@@ -17,8 +17,6 @@ from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.process.platforms import now, other_user
 
-__all__ = ["FIRST_PAUSE_S", "HostSource", "Source"]
-
 FIRST_PAUSE_S: Final = 0.002
 """Between the first two attempts to connect. The pauses then grow."""
 

@@ -42,8 +42,6 @@ from crdtcache.process.pids import command_line, is_stopped, own_process, superv
 from crdtcache.process.platforms import now
 from crdtcache.process.wait import wait_until
 
-__all__ = ["LOCK_FILE", "ProcessSource"]
-
 LOCK_FILE: Final = 3
 """The descriptor of the host lock in the replica. Descriptor 0 is a socket to its starter."""
 

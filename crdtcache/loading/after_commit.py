@@ -26,8 +26,6 @@ from crdtcache.process.forks import in_children
 from crdtcache.process.wait import now
 from crdtcache.values.tag_envelope import Marks
 
-__all__ = ["Saving"]
-
 log = logging.getLogger("crdtcache")
 
 DELAY_S: Final = 1.0

@@ -22,8 +22,6 @@ from crdtcache.loading.sync_and_async import Steps, Until, await_, block, inside
 from crdtcache.loading.transactions import entered
 from crdtcache.process.event_loops import event_loop
 
-__all__ = ["MOST_RUNS", "Background", "is_connection"]
-
 log = logging.getLogger("crdtcache")
 
 MOST_RUNS: Final = 16  # of one node; each may hold a connection to the database

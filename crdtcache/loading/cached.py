@@ -43,8 +43,6 @@ from crdtcache.loading.transactions import at_end, current, entered, is_changing
 from crdtcache.native import compiled
 from crdtcache.values.registry import register_result
 
-__all__ = ["AsyncCached", "CacheInfo", "Cached", "Options", "check_function", "check_times", "is_async", "make_cached"]
-
 P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")

@@ -37,8 +37,6 @@ from crdtcache.loading.results import Load
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.sync_and_async import Steps, await_, block
 
-__all__ = ["CachedMany", "make_cached_many"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

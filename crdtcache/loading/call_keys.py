@@ -39,21 +39,6 @@ from crdtcache.loading.function_names import Names, class_name, has_identity, id
 from crdtcache.values.format import HALVES, encode_tree
 from crdtcache.values.type_hints import signature
 
-__all__ = [
-    "Call",
-    "KeyOf",
-    "Tags",
-    "TagsOf",
-    "UsualKey",
-    "Variants",
-    "by_name",
-    "explicit_key",
-    "flattened",
-    "key_maker",
-    "listed",
-    "tag_maker",
-]
-
 _PLAIN: Final = (str, int, float, bool, type(None), date, time, timedelta, Decimal, UUID, Enum)
 _LONGEST: Final = 200  # bytes of a tuple key; beyond it the arguments become one digest
 _MOST_OVERHEAD: Final = 9  # bytes of an item of such a key beside its characters

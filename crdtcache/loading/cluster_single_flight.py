@@ -23,8 +23,6 @@ from crdtcache.loading.results import Load, Rule
 from crdtcache.loading.sync_and_async import Step, Steps, Until
 from crdtcache.process.wait import now
 
-__all__ = ["SLOW_S", "Pace", "announce", "await_loads", "fetch", "is_loaded_elsewhere", "withdraw"]
-
 SLOW_S: Final = 0.01  # a function that takes as long is announced to other nodes
 _LONGEST_MS: Final = 10_000  # for so long other nodes wait
 _PAUSE_S: Final = 0.25  # the longest pause before a load, in which an earlier one may be heard of

@@ -22,8 +22,6 @@ from typing import Any, Final, TypeVar, cast
 from crdtcache.errors import ConfigError
 from crdtcache.loading.transactions import Transaction, current, owner, unseen, worker_of
 
-__all__ = ["Deferred"]
-
 F = TypeVar("F", bound=Callable[..., Any])
 
 _probe: Final[ContextVar[None]] = ContextVar("crdtcache_block")  # its tokens tell whether two calls share a context

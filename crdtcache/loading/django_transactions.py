@@ -17,8 +17,6 @@ from typing import Any, Final
 
 from crdtcache.loading.transactions import Transaction, finders
 
-__all__ = ["follow_django"]
-
 _NAME: Final = "_crdtcache_follower"
 _FAILED_IN_LIBPQ: Final = (3, 4)  # PQTRANS_INERROR, and PQTRANS_UNKNOWN of a lost connection
 

@@ -27,8 +27,6 @@ from crdtcache.loading.transactions import Failures, Transaction, current, has_b
 from crdtcache.process.wait import now
 from crdtcache.values.tag_envelope import Marks
 
-__all__ = ["Execution", "Source", "arguments_of"]
-
 
 def arguments_of(produce: Callable[[], Any]) -> tuple[object, ...]:
     """The arguments of a call of a cached function."""

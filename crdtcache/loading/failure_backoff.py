@@ -11,8 +11,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 from crdtcache.errors import ConfigError
 
-__all__ = ["Errors", "Outages", "checked_errors", "is_outage"]
-
 Errors: TypeAlias = "type[Exception] | tuple[type[Exception], ...]"
 
 _FIRST_MS: Final = 1_000

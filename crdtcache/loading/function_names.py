@@ -38,8 +38,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.values.format import encode_tree
 
-__all__ = ["Names", "class_name", "function_name", "has_identity", "identity", "outer_names", "plain_name"]
-
 _LARGEST: Final = 32_768  # bytes of a value from outside that still becomes part of a name
 _REMEMBERED: Final = 10_000
 

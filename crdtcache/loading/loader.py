@@ -19,8 +19,6 @@ from crdtcache.loading.sync_and_async import Run, await_, block, inherit
 from crdtcache.loading.transactions import current, unseen
 from crdtcache.process.wait import now
 
-__all__ = ["Loader"]
-
 
 class Loader(Source):
     """Gives the values of one function, or of one place that loads. Its calls raise what the function raises."""

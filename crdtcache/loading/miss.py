@@ -33,8 +33,6 @@ from crdtcache.loading.transactions import Transaction, current, has_changed
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import now
 
-__all__ = ["Call"]
-
 
 class Call(Execution):
     """One call that needs `loads`. `plain`: `produce` is no coroutine function."""

@@ -43,8 +43,6 @@ from crdtcache.loading.single_flight import Flights
 from crdtcache.process.event_loops import event_loop, refuse_loop, sleeper
 from crdtcache.values.subclasses import plain_key
 
-__all__ = ["Namespace", "RegionalNamespace"]
-
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 

@@ -18,8 +18,6 @@ from crdtcache.loading.sync_and_async import inside
 from crdtcache.loading.transactions import entered
 from crdtcache.native import compiled
 
-__all__ = ["awaiting", "native_call"]
-
 _MOST_PARAMETERS: Final = 16
 
 

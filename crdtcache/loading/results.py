@@ -24,20 +24,6 @@ from crdtcache.loading.single_flight import Flight
 from crdtcache.loading.transactions import at_end, current
 from crdtcache.values.tag_envelope import Marks
 
-__all__ = [
-    "Load",
-    "Rule",
-    "Ttl",
-    "awaited",
-    "forgiven",
-    "invalidate",
-    "plainly",
-    "remove",
-    "source",
-    "store",
-    "store_natively",
-]
-
 _NOT_REGIONAL = "it uses a regional result, so it needs regional=True as well"
 
 Ttl: TypeAlias = "Seconds | Default | Callable[[Any], Seconds | None] | None"

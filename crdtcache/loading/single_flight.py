@@ -39,8 +39,6 @@ from crdtcache.process.event_loops import event_loop, sleeper
 from crdtcache.process.wait import now
 from crdtcache.values.tag_envelope import Marks
 
-__all__ = ["PATIENCE_S", "Flight", "Flights", "Joining"]
-
 PATIENCE_S = 5.0  # after which the first of the waiting callers is released
 
 # One for the process: circles may run through the functions of several nodes. Held for a few steps only.

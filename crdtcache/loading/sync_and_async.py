@@ -19,8 +19,6 @@ from crdtcache.process.log import span
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.values.tag_envelope import Marks
 
-__all__ = ["Run", "Step", "Steps", "Until", "add_tags", "await_", "block", "inherit", "inside", "running"]
-
 _POLL_S: Final = 0.02  # the longest time between two checks of a wait
 
 inside: Final[ContextVar[tuple[Run, ...]]] = ContextVar("crdtcache_runs", default=())

@@ -33,22 +33,6 @@ from crdtcache.loading.sync_and_async import Run, running
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import now
 
-__all__ = [
-    "Failures",
-    "Transaction",
-    "at_end",
-    "current",
-    "entered",
-    "finders",
-    "has_broken",
-    "has_changed",
-    "is_changing",
-    "owner",
-    "still_open",
-    "unseen",
-    "worker_of",
-]
-
 log = logging.getLogger("crdtcache")
 
 Action = Callable[[], object]

@@ -36,8 +36,6 @@ from crdtcache.loading.transactions import at_end, current
 from crdtcache.values.registry import register_result
 from crdtcache.values.type_hints import signature
 
-__all__ = ["Readers", "Target", "invalidate_tags", "invalidating", "writing"]
-
 Target: TypeAlias = "Cached[Any, Any] | str | Callable[..., Hashable]"
 """A target of `invalidates`: the result of a cached function, or a key made like that of `cached(key=)`."""
 

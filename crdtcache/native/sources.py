@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import zlib
 
-__all__ = ["fingerprint"]
-
 
 def fingerprint(folder: str) -> int | None:
     """A checksum of the C files in `folder`. None if there are none, as in an installed wheel."""

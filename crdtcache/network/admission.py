@@ -20,15 +20,14 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.network.compression import Compression
 from crdtcache.network.conditions import PASSING_S, Conditions
+from crdtcache.network.framing import LinkLost
 from crdtcache.network.handshake import FOREIGN, WRONG_SECRET, NotAPeer, Refused, check_opening, shake_hands
-from crdtcache.network.link import FrameStream, LinkLost, hung_up, tune
+from crdtcache.network.link import FrameStream, hung_up, tune
 from crdtcache.network.tls import Credentials, CredentialSource
 from crdtcache.network.transport import ends
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.platforms import open_files
 from crdtcache.tuning import LARGEST_FRAME, Tuning
-
-__all__ = ["Admission", "Admitted", "Stranger", "knock"]
 
 _MOST_STRANGERS = 128
 _SHARE = 8  # an address from which a member has come may have this many times as many connections

@@ -19,8 +19,6 @@ from crdtcache.core.wire.messages import Hello
 from crdtcache.network.conditions import Conditions
 from crdtcache.network.transport import Listening, callable_host
 
-__all__ = ["Reach", "first_address", "learn_own_address"]
-
 _log = logging.getLogger("crdtcache")
 
 

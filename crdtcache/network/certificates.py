@@ -38,8 +38,6 @@ from crdtcache.errors import ConfigError
 from crdtcache.network.tls import TAG_BYTES, Credentials, context, family_session
 from crdtcache.process.forks import unforked
 
-__all__ = ["FromFiles", "from_secrets"]
-
 _KEY_BYTES = 32
 _COST = 2**14  # of scrypt: about 90 ms and 16 MB, once per process and secret
 _FROM, _UNTIL = datetime(2000, 1, 1), datetime(2999, 1, 1)  # noqa: DTZ001 - `x509` reads them as UTC

@@ -9,8 +9,6 @@ import trio
 from crdtcache.errors import ConfigError
 from crdtcache.network.conditions import Conditions
 
-__all__ = ["ClientPort", "ClientPorts"]
-
 _END_S: Final = 0.1  # the longest wait for tasks with closed connections; their threads may still work
 
 

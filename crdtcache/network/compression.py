@@ -24,8 +24,6 @@ import zstandard
 from crdtcache.core.entry import pack
 from crdtcache.core.wire.messages import KINDS, Part, Push, Slice
 
-__all__ = ["SHORTEST", "Compression"]
-
 SHORTEST = 1_024
 """The bytes of the shortest value that is compressed. Shorter ones gain little, and are often tokens."""
 

@@ -21,8 +21,6 @@ from math import inf
 from crdtcache.core.events import Anew, Event, PeerDown, PeerGone, PeerUp
 from crdtcache.errors import ConfigError
 
-__all__ = ["PASSING_S", "Conditions", "leaves"]
-
 PASSING_S = 60.0  # a past event is shown for so long, so that a health check can see it
 _MOST_CASES = 16  # kept of each kind; the rest is a number
 _QUIET_S = 60.0  # between two warnings of one kind

@@ -14,8 +14,6 @@ from typing import Any
 from crdtcache.errors import ConfigError
 from crdtcache.process.socket_folder import check_own, directory, is_stale, other_users, remove_if_left
 
-__all__ = ["NotRunning", "ask", "ask_nodes", "choose", "connected", "follow", "hot_keys_of", "nodes", "running"]
-
 _Found = dict[str, Any]
 
 _AT_ONCE = 32  # nodes that are asked together

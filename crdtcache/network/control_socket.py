@@ -30,8 +30,6 @@ from crdtcache.process.forks import close_in_children
 from crdtcache.process.platforms import Unsupported, close_here, now
 from crdtcache.process.socket_folder import RECHECK_S, listen_at, own_directory, remove_if_left
 
-__all__ = ["Control", "is_answering"]
-
 _LONGEST = 1 << 20  # bytes of a request; a value of the greatest size fits, written as JSON
 _THREAD = "crdtcache control"
 _FAILED = "no control socket, so the `crdtcache` command cannot ask this node: set TMPDIR, or control=False"

@@ -31,8 +31,6 @@ from crdtcache.native import compiled, extension
 from crdtcache.network.link import PeerConnection
 from crdtcache.process.clocks import TimeSource
 
-__all__ = ["DirectSender", "Wakeup"]
-
 _IDLE_NS = 1_000_000
 _MOST_LINKS = 4
 _MOST_BYTES = 16_384

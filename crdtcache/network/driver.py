@@ -35,14 +35,13 @@ from crdtcache.network.conditions import PASSING_S
 from crdtcache.network.control_client import nodes
 from crdtcache.network.control_socket import Control
 from crdtcache.network.direct_send import DirectSender, Wakeup
-from crdtcache.network.link import HEADER, SEND_BYTES, LinkLost, PeerConnection, Traffic
+from crdtcache.network.framing import HEADER, LinkLost
+from crdtcache.network.link import SEND_BYTES, PeerConnection, Traffic
 from crdtcache.network.listen_and_dial import Listener
 from crdtcache.network.shutdown import STOP_S, hand_over, warn_if_last
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Waiters
 from crdtcache.tuning import Tuning
-
-__all__ = ["Driver"]
 
 _TURN_NS = 5_000_000  # the longest time of merging or of making frames before other tasks run
 _SHORT_BYTES = 256  # the most bytes that a reader sends by itself

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-__all__ = ["HEADER", "FrameTooLong", "LinkLost", "Splitter", "joined"]
-
 HEADER = 4
 
 

@@ -28,23 +28,9 @@ import trio
 
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError, JoinRefused
-from crdtcache.network.link import FrameStream, FrameTooLong, LinkLost
+from crdtcache.network.framing import FrameTooLong, LinkLost
+from crdtcache.network.link import FrameStream
 from crdtcache.network.tls import TAG_BYTES, Credentials, TlsStream
-
-__all__ = [
-    "FOREIGN",
-    "HANDSHAKE_BYTES",
-    "MAGIC",
-    "OPENING_BYTES",
-    "WRONG_SECRET",
-    "NotAPeer",
-    "Refused",
-    "check_hello",
-    "check_opening",
-    "shake_hands",
-    "pack",
-    "unpack",
-]
 
 HANDSHAKE_BYTES = 4_096  # the greatest frame before trust
 MAGIC = b"crdtcache"

@@ -21,25 +21,8 @@ from collections.abc import Iterable
 import trio
 
 from crdtcache.network.compression import SHORTEST, Compression
-from crdtcache.network.framing import HEADER, FrameTooLong, LinkLost, Splitter, joined
+from crdtcache.network.framing import HEADER, LinkLost, Splitter, joined
 from crdtcache.process.platforms import POSIX
-
-__all__ = [
-    "HEADER",
-    "READ_BYTES",
-    "SEND_BYTES",
-    "FrameTooLong",
-    "FrameStream",
-    "LinkLost",
-    "Layer",
-    "Splitter",
-    "Traffic",
-    "PeerConnection",
-    "hung_up",
-    "joined",
-    "read_some",
-    "tune",
-]
 
 READ_BYTES = 65_536  # the most that one read takes before other tasks run
 SEND_BYTES = 65_536  # frames are joined into one send up to about this size

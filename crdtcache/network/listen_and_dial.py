@@ -41,8 +41,6 @@ from crdtcache.process.forks import rng
 from crdtcache.process.platforms import close_here
 from crdtcache.tuning import Tuning
 
-__all__ = ["Listener", "OnLink"]
-
 OnLink: TypeAlias = Callable[[Admitted, str | None], None]
 """Takes a link after its handshake, and the address that was called; None if the link was accepted."""
 

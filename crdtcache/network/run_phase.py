@@ -21,8 +21,6 @@ if TYPE_CHECKING:  # these import trio
     from crdtcache.network.conditions import Conditions
     from crdtcache.network.link import Traffic
 
-__all__ = ["Phase", "Run", "Running"]
-
 
 class Phase(Enum):
     """The states of the lifecycle."""

@@ -11,8 +11,6 @@ import trio
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
 
-__all__ = ["GOODBYE_S", "STOP_S", "hand_over", "warn_if_last"]
-
 GOODBYE_S = 0.8  # a stop takes at most this time if no peer is connected; so an exit stays below 1 s
 STOP_S = 8.8  # and at most this time if one is
 _POLL_S = 0.005

@@ -16,10 +16,9 @@ from typing import NamedTuple, TypeAlias
 
 import trio
 
-from crdtcache.network.link import HEADER, READ_BYTES, FrameTooLong, Layer, LinkLost, read_some
+from crdtcache.network.framing import HEADER, FrameTooLong, LinkLost
+from crdtcache.network.link import READ_BYTES, Layer, read_some
 from crdtcache.process.forks import unforked
-
-__all__ = ["NONE", "TAG_BYTES", "Credentials", "CredentialSource", "TlsStream", "context", "family_session"]
 
 TAG_BYTES = 16
 _RECORDS = (0x15, 0x16)  # an alert or a handshake: how the first answer of a TLS server begins

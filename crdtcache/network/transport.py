@@ -26,24 +26,6 @@ from crdtcache.errors import ConfigError
 from crdtcache.process.forks import close_in_children
 from crdtcache.process.platforms import bind_alone
 
-__all__ = [
-    "FULL",
-    "REPLACEMENT",
-    "VACANT",
-    "Listening",
-    "PortTaken",
-    "SeedSource",
-    "Seeds",
-    "Transport",
-    "advice",
-    "bind",
-    "call",
-    "callable_host",
-    "ends",
-    "inherit",
-    "remote",
-]
-
 SeedSource: TypeAlias = "str | Iterable[str] | Callable[[], Iterable[str]] | None"
 
 _RESOLVE_S = 5.0  # for one round of lookups; late answers are dropped

@@ -8,8 +8,6 @@ import sys
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import missing_poller
 
-__all__ = ["check_host", "is_green"]
-
 _WAY_OUT = (
     'Give it one_copy_per_host="process" (CRDTCACHE_ONE_COPY_PER_HOST=process), or follow=True without resp= and '
     "http= and run `crdtcache serve` beside the application, or use it without start(), for this process alone"

@@ -19,9 +19,6 @@ from crdtcache.core.members.clock_correction import Correction
 from crdtcache.process.forks import notice, same_process
 from crdtcache.process.platforms import suspended_ns
 
-__all__ = ["CorrectedClock", "SystemClock", "TimeSource"]
-
-
 _new_reading = tuple.__new__  # a third of the cost of calling Reading
 _TRUSTED_MS = 100
 _JUMP_NS = 100_000_000  # if the clocks moved apart by more, the machine may have been suspended

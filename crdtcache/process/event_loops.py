@@ -15,8 +15,6 @@ from typing import TypeVar
 
 from crdtcache.errors import WouldBlock
 
-__all__ = ["aside", "event_loop", "in_thread", "refuse_loop", "sleeper"]
-
 T = TypeVar("T")
 
 

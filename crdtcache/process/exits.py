@@ -30,8 +30,6 @@ from typing import Any, Final
 
 from crdtcache.process.platforms import now
 
-__all__ = ["at_exit", "await_end", "despite_signals", "needed_at_exit", "not_at_exit"]
-
 _LAST_S: Final = 1.0
 _EXIT_S: Final = 10.0  # the longest that `os._exit` waits for the calls; nearly always some ms
 _calls: Final[dict[Callable[[], object], int]] = {}  # with the pid that asked for each; the last one is made first

@@ -28,19 +28,6 @@ from typing import Any, Final, Protocol
 
 from crdtcache.process.platforms import close_here, missing_poller
 
-__all__ = [
-    "abandon",
-    "close_in_children",
-    "free",
-    "in_children",
-    "notice",
-    "noticed_pid",
-    "rng",
-    "same_process",
-    "unforked",
-    "watch_forks",
-]
-
 
 class Forked(Protocol):
     """A node, as far as a fork concerns it."""

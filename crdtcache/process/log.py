@@ -17,8 +17,6 @@ from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from typing import Any, Final
 
-__all__ = ["ConditionLog", "HarmlessFormatter", "harmless", "span", "speak_on_stderr"]
-
 _AGAIN_S: Final = 3_600.0  # a cause is printed again after this time
 _MOST_CAUSES: Final = 1_024
 _POLL_S: Final = 1.0

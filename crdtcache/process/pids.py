@@ -8,8 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeAlias
 
-__all__ = ["ProcessId", "command_line", "is_alive", "is_stopped", "own_process", "supervisor"]
-
 ProcessId: TypeAlias = tuple[int, int]
 """The pid and the start time, which distinguishes a process from a later one with that pid.
 

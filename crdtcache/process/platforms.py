@@ -18,31 +18,6 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, Final
 
-__all__ = [
-    "DURABLE_COMMITS",
-    "POSIX",
-    "RESET_ON_CLOSE",
-    "UNLOCKED_SQLITE",
-    "Selector",
-    "Unsupported",
-    "apart_from_terminal",
-    "ask_with_gil",
-    "bind_alone",
-    "close_here",
-    "confine",
-    "forbid_shrinking",
-    "is_marked",
-    "lock_for_file",
-    "lock_for_process",
-    "mark",
-    "missing_poller",
-    "now",
-    "open_files",
-    "other_user",
-    "suspended_ns",
-    "unix_user",
-]
-
 try:
     import fcntl
     import resource

@@ -25,8 +25,6 @@ from contextlib import suppress
 from types import CodeType, FrameType
 from typing import Final, Protocol
 
-__all__ = ["close_former", "close_in_supervisor"]
-
 log = logging.getLogger("crdtcache")
 
 _SUPERVISORS: Final = {  # module -> the function in which its main thread waits

@@ -16,17 +16,6 @@ from typing import Final
 
 from crdtcache.process.platforms import unix_user
 
-__all__ = [
-    "RECHECK_S",
-    "check_own",
-    "directory",
-    "is_stale",
-    "listen_at",
-    "other_users",
-    "own_directory",
-    "remove_if_left",
-]
-
 RECHECK_S: Final = 3.0
 """The interval between checks that the files of a running node are still in the folder."""
 

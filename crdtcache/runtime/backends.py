@@ -33,18 +33,6 @@ if TYPE_CHECKING:  # these import trio
     from crdtcache.network.driver import Driver
     from crdtcache.network.tls import CredentialSource
 
-__all__ = [
-    "Components",
-    "credentials_of",
-    "follower_driver",
-    "identity_of",
-    "new_follower",
-    "new_origin",
-    "new_replica",
-    "replica_driver",
-    "wake_handlers",
-]
-
 
 class Components(NamedTuple):
     """The components that both roles share. None of them starts or stops anything."""

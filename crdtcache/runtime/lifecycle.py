@@ -59,7 +59,6 @@ if TYPE_CHECKING:  # these import trio
     from crdtcache.runtime.trio_loop import TrioLoop
     from crdtcache.storage.saver import Saver
 
-__all__ = ["Lifecycle"]
 
 _RESUME_S: Final = 1.0  # the longest wait of the first call in a forked child for its port; it usually takes a few ms
 _STEP_S: Final = 0.005  # between two steps of a `Retirement`

@@ -59,7 +59,6 @@ if TYPE_CHECKING:
     from crdtcache.network.driver import Driver
     from crdtcache.storage.saver import Saver
 
-__all__ = ["Roles"]
 
 _log = logging.getLogger("crdtcache")
 

@@ -20,8 +20,6 @@ from crdtcache.errors import ConfigError
 from crdtcache.network.shutdown import GOODBYE_S, STOP_S
 from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
 
-__all__ = ["TrioLoop"]
-
 _log = logging.getLogger("crdtcache")
 
 # The main task of each run that has not ended. If trio gives up a run, its tasks stay here for good. The garbage

@@ -27,8 +27,6 @@ from crdtcache.process.wait import Waiters, await_until, now, wait_until
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 
-__all__ = ["Waiting", "as_version"]
-
 T = TypeVar("T")
 
 _Steps: TypeAlias = Generator[tuple[Callable[[], bool], float] | Callable[[], object], Any, T]

@@ -10,8 +10,6 @@ from crdtcache.cache.backend import Backend, ToUpstream
 from crdtcache.core.entry import Key
 from crdtcache.core.replica import Replica
 
-__all__ = ["AllKeys", "Backing", "PortCounts"]
-
 
 class AllKeys(Protocol):
     """The methods are documented in `cluster.view.Cluster`."""

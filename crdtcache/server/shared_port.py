@@ -22,8 +22,6 @@ from crdtcache.errors import ConfigError
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.platforms import close_here, is_marked, mark
 
-__all__ = ["RETRY_S", "SharedPort"]
-
 RETRY_S: Final = 1.0  # between two attempts to take a port over
 _UNSERVED_CHECKS: Final = 3  # in a row, before the condition begins: a hand-over leaves a short gap
 _RELOAD_S: Final = 60.0  # between two readings of the certificate

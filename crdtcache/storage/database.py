@@ -27,8 +27,6 @@ from crdtcache.process.platforms import DURABLE_COMMITS
 from crdtcache.storage.disk_format import FORMAT
 from crdtcache.storage.sqlite_file import SqliteFile
 
-__all__ = ["ENTRIES", "Contents", "Database", "Removed", "Staged", "Unreadable", "set_aside", "staging_for"]
-
 ENTRIES, _ASIDE = "cache.db", "aside.db"
 _HASH_BYTES = 8
 _ROW_BYTES = 512  # of each row besides its data, about

@@ -47,18 +47,6 @@ from crdtcache.core.value_bytes import announced, wire_size
 from crdtcache.core.wire.messages import Row
 from crdtcache.core.wire.regional import exported, home_of
 
-__all__ = [
-    "FORMAT",
-    "Change",
-    "decode_accounted",
-    "decode_changes",
-    "encode_accounted",
-    "encode_changes",
-    "encode_horizon",
-    "encode_used",
-    "portions",
-]
-
 E = TypeVar("E", bound="Entry | None")
 
 FORMAT: Final = 1

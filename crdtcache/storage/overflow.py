@@ -30,8 +30,6 @@ from crdtcache.storage.disk_format import portions
 from crdtcache.storage.sqlite_file import is_damage
 from crdtcache.storage.value_file import ValueFile, remove_values
 
-__all__ = ["Overflow"]
-
 _SAVE_S = 0.5
 _RETRY_S = 5.0
 _ROOM_S = 5.0  # the entries wait so long for room

@@ -46,8 +46,6 @@ from crdtcache.storage.disk_format import (
 from crdtcache.storage.overflow import Overflow
 from crdtcache.storage.sqlite_file import is_damage
 
-__all__ = ["Saver"]
-
 _LONGEST_COMMIT_S = 10.0
 
 T = TypeVar("T")

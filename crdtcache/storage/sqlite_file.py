@@ -19,8 +19,6 @@ from xxhash import xxh32_intdigest
 
 from crdtcache.process.platforms import UNLOCKED_SQLITE, lock_for_process
 
-__all__ = ["Foreign", "SqliteFile", "is_damage"]
-
 # SQLITE_ERROR is the answer to a header or schema that SQLite does not understand; the statements here are constant.
 _DAMAGE: Final = (
     sqlite3.SQLITE_CORRUPT,

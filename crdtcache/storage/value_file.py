@@ -23,8 +23,6 @@ from crdtcache.core.value_bytes import part_of, value_of
 from crdtcache.core.wire.regional import home_of
 from crdtcache.storage.sqlite_file import SqliteFile
 
-__all__ = ["ValueFile", "remove_values"]
-
 Current: TypeAlias = "Callable[[Key], Entry | None]"
 """Returns the entry that the map holds for a key, unless it is dead."""
 

@@ -21,8 +21,8 @@ from typing import TypeAlias
 
 import trio
 
+from crdtcache.network.framing import HEADER
 from crdtcache.network.handshake import HANDSHAKE_BYTES, MAGIC, OPENING_BYTES, NotAPeer, unpack
-from crdtcache.network.link import HEADER
 from crdtcache.process.platforms import RESET_ON_CLOSE
 
 __all__ = ["Relay", "named_in", "reset"]

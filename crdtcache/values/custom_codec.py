@@ -33,8 +33,6 @@ from crdtcache.core.entry import Packed, Value
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.values.format import decode, encode
 
-__all__ = ["Codec", "Decoder", "Encoder", "MsgpackCodec", "Unknown", "decoder", "encoder"]
-
 Encoder: TypeAlias = Callable[[object, int | None], Value]
 Decoder: TypeAlias = Callable[[Packed], object]
 

@@ -41,20 +41,6 @@ from crdtcache.values.sizes import CONTAINERS, least_size, room_after
 from crdtcache.values.subclasses import plain_writer
 from crdtcache.values.value_types import ATOM_READERS, zone_bytes
 
-__all__ = [
-    "HALVES",
-    "PLAIN",
-    "NoEncoding",
-    "cause_of",
-    "decode",
-    "encode",
-    "encode_tree",
-    "explained",
-    "native",
-    "pack",
-    "size",
-]
-
 PLAIN, RICH = 1, 2
 
 

@@ -16,8 +16,6 @@ from typing import Any, Final, NamedTuple
 
 from crdtcache.errors import EncodeError
 
-__all__ = ["Graph", "NeedsGraph", "Table", "position_of", "reading", "resolve", "writing"]
-
 
 class NeedsGraph(EncodeError):
     """The value has an object that belongs in a table. `write` makes the rows of such objects for `reader`."""

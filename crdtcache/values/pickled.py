@@ -25,8 +25,6 @@ from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.values.format import HALVES, NoEncoding, explained, pack
 from crdtcache.values.registry import home
 
-__all__ = ["NO_KEY", "PICKLED", "BadSignature", "Pickles", "Sealed", "in_use", "sealed"]
-
 PICKLED: Final = 4
 
 _BODY: Final = 33  # where the pickle begins

@@ -23,8 +23,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from crdtcache.errors import ConfigError
 from crdtcache.values.subclasses import scalar_of
 
-__all__ = ["Codec", "Layout", "codec_of", "is_record", "named_fields", "similar_tuple"]
-
 Default: TypeAlias = "Callable[[], object] | None"
 
 _CACHED_HASH = "_attrs_cached_hash"  # of attrs classes; the hash of a text differs from process to process

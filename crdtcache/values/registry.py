@@ -28,19 +28,6 @@ from crdtcache.values.subclasses import adds, plain_writer, scalar_of
 from crdtcache.values.type_hints import Hints
 from crdtcache.values.value_types import ATOM_WRITERS, write_path
 
-__all__ = [
-    "BUILT_IN",
-    "WRITERS",
-    "for_extension",
-    "home",
-    "read_data",
-    "read_like",
-    "read_named",
-    "register",
-    "register_result",
-    "writer_of",
-]
-
 T = TypeVar("T")
 
 WRITERS: Final[dict[type, Callable[[Any], object]]] = dict(ATOM_WRITERS)

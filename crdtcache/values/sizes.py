@@ -16,8 +16,6 @@ from typing import Any, Final
 
 import msgpack
 
-__all__ = ["CONTAINERS", "least_size", "room_after"]
-
 CONTAINERS: Final = frozenset({dict, list, tuple, set, frozenset})
 """The types that both functions look into."""
 _BUFFERS: Final = frozenset({bytes, bytearray, memoryview})

@@ -22,8 +22,6 @@ from crdtcache.core.entry import MAX_KEY_DEPTH
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.value_types import Real
 
-__all__ = ["adds", "plain_key", "plain_writer", "scalar_of"]
-
 # `datetime` stands before `date`, which it extends.
 _SCALARS: Final[dict[type, Callable[[Any], object]]] = {
     str: str.__str__,

@@ -17,8 +17,6 @@ from crdtcache.core.entry import Key, Packed, Value, is_key, key_bytes
 from crdtcache.errors import EncodeError
 from crdtcache.values.format import cause_of
 
-__all__ = ["TAGGED", "Marks", "is_tagged", "overhead", "unwrap", "wrap"]
-
 TAGGED: Final = 3
 
 Marks: TypeAlias = tuple[tuple[Key, int, int], ...]

@@ -18,8 +18,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-__all__ = ["Hints", "signature"]
-
 _MOST_UNDEFINED: Final = 10_000
 
 

@@ -24,8 +24,6 @@ from crdtcache.errors import EncodeError
 if TYPE_CHECKING:
     from pathlib import PurePath
 
-__all__ = ["ATOM_READERS", "ATOM_WRITERS", "Real", "write_path", "zone_bytes"]
-
 
 class Real:
     """The standard library's own classes. freezegun puts others in place of these names in every module."""

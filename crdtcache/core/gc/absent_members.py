@@ -14,8 +14,6 @@ from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.members.members import Member, Members
 from crdtcache.core.spread.gaps import Gaps
 
-__all__ = ["Absences"]
-
 _SIGNED: Final = 8  # with more members than this, an idle one sends its frontier less often than every `keepalive_ms`
 
 

@@ -32,8 +32,6 @@ from crdtcache.core.members.members import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.digest import GROUPS
 
-__all__ = ["Rounds", "is_note"]
-
 _ROUND: Final = (b"crdtcache round",)
 _NAMES: Final = b"crdtcache names"  # with the origin of the writer, and the number of the batch
 _SPAN: Final = struct.Struct(">QQ")  # the value of ROUND: low, high

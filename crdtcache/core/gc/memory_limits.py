@@ -10,8 +10,6 @@ from crdtcache.core.members.members import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.table import Table
 
-__all__ = ["MemoryLimits", "is_larger"]
-
 
 class MemoryLimits:
     """The memory of one replica. `due_ns`: when `compare_limits` must check whether a larger member is still there."""

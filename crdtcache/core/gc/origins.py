@@ -9,8 +9,6 @@ from crdtcache.core.compat import full_links
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
 
-__all__ = ["adopt", "lasts", "prune", "to_prune", "youngest"]
-
 
 def to_prune(
     lwwmap: LWWMap, used: Container[int], links: Collection[Link], wall_ms: int, *, only: bool = False

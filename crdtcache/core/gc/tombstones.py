@@ -12,8 +12,6 @@ from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.clock_correction import offset_of
 from crdtcache.core.replica_state import ReplicaState
 
-__all__ = ["Sweeper", "collect", "watermark"]
-
 
 def collect(state: ReplicaState, reading: Reading) -> int:
     """Forget dead entries that are old enough, at most `step_entries`. Returns how many.

@@ -8,8 +8,6 @@ from crdtcache.core.clock import Clock, Reading
 from crdtcache.core.entry import Entry, Key
 from crdtcache.tuning import Tuning
 
-__all__ = ["Author"]
-
 
 class Author(Protocol):
     """A writer that takes its stamps from `clock`, and writes as `origin`."""

@@ -15,8 +15,6 @@ from crdtcache.core.events import Change
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.messages import ItemColumns, Slice
 
-__all__ = ["take_new", "take_slice"]
-
 
 def take_new(
     lwwmap: LWWMap, offered: Iterable[tuple[Key, Entry]], reading: Reading

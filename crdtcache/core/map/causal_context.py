@@ -17,8 +17,6 @@ from xxhash import xxh3_64_intdigest
 
 from crdtcache.core.wire.messages import Row
 
-__all__ = ["MOST_SENT", "Context"]
-
 MOST_SENT = 16_384
 """With this many origins known, only a write adds another one.
 

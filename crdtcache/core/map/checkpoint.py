@@ -18,8 +18,6 @@ from crdtcache.core.map.bulk import take_new
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.messages import Row
 
-__all__ = ["Accounted", "Checkpoint", "account", "restore", "take"]
-
 
 class Accounted(NamedTuple):
     """The context of a replica, as a disk stores it."""

@@ -18,8 +18,6 @@ from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.internal_keys import FOLDED, begins_with, counter_of, named, register_key, space_key, space_of
 from crdtcache.core.table.table import Table
 
-__all__ = ["Clears"]
-
 _LISTED = 4_096  # keys that are taken from a snapshot at once
 _MOST_SCANS = 4  # for more clears at once, it is cheaper to complete the index first
 

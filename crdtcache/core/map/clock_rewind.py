@@ -35,8 +35,6 @@ from crdtcache.core.events import Moved
 from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
 
-__all__ = ["earlier", "rewind"]
-
 
 def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[Moved]:
     """Begin again as `origin`, at a time that is `back_ms` earlier. Returns the entries that were stamped again."""

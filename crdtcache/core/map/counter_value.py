@@ -40,8 +40,6 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.map.internal_keys import FOLDED, register_key
 
-__all__ = ["Tally", "amount", "fits", "number_of", "sum_of", "with_later_expiry"]
-
 _MOST: Final = 1 << 63
 
 

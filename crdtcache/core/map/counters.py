@@ -43,8 +43,6 @@ from crdtcache.core.table.digest import GROUPS
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CounterError
 
-__all__ = ["Counters"]
-
 _MASK: Final = (1 << 64) - 1
 
 

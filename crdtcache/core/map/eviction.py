@@ -13,8 +13,6 @@ from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, ORIGIN, STAMP, STA
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.table.budget import weight
 
-__all__ = ["Evicted", "drop", "drop_ghosts", "has_many_ghosts", "make_room", "only_here", "take_back"]
-
 
 def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone: bool) -> None:
     """Evict until the limits hold, at most `count`. Entries that may be nowhere else go last (E2).

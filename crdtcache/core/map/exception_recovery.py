@@ -15,8 +15,6 @@ from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import AS_OF, ORIGIN, STAMP, TOUCH, TOUCHER, Key, Order, cleared, order_of
 from crdtcache.core.map.lwwmap import LWWMap
 
-__all__ = ["recover"]
-
 
 def recover(lwwmap: LWWMap, mono_ns: int) -> None:
     """Compute everything else from the entries of `lwwmap`. A tombstone that was not queued yet died at `mono_ns`."""

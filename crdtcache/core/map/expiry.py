@@ -15,8 +15,6 @@ from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.removal_queues import Cutoff
 
-__all__ = ["expire", "free_overdue"]
-
 _MOST_WAITING: Final = 8  # entries that one write or sweep checks without progress
 
 

@@ -40,17 +40,6 @@ from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.digest import contents_of, hash64
 from crdtcache.core.table.table import Table
 
-__all__ = [
-    "clear_step",
-    "drop_counters",
-    "drop_dead",
-    "forget_early",
-    "forget_unnamed",
-    "has_many_counters",
-    "names_of",
-    "room_of",
-]
-
 _BATCH: Final = 64  # tombstones that go together, and counters of which the oldest quarter goes
 _NAME_MASK: Final = (1 << 32) - 1
 

@@ -25,8 +25,6 @@ from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import AS_OF, STAMP, Entry, Key, is_pinned
 from crdtcache.core.table.table import Table
 
-__all__ = ["Horizon", "Piece"]
-
 _TICK_BITS: Final = COUNTER_BITS + 6  # the array counts in steps of 64 ms, which last for eight years
 _LAST_TICK: Final = (1 << 32) - 1
 _EARLIER: Final = 1 << 28  # ticks before the start of the process, for inherited times: half a year

@@ -6,18 +6,6 @@ from typing import Final
 
 from crdtcache.core.entry import Key
 
-__all__ = [
-    "FOLDED",
-    "REGISTER_BYTES",
-    "begins_with",
-    "counter_of",
-    "named",
-    "register_key",
-    "space_key",
-    "space_of",
-    "text_of",
-]
-
 REGISTER_BYTES: Final = 20
 """A register has a key that is so much longer than that of its counter, at most."""
 

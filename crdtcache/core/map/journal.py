@@ -9,8 +9,6 @@ from typing import Final
 from crdtcache.core.entry import Entry, Key, Version
 from crdtcache.core.events import Change
 
-__all__ = ["Journal"]
-
 _MOST_LACKING: Final = 65_536
 
 

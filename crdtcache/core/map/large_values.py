@@ -15,8 +15,6 @@ from crdtcache.core.table.table import Table
 from crdtcache.core.value_bytes import ANNOUNCED, announced, wire_size
 from crdtcache.tuning import Tuning
 
-__all__ = ["Early", "LargeValues"]
-
 _FRESH_MS = 60_000  # a younger value is wanted even if others must make way
 _FORMER_MS = 1_000  # L2: a replaced value is shown for so long at most
 _OUTDATED_MS = 1_500  # and not for longer than this after the write that replaced it

@@ -19,8 +19,6 @@ from crdtcache.core.map.internal_keys import space_of
 from crdtcache.core.table.table import Table
 from crdtcache.tuning import Tuning
 
-__all__ = ["LoadOrder", "SourceLag", "beginning", "ending"]
-
 _SHARE_SHIFT = 52
 _MOST_LOADED = 1_024
 _LAST = STEP - 1  # the last of the numbers between two stamps

@@ -27,8 +27,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from crdtcache.core.entry import Key, Order
 
-__all__ = ["BACKLOG_FACTOR", "Log", "Record"]
-
 BACKLOG_FACTOR = 4
 """By this factor a log may exceed its cap while another region lacks its records."""
 
@@ -37,6 +35,8 @@ Record = tuple[int, "Key | None", "Order | None", int]
 
 
 class Column:
+    """The records of one origin, in parallel lists."""
+
     __slots__ = ("bases", "floor", "keys", "sinces", "stamps")
 
     def __init__(self) -> None:
@@ -47,6 +47,7 @@ class Column:
         self.floor = 0
 
     def drop(self, count: int) -> None:
+        """Remove the oldest `count` records."""
         for notes in (self.bases, self.sinces):
             if notes:
                 for stamp in self.stamps[:count]:

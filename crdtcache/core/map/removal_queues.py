@@ -11,8 +11,6 @@ from crdtcache.core.clock import MS, Reading, stamp_ms
 from crdtcache.core.entry import DEAD, EXPIRES, STAMP, STATE, TOUCH, Entry, Key
 from crdtcache.tuning import Tuning
 
-__all__ = ["Cutoff", "ExpiredEntries", "Tombstones"]
-
 
 class Cutoff(NamedTuple):
     """Which expired entries may die at one moment. `gc.absent_members` computes it. Times are in Unix ms."""

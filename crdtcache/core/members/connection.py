@@ -12,8 +12,6 @@ from enum import IntEnum
 
 from crdtcache.core.wire.messages import Hello
 
-__all__ = ["ControlLink", "JoinStage", "PeerFault"]
-
 _HEAD_BYTES = 48  # the memory that a queued message takes besides its bytes
 
 

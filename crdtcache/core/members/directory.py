@@ -20,8 +20,6 @@ from crdtcache.core.members.members import Claim, Member, Members, Standing
 from crdtcache.core.members.redial import AddressBook, Contact, is_localhost
 from crdtcache.core.wire.messages import Hello, MemberRow
 
-__all__ = ["Directory"]
-
 
 class Directory:
     """The `members` of one replica, and the `book` of addresses that lead to them."""

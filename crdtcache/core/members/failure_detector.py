@@ -39,8 +39,6 @@ from crdtcache.core.members.members import MOST, Claim, Member, Standing, Suspic
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Claims, Heard, Probe, Statement
 
-__all__ = ["Detector"]
-
 _MOST_STATEMENTS = 1_000  # in one message
 _HEARSAY = 6  # remote probe intervals in which others must name a member that this replica has never met
 _FORGET_NS = 60_000 * MS  # between two searches for members to forget

@@ -13,8 +13,6 @@ from crdtcache.core.members.clock_correction import ClockOffset, plausible
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.tuning import Tuning
 
-__all__ = ["MOST", "Claim", "Member", "Members", "Standing", "Suspicion"]
-
 MOST = 1 << 60
 """A greater generation or incarnation is made up, and cannot be exceeded later."""
 

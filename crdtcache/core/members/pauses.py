@@ -14,9 +14,6 @@ from crdtcache.core.members.redial import IN_VAIN_MS
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Probe
 
-__all__ = ["PAUSE_NS", "Pauses"]
-
-
 PAUSE_NS = 1_500 * MS
 """A replica that has not run for so long was paused. A busy interpreter or a garbage collection rarely takes that."""
 

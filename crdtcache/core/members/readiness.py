@@ -18,8 +18,6 @@ from crdtcache.core.members.redial import ANSWERS, IN_VAIN_MS, Contact, host_of,
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Progress
 
-__all__ = ["Joining"]
-
 _POLL_NS = 100 * MS
 
 

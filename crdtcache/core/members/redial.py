@@ -23,8 +23,6 @@ from dataclasses import dataclass
 from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.members.members import Members, Standing
 
-__all__ = ["ANSWERS", "IN_VAIN_MS", "PATIENT", "Contact", "AddressBook", "host_of", "is_localhost"]
-
 ANSWERS = 24
 """The answers of a shared seed that stand for all nodes behind it. Each new process makes so many calls, so together
 they miss the one old process at most once in 2 ** 24 times."""

@@ -15,8 +15,6 @@ from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.messages import Answered, Gone, Message, Offer
 
-__all__ = ["Answers", "offer_of"]
-
 _HEAD_BYTES = 48  # the memory that a message, or a key in one, takes here besides its bytes
 
 

@@ -31,8 +31,6 @@ from crdtcache.core.table.digest import ROOT
 from crdtcache.core.wire import messages as wire
 from crdtcache.core.wire.frames import encode
 
-__all__ = ["Sessions"]
-
 _MOST_OPENS = 16  # of one peer in `busy_ms` that lead to nothing
 
 

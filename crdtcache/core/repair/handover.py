@@ -34,8 +34,6 @@ from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.wire.messages import InUse, Leaving
 
-__all__ = ["Handover"]
-
 _PATIENCE_NS = 1_000_000_000  # for the next request of a chunk of a large value, and for a link that was lost
 _MOST_NAMED = 1_024
 _SUCCESSOR_NS = 4_000_000_000  # for a follower to look for other replicas, become one, and connect

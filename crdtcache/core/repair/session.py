@@ -41,8 +41,6 @@ from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire import messages as wire
 from crdtcache.core.wire.messages import List, Message, Nodes, Turn, Want
 
-__all__ = ["EXPECTED", "Phase", "Session", "needs_order"]
-
 _SHARE = 4  # if one side stores less than 1/_SHARE of the other's entries, nothing is listed
 _WIDE = 256  # children in a message about a node with many entries below it: two levels at once
 

@@ -14,8 +14,6 @@ from crdtcache.core.spread.topology import Role
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ack, HasFollowers, Slice
 
-__all__ = ["Owed", "AckBook"]
-
 _MOST_ASKING = 256  # origins of followers whose acks are kept
 
 

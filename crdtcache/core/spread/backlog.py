@@ -8,8 +8,6 @@ from crdtcache.core import compat
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.replica_state import ReplicaState
 
-__all__ = ["Backlog"]
-
 
 class Backlog:
     """A view of the gaps, the sessions and the fetches of one replica. It has no state of its own."""

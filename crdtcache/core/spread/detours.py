@@ -17,8 +17,6 @@ from crdtcache.core.link_state import Link
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.wire.messages import Routes
 
-__all__ = ["Detours"]
-
 _NONE = Routes((), (), ())
 _MOST_REGIONS = 64  # in one message
 _NOISE_MS = 20  # beside a quarter of a round trip

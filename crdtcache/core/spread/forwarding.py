@@ -25,8 +25,6 @@ from crdtcache.core.spread.topology import Delivery, Receiver, Role, group_of
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ahead
 
-__all__ = ["Forwarding"]
-
 _AT_ONCE = 32  # up to this many members, the view is computed at every change; with more, after a while
 _MOST_WAITING = 1_048_576  # bytes of control messages; a member that reads none gets no more versions ahead
 _QUICK = 64  # with this many members it takes about 10 ms

@@ -21,8 +21,6 @@ from crdtcache.core.spread.topology import Role
 from crdtcache.core.wire.messages import Pull
 from crdtcache.tuning import Tuning
 
-__all__ = ["Gaps"]
-
 _TURN_DELAYS = 10
 
 

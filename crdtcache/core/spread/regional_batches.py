@@ -16,8 +16,6 @@ from crdtcache.core.link_state import DIRECT, Link
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.wire.regional import GUARD, home_of
 
-__all__ = ["Deferral"]
-
 
 class Deferral:
     """The links of one replica whose writes wait. `due_ns`: when the first of them is to be sent."""

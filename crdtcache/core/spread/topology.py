@@ -33,8 +33,6 @@ from typing import NamedTuple
 
 from crdtcache.core.table.digest import hash64
 
-__all__ = ["GROUPS", "Receiver", "Role", "Delivery", "Topology", "group_of", "nearest"]
-
 GROUPS = 20
 _Tree = tuple[tuple[int, ...], dict[int, tuple[int, ...]]]
 

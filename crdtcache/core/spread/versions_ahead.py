@@ -18,8 +18,6 @@ from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ahead
 
-__all__ = ["earn", "lag_ms", "overtake"]
-
 _VERSION_NS = MS // 5  # at most 5,000 versions a second
 _MOST_CREDIT = 1_048_576
 _MOST_DELETE_CREDIT = 32_768

@@ -8,8 +8,6 @@ from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.table.table import Table
 from crdtcache.native import TABLE
 
-__all__ = ["new_table"]
-
 if TABLE == "native":
     from crdtcache.core.table.native import IS_SIEVE, NativeTable
 

@@ -6,8 +6,6 @@ from typing import Final
 
 from crdtcache.core.entry import Key
 
-__all__ = ["Buckets"]
-
 _SPARSE_BYTES: Final = 512  # for each key; a dict that has just grown takes a quarter of this
 
 

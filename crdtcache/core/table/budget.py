@@ -10,8 +10,6 @@ from typing import Final, cast
 from crdtcache.core.entry import COUNT, DEAD, GHOST, LIVE, LOADING, STATE, VALUE, Entry, Key, Packed, Value
 from crdtcache.core.table.pins import Pins
 
-__all__ = ["INDEX_BYTES", "Budget", "PythonBudget", "weight", "weights"]
-
 INDEX_BYTES: Final = 250
 """The memory that one entry of the Python table takes besides its key and value (`python -m tests.bench memory`)."""
 

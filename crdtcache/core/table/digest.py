@@ -24,8 +24,6 @@ import xxhash
 
 from crdtcache.core.entry import DEAD, EXPIRES, ORIGIN, STAMP, STATE, TOUCH, Entry, Key, key_bytes
 
-__all__ = ["GROUPS", "LEAF", "MASK", "ROOT", "Digest", "Tree", "apart", "contents_of", "hash64", "is_node"]
-
 _VERSION = 1
 BUCKET_BITS = 16
 GROUP_BITS = 12

@@ -11,8 +11,6 @@ from typing import Final
 from crdtcache.core.entry import Key
 from crdtcache.core.table.buckets import Buckets
 
-__all__ = ["Expiring", "Wheel"]
-
 _NEAR: Final = 6  # bits of a slot of 64 ms
 _FAR: Final = 16  # of 65 s
 

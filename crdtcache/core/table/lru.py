@@ -23,8 +23,6 @@ from typing import ClassVar, Final, cast
 from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.table.budget import PythonBudget, weight
 
-__all__ = ["Lru", "is_exact"]
-
 
 class InOrder(OrderedDict[Key, Entry]):
     """A young group in the exact order of use: the last used key is the last one. `get` does not count as a use.

@@ -19,8 +19,6 @@ from collections import OrderedDict
 
 from crdtcache.core.entry import Entry, Key
 
-__all__ = ["Pins"]
-
 
 class Pins(OrderedDict[Key, Entry]):
     """The pinned values of a Python table, in the order of their last change. No eviction policy sees them."""

@@ -17,8 +17,6 @@ from crdtcache.core.table.buckets import Buckets
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.digest import hash64
 
-__all__ = ["Prefixes"]
-
 _DEEPEST: Final = 4  # longer names share the bucket of their beginning
 _BUCKETS: Final = 4_096
 _KEY_BYTES: Final = 64  # of a key in one level

@@ -17,8 +17,6 @@ from crdtcache.core.table.prefixes import Prefixes
 from crdtcache.core.table.sieve import Sieve
 from crdtcache.core.table.table import Table, no_text
 
-__all__ = ["POLICIES", "PythonTable"]
-
 POLICIES: Final[dict[str, type[Lru]]] = {"lru": Lru, "sieve": Sieve}
 """The eviction policies, by the name that `policy=` takes. A new one is a subclass of `Lru`, and an item here."""
 

@@ -20,8 +20,6 @@ from crdtcache.core.entry import Entry, Key
 from crdtcache.core.table.budget import PythonBudget
 from crdtcache.core.table.lru import Lru
 
-__all__ = ["Sieve"]
-
 _MOST_SPARED: Final = 64  # in a row; the lock is held meanwhile, and all 100,000 keys may have been used
 
 

@@ -32,8 +32,6 @@ from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT, home_of, is_foreign
 
-__all__ = ["PROMISED", "Fetches"]
-
 PROMISED = 254
 """The kind of a PUSH after which the receiver requests nothing of the value, until one of kind `ABSENT` comes."""
 

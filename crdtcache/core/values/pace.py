@@ -16,8 +16,6 @@ from __future__ import annotations
 
 from crdtcache.core.clock import MS
 
-__all__ = ["FetchPace"]
-
 _DELAY_NS = MS // 2  # chunks may wait for so long on their way, or for a quarter of the least time
 _BYTES_PER_MS = 12_500  # a link is taken to carry 100 Mbit/s, until it was measured
 _LEAST_PART = 4_096  # smaller ones cost more time than they save

@@ -25,8 +25,6 @@ from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT, is_foreign
 
-__all__ = ["Pushes"]
-
 _DECLINED = 1  # the offset of a FETCH that ends a push
 _MOST_PROMISED = 512  # on one link; further values are requested
 

@@ -20,8 +20,6 @@ from crdtcache.core.values.fetches import Fetches
 from crdtcache.core.wire.messages import Fetch
 from crdtcache.core.wire.regional import is_foreign
 
-__all__ = ["DiskReads", "Refetch"]
-
 _BATCH = 256
 _PATIENCE_NS = 1_000_000_000  # for the answers to a batch
 

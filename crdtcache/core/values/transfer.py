@@ -9,8 +9,6 @@ from io import BytesIO
 from crdtcache.core.link_state import Link
 from crdtcache.core.wire.messages import Fetch
 
-__all__ = ["Transfer"]
-
 
 class Transfer:
     """One value that is fetched."""

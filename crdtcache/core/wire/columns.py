@@ -30,8 +30,6 @@ from crdtcache.core.wire.fields import (
 )
 from crdtcache.core.wire.messages import ItemColumns, Slice
 
-__all__ = ["decode_column", "decode_entries", "decode_slice", "encode_column", "encode_entries", "encode_slice"]
-
 _SIZED: frozenset[type[Any]] = frozenset((str, bytes, Packed))
 _VALUES = _SIZED | {int, float, bool, type(None)}
 _STAMP = itemgetter(STAMP)

@@ -22,8 +22,6 @@ from typing import Any, Final, cast
 from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key, Packed
 from crdtcache.core.wire.messages import ItemColumns, Message, Part, Push, Slice
 
-__all__ = ["ABSENT", "GUARD", "exported", "home_of", "is_foreign", "plain_key_of", "regional_key", "restricted"]
-
 ABSENT: Final = 255
 """The kind of a PART that says: the value is not here."""
 

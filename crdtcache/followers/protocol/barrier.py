@@ -19,8 +19,6 @@ from crdtcache.core.spread.acks import Owed
 from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
 
-__all__ = ["Barrier", "Barriers"]
-
 _MS: Final = 1_000_000
 
 

@@ -11,8 +11,6 @@ from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import Key
 from crdtcache.followers.protocol.messages import CALL, GET
 
-__all__ = ["ASK_NS", "Call", "Calls", "Done", "Until", "Wait"]
-
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 

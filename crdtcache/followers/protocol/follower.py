@@ -43,8 +43,6 @@ from crdtcache.followers.protocol.near_cache import Near
 from crdtcache.followers.protocol.write_queue import Queue, QueuedWrite
 from crdtcache.tuning import Tuning
 
-__all__ = ["Follower", "Mirror"]
-
 _MS: Final = 1_000_000
 _NOTHING: Final = dead_entry(0, 0)
 

@@ -14,8 +14,6 @@ from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.calls import Wait
 from crdtcache.followers.protocol.messages import FRAME_BYTES, Identity, portable
 
-__all__ = ["Batch", "FollowerState", "Holders", "Pending"]
-
 _NOTICE_BYTES: Final = 100
 
 

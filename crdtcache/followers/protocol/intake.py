@@ -15,8 +15,6 @@ from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.follower_state import FollowerState, Holders
 from crdtcache.followers.protocol.messages import Broken, check_numbers, checked_entry, checked_key
 
-__all__ = ["Intake"]
-
 _SAFE_NS: Final = 10_000_000_000  # by then a disk has the write, and a replica without peers can do no more for it
 
 

@@ -9,8 +9,6 @@ from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import AS_OF, LIVE, STATE, Entry, Key
 from crdtcache.core.table.table import Table
 
-__all__ = ["Limits", "Near", "follower_limits"]
-
 _MOST_BLANK: Final = 4_096  # keys without a value; a load needs its key for as long as it runs
 _SPARE_BYTES: Final = 4_096
 _NEAR_BYTES: Final = 8_000_000  # the cache of a follower of its host's replica, and the minimum size of a queue

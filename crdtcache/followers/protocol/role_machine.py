@@ -23,8 +23,6 @@ from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.followers.protocol.write_queue import QueuedWrite
 from crdtcache.tuning import Tuning
 
-__all__ = ["Retirement", "Role", "RoleMachine", "unsent_writes"]
-
 _SETTLE_LEASES: Final = 10  # 30 s by default: longer than a member needs to leave, or to be restarted
 _SUCCESSOR_NS: Final = 3_000 * MS  # the longest wait until a follower has begun to take over
 _DISMISS_NS: Final = 3_500 * MS  # a stalled follower may show its entries until its lease is over

@@ -19,8 +19,6 @@ from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import Broken, Identity, pack, unpack
 
-__all__ = ["Attachment"]
-
 _MS: Final = 1_000_000
 _MOST_KEYS: Final = 2_048  # in one request
 _DROPS: Final = 256  # so many forgotten keys are reported without waiting for the next keepalive

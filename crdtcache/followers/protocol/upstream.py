@@ -27,8 +27,6 @@ from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import Broken, Identity, check_numbers, checked_key, pack, portable
 from crdtcache.followers.protocol.stream_and_lease import Attachment
 
-__all__ = ["Service", "Upstream"]
-
 Service = Callable[..., Wait[object]]
 """Begins the work of a call. It gets the `FollowerState` that calls, and the arguments. It may raise ValueError."""
 

@@ -16,8 +16,6 @@ from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.table.budget import weight
 from crdtcache.followers.protocol.messages import ADD, FRAME_BYTES, TOUCH, WRITE, is_visible, portable
 
-__all__ = ["Queue", "QueuedWrite"]
-
 _WRITE_BYTES: Final = 400  # of memory, besides key and value
 _KEPT_BYTES: Final = 8_000_000  # beyond it, applied writes are not kept for another upstream: each worker has a queue
 _SHRUNK_EIGHTHS: Final = 7  # a full queue shrinks to this share of its limit, so that it is not searched at each write

@@ -24,8 +24,6 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from crdtcache.config.addresses import Address
 
-__all__ = ["Gatekeeper", "fields_of", "has_tag"]
-
 _HEADERS: Final = {
     "cache-control": "no-store",
     "content-security-policy": "default-src 'none'; frame-ancestors 'none'",

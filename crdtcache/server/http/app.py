@@ -25,8 +25,6 @@ from crdtcache.server.http.dashboard import Dashboard, ask_workers
 from crdtcache.server.http.keys import KeyResource
 from crdtcache.server.http.metrics import exposition
 
-__all__ = ["Ask", "web_app"]
-
 Ask: TypeAlias = Callable[[dict[str, Any]], dict[str, Any]]
 """Carries out a request of the `crdtcache` command, and returns the answer (`cluster.control_requests`)."""
 

@@ -21,8 +21,6 @@ from starlette.responses import HTMLResponse, JSONResponse, Response
 
 from crdtcache.network.control_client import ask_nodes, hot_keys_of
 
-__all__ = ["Dashboard", "ask_workers"]
-
 _EVERY_S: Final = 1.0  # for one tab
 _APART_S: Final = 0.4  # two answers, whichever tabs get them
 _MOST_S: Final = 60.0  # for one tab, however many have asked; most of them may be closed

@@ -35,8 +35,6 @@ from crdtcache.server.redis.conversion import text_of
 from crdtcache.server.redis.keyspace import Keyspace, LoadingError
 from crdtcache.server.redis.protocol import CommandError
 
-__all__ = ["KeyResource"]
-
 _MEDIA: Final[dict[type, str]] = {bytes: "application/octet-stream", dict: "application/json", list: "application/json"}
 _TIME_TO_LIVE: Final = re.compile(r"(?<![\w-])max-age\s*=\s*\"?(\d{1,15})(?![\w.])")
 _PATH: Final = "/keys/"

@@ -29,8 +29,6 @@ from crdtcache.process.forks import close_in_children
 from crdtcache.process.platforms import open_files
 from crdtcache.server.shared_port import RETRY_S, SharedPort
 
-__all__ = ["WebPort"]
-
 _LOG: Final = logging.getLogger("crdtcache.http")
 _MOST_CLIENTS: Final = 1_000
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-__all__ = ["Metric", "exposition", "metrics"]
-
 
 class Metric(NamedTuple):
     """`kind`: "counter" or "gauge". `samples`: labels and value of each."""

@@ -15,8 +15,6 @@ from crdtcache.core.entry import LIVE, ORIGIN, STATE, Key, Value
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.python_table import PythonTable
 
-__all__ = ["write_all"]
-
 _FEWEST: Final = 16  # writes that pay for a permit and a batch
 _MOST: Final = 256  # before room is made
 

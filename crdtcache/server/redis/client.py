@@ -18,8 +18,6 @@ from crdtcache.server.redis.protocol import LARGEST, LOADING, NOTHING, CommandEr
 from crdtcache.server.redis.server import RedisServer
 from crdtcache.server.redis.tracking import Recipient
 
-__all__ = ["Client", "Task"]
-
 Task: TypeAlias = Callable[[], Awaitable[bytes | list[bytes]]]
 """The rest of a command that has to wait. It returns the reply, or a command to run in its place."""
 

@@ -15,8 +15,6 @@ from typing import Any, Final, TypeAlias
 
 from crdtcache.server.redis.protocol import CommandError, whole_number
 
-__all__ = ["COMMANDS", "ONE_KEY", "SUBCOMMANDS", "Command", "check_count", "command", "container", "find"]
-
 Run: TypeAlias = Callable[[Any, list[bytes]], bytes]
 """The function of a command. The table passes the client on, and knows nothing of it."""
 Keys: TypeAlias = tuple[int, int, int]

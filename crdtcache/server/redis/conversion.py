@@ -25,8 +25,6 @@ from typing import Any, Final
 from crdtcache.core.entry import Key
 from crdtcache.server.redis.protocol import CommandError
 
-__all__ = ["DATABASES", "NAMESPACES", "database_of", "key_in", "locate", "name_of", "text_of", "text_or_bytes"]
-
 _WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
 DATABASES: Final = 16

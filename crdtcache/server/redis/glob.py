@@ -9,8 +9,6 @@ from typing import Final
 
 from crdtcache.server.redis.protocol import CommandError
 
-__all__ = ["matcher"]
-
 _LONGEST: Final = 2_048  # bytes of a pattern: a long one takes seconds to compile. No name in an event is longer
 
 

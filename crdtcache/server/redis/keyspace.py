@@ -27,8 +27,6 @@ from crdtcache.values.format import PLAIN
 from crdtcache.values.registry import read_data
 from crdtcache.values.tag_envelope import is_tagged, unwrap
 
-__all__ = ["Keyspace", "LoadingError"]
-
 Elect: TypeAlias = Callable[[Key, Value, int], Awaitable[bool]]
 """Writes a value with its expiry if the key is missing, and returns whether it has won in the region."""
 

@@ -46,8 +46,6 @@ from crdtcache.server.redis.server import RedisServer
 from crdtcache.server.redis.tracking import Recipient
 from crdtcache.server.shared_port import RETRY_S, SharedPort
 
-__all__ = ["RedisPort"]
-
 READ: Final = selectors.EVENT_READ
 WRITE: Final = selectors.EVENT_WRITE
 _MOST_UNPARSED: Final = 1 << 26  # bytes of a client that does not read

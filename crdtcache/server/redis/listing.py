@@ -12,8 +12,6 @@ from crdtcache.server.redis.conversion import NAMESPACES, database_of, locate
 from crdtcache.server.redis.keyspace import Keyspace
 from crdtcache.server.redis.protocol import CommandError
 
-__all__ = ["any_name", "apart_from_others", "names", "scan", "sizes"]
-
 _PREFIXES: Final = {database: f"{name}:" for database, name in NAMESPACES.items()}
 
 

@@ -24,29 +24,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
-__all__ = [
-    "DISABLED",
-    "EMPTY",
-    "LARGEST",
-    "LOADING",
-    "NOTHING",
-    "OK",
-    "ONE",
-    "READ_BYTES",
-    "ZERO",
-    "CommandError",
-    "Requests",
-    "array",
-    "bulk",
-    "bulks",
-    "error",
-    "number",
-    "push",
-    "simple",
-    "table",
-    "whole_number",
-]
-
 hiredis: Any = None
 if getattr(sys, "_is_gil_enabled", lambda: True)():  # its import would turn the GIL on for the whole process
     with suppress(ImportError):  # pip install 'crdtcache[redis]'

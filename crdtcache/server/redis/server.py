@@ -22,8 +22,6 @@ from crdtcache.server.redis.lua.runner import LuaRunner, Scripts
 from crdtcache.server.redis.protocol import bulk, push
 from crdtcache.server.redis.tracking import Recipient, TrackedKeys
 
-__all__ = ["RedisServer"]
-
 _MOST_EVENTS = 10_000  # that wait to be sent
 _TURN_NS = 5_000_000  # of the thread of the network, for messages about changes
 _NAMES = {"set": b"set", "deleted": b"del", "expired": b"expired", "evicted": b"evicted"}

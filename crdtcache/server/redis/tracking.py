@@ -23,8 +23,6 @@ from crdtcache.server.redis.commands import Command
 from crdtcache.server.redis.keyspace import Keyspace
 from crdtcache.server.redis.protocol import NOTHING, bulk, bulks, push
 
-__all__ = ["CHANNEL", "TrackedKeys", "Recipient", "Tracking"]
-
 CHANNEL: Final = b"__redis__:invalidate"
 """Where a client of RESP2 hears of changes."""
 _MOST_KEYS: Final = 1_000_000

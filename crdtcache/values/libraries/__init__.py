@@ -17,8 +17,6 @@ from typing import Any, Final, NamedTuple
 
 from crdtcache.errors import EncodeError
 
-__all__ = ["Encoding", "class_named", "exactly", "is_mapped", "loaded", "name_of", "reader_named", "writer_for"]
-
 _PREFIX: Final = "lib:"
 _MODULES: Final = {
     "ipaddress": "pydantic_fields",

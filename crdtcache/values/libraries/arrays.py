@@ -11,8 +11,6 @@ from typing import Any, Final
 from crdtcache.errors import EncodeError
 from crdtcache.values.libraries import Encoding, exactly, loaded
 
-__all__ = ["ENCODINGS"]
-
 
 def _write(array: Any) -> list[object]:
     dtype, shape = array.dtype, list(array.shape)

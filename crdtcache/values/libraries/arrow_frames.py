@@ -10,8 +10,6 @@ from typing import Any, Final
 from crdtcache.errors import EncodeError
 from crdtcache.values.libraries import Encoding, exactly, loaded
 
-__all__ = ["ENCODINGS", "arrow", "read_table", "write_table"]
-
 _OLDEST: Final = (14, 0, 1)  # earlier releases unpickle the extension types in a stream
 
 _CONTINUATION: Final = b"\xff\xff\xff\xff"

@@ -20,8 +20,6 @@ from crdtcache.values.libraries import Encoding, exactly, loaded
 from crdtcache.values.libraries.arrow_frames import arrow, read_table, write_table
 from crdtcache.values.value_types import Real
 
-__all__ = ["ENCODINGS"]
-
 _WIDE: Final = 32  # columns
 
 

@@ -13,8 +13,6 @@ from typing import Any, Final
 from crdtcache.errors import EncodeError
 from crdtcache.values.libraries import Encoding, class_named, name_of
 
-__all__ = ["ENCODINGS"]
-
 
 def _family(bases: list[str], arguments: Callable[[Any], list[object]]) -> Encoding:
     """For the classes `bases` and their subclasses, which are built from `arguments`."""

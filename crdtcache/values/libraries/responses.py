@@ -11,8 +11,6 @@ from typing import Any, Final
 from crdtcache.errors import EncodeError
 from crdtcache.values.libraries import Encoding, loaded, name_of
 
-__all__ = ["ENCODINGS"]
-
 _CLASSES: Final = ("HTMLResponse", "JSONResponse", "PlainTextResponse", "RedirectResponse", "Response")
 
 

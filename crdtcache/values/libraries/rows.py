@@ -20,8 +20,6 @@ from crdtcache.errors import EncodeError
 from crdtcache.values.graphs import Table, position_of, resolve
 from crdtcache.values.libraries import Encoding, class_named, exactly, is_mapped, loaded, name_of
 
-__all__ = ["ENCODINGS"]
-
 _written: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()  # local classes, too
 
 

@@ -19,7 +19,7 @@ from crdtcache.core.wire.frames import encode, frame
 from crdtcache.core.wire.messages import Pull
 from crdtcache.errors import ConfigError
 from crdtcache.network import transport as discovery
-from crdtcache.network.link import joined
+from crdtcache.network.framing import joined
 from crdtcache.tuning import Tuning
 from tests.ports import free_port
 from tests.system.network.support import QUICK, Party, drained, raw, running

@@ -6,7 +6,8 @@ import pytest
 import trio
 import trio.testing
 
-from crdtcache.network.link import FrameStream, LinkLost, hung_up, joined, tune
+from crdtcache.network.framing import LinkLost, joined
+from crdtcache.network.link import FrameStream, hung_up, tune
 from tests.unit.network.test_link import _sockets
 
 

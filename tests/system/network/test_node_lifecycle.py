@@ -20,8 +20,8 @@ from crdtcache.core.spread.backlog import Backlog
 from crdtcache.errors import ConfigError, JoinRefused, WouldBlock
 from crdtcache.network import transport as discovery
 from crdtcache.network.driver import Driver
+from crdtcache.network.framing import joined
 from crdtcache.network.handshake import pack
-from crdtcache.network.link import joined
 from crdtcache.node import Node
 from crdtcache.tuning import Tuning
 from tests.ports import free_port

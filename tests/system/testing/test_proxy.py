@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
+from crdtcache.network.framing import joined
 from crdtcache.network.handshake import pack
-from crdtcache.network.link import joined
 from crdtcache.testing.proxy import Relay, named_in
 from tests.unit.network.test_handshake import HELLO
 from tests.unit.network.test_handshake import PLAIN as OPENING

@@ -15,7 +15,8 @@ from crdtcache.core.wire.frames import encode, frame
 from crdtcache.core.wire.messages import ItemColumns, Offer, Part, Slice
 from crdtcache.network import compression
 from crdtcache.network.compression import Compression
-from crdtcache.network.link import FrameStream, LinkLost, joined
+from crdtcache.network.framing import LinkLost, joined
+from crdtcache.network.link import FrameStream
 from crdtcache.tuning import LARGEST_FRAME
 from tests.strategies import messages
 

@@ -14,8 +14,8 @@ from crdtcache.core.events import Dial, PeerDown, PeerUp
 from crdtcache.errors import ConfigError
 from crdtcache.network import admission
 from crdtcache.network import transport as discovery
+from crdtcache.network.framing import joined
 from crdtcache.network.handshake import pack
-from crdtcache.network.link import joined
 from crdtcache.tuning import Tuning
 from tests.memory_network import Network
 from tests.system.network.support import QUICK, Party, drained, node_of, raw, running

@@ -17,6 +17,7 @@ from crdtcache.core.links import WIRE_MAX, WIRE_MIN
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError, JoinRefused
 from crdtcache.network.certificates import from_secrets
+from crdtcache.network.framing import LinkLost, joined
 from crdtcache.network.handshake import (
     OPENING_BYTES,
     NotAPeer,
@@ -27,7 +28,6 @@ from crdtcache.network.handshake import (
     shake_hands,
     unpack,
 )
-from crdtcache.network.link import LinkLost, joined
 from crdtcache.network.tls import NONE
 from tests import strategies as draw
 

@@ -8,7 +8,8 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtcache.network.link import HEADER, FrameStream, FrameTooLong, LinkLost, Splitter, joined
+from crdtcache.network.framing import HEADER, FrameTooLong, LinkLost, Splitter, joined
+from crdtcache.network.link import FrameStream
 
 
 @given(st.lists(st.binary(max_size=40), max_size=12), st.lists(st.integers(1, 9), min_size=1))

@@ -26,8 +26,6 @@ from lupa import lua51
 from crdtcache.process.platforms import confine
 from crdtcache.server.redis.lua import MEMORY_BYTES, TIME_S
 
-__all__ = ["main"]
-
 _SOCKET: Final = 0
 _ORPHAN_S: Final = 4 * TIME_S  # CPU time after which a script ends itself, in case its node has died
 _NO_MEMORY: Final = b"-ERR the script needs more than %d MiB of memory\r\n" % (MEMORY_BYTES >> 20)

@@ -25,8 +25,6 @@ from crdtcache.process.platforms import POSIX, apart_from_terminal, ask_with_gil
 from crdtcache.server.redis.lua import CACHE_BYTES, MEMORY_BYTES, TIME_S
 from crdtcache.server.redis.protocol import CommandError
 
-__all__ = ["Scripts", "LuaRunner"]
-
 T = TypeVar("T")
 
 _STEP_S: Final = 0.05  # the longest wait for the child before the time is looked at
