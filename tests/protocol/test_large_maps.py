@@ -54,8 +54,8 @@ def test_one_frame_of_a_bootstrap_scans_one_window_of_keys_that_were_sent_alread
     empty_by_poll, poll, offer_of = [], Replica.poll, session.offer_of
 
     def counted(number, window, keys, *others):
-        empty_by_poll[-1] += not evicted_keys
-        return offer_of(number, window, evicted_keys, *others)
+        empty_by_poll[-1] += not keys
+        return offer_of(number, window, keys, *others)
 
     monkeypatch.setattr(session, "offer_of", counted)
     monkeypatch.setattr(Replica, "poll", lambda *arguments: empty_by_poll.append(0) or poll(*arguments))
