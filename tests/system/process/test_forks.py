@@ -78,6 +78,14 @@ def run(script: str, *, limit_s: float = 180) -> list[dict]:
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
+def test_the_first_fork_of_a_node_that_has_not_started_prints_no_error():
+    reports = run("""
+        node = Node("127.0.0.1:1", secret="UYSXvRbEYBgbIbGoXAxWv9tUkHj0lkNU", one_copy_per_host=True)
+        say(status=joined(fork(bool)))
+    """)
+    assert reports == [{"status": 0}]
+
+
 def test_children_of_a_running_node_are_members_of_their_own():
     told = run("""
         node = Node(listen="127.0.0.1:0", name="web")
