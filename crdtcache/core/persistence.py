@@ -18,6 +18,7 @@ from crdtcache.core.map.gc_watermark import Piece
 from crdtcache.core.replica_state import ReplicaState, recovering
 
 _TIMES = 8_192  # of the horizon, in one piece
+_MOST_COPIED = 8_192  # entries
 
 
 class Persistence:
@@ -39,10 +40,16 @@ class Persistence:
         """Remove some of the restored entries that a restored clear has hidden."""
         clear_step(self._map, reading)
 
-    def track(self) -> None:
-        """Note changes for `checkpoint` from now on. The first one has all entries that are stored now."""
-        self._map.journal.unsaved = dict(self._map.table.entries)
+    def track(self) -> bool:
+        """Note changes for `checkpoint` from now on. Returns whether the first one has all entries that are here now.
+
+        It does unless they are too many to copy in one critical section. The disk must then be written anew.
+        """
+        entries = self._map.table.entries
+        are_few = len(entries) <= _MOST_COPIED
+        self._map.journal.unsaved = dict(entries) if are_few else {}
         self._map.horizon.unsaved = []
+        return are_few
 
     def untrack(self) -> None:
         """Note no changes any more. There is no disk, or it must be written anew."""

@@ -57,6 +57,7 @@ _SAVE_S = 0.5
 _RETRY_S = 5.0
 _DYING_S = 1.0  # the system releases the locks of a killed process one after the other
 _LAST_S = 10.0  # at the end of the process, for the last changes
+_PART = 65_536  # unsaved changes in one dict; to resize one of a million would hold the lock for 100 ms
 _HUNG_S = 20.0  # without progress of a save
 _ASIDE_S = 3_600.0  # how long `status()` tells of a file that was set aside
 
@@ -145,6 +146,8 @@ class Saver:
         self._stalled_s = self._polled_s = 0.0  # since the last progress of the thread; when `poll` last added to that
         self._commits = Commits()
         self._waiting: dict[int, None] = {}  # threads that wait for a commit
+        self._parts: list[Staged] | None = None  # the older changes of the next checkpoint; None outside of `_save`
+        self._most_values = 0  # that the table has had; the parts have fewer changes together
 
     @property
     def state(self) -> str | None:
@@ -182,6 +185,15 @@ class Saver:
         if self._stalled_s > _HUNG_S:
             self._stalled_s = 0.0
             self._fails(TimeoutError(f"the disk has not answered for {_HUNG_S:g} s"))
+        self._most_values = max(self._most_values, self._replica.table.budget.live)
+        if len(self._replica.report.journal.unsaved or ()) > _PART:
+            self._end_part()
+
+    def _end_part(self) -> None:
+        """Let further changes go into a new dict. Earlier ones keep overwritten values alive, so they are limited."""
+        with self._lock:
+            if self._parts is not None and sum(map(len, self._parts)) + _PART < self._most_values:
+                self._parts.append(self._replica.persistence.checkpoint().entries)
 
     def start(self) -> None:
         """Start the thread, and wait until it has read the file. Does nothing if it runs."""
@@ -227,7 +239,7 @@ class Saver:
         self._waiting = {}  # a new thread may have the number of one that waits in the parent
         self._fork_lock = threading.RLock()
         self.overflow.after_fork()
-        self._commits = Commits()
+        self._commits, self._parts = Commits(), None
         not_at_exit(self._at_exit)
         if self._lock_file >= 0:
             os.close(self._lock_file)
@@ -336,13 +348,14 @@ class Saver:
             finally:
                 with self._lock:
                     self._replica.persistence.untrack()
+                    self._parts = None
             loaded.set()
             if last:
                 return
             last = closing.wait(pause_s)
 
     def _load(self, database: Database) -> bool:
-        """Take the entries of the file. Returns whether its context was adopted, so that the file can be continued.
+        """Take the entries of the file. Returns whether the file can be continued, which needs its context.
 
         Raises `Unreadable` if a part of the file is damaged, after the other parts were taken.
         """
@@ -362,7 +375,7 @@ class Saver:
         saved = decode_accounted(context) if context else None
         clear_mark, stamp = (saved.clear_mark, saved.stamp) if saved is not None else ((0, 0), 0)
         with self._lock:
-            self._replica.persistence.track()
+            continues = self._replica.persistence.track()
             if entries and not (whole and saved is not None and saved.isolated):
                 self._replica.persistence.inherit_members()
         in_use = ((key, entries.pop(key, None)) for key in reversed(used))
@@ -382,13 +395,13 @@ class Saver:
             adopted = self._replica.persistence.account(saved, whole=whole)
         if not whole:
             raise Unreadable("a part of it is damaged")
-        return adopted
+        return adopted and continues
 
     def _save(self, database: Database, closing: threading.Event, *, anew: bool) -> None:
         """Write the changes twice a second until `closing`, and then once more."""
         replica = self._replica
         mark = (0, 0)
-        wanted, last = self._commits.wanted, False
+        wanted, last, self._parts = self._commits.wanted, False, []
         while not last:
             wanted.wait(0 if anew else _SAVE_S)
             wanted.clear()
@@ -397,17 +410,20 @@ class Saver:
             whole = self._copy() if anew else None
             with self._lock:
                 recent = replica.table.snapshot(by_use=True) if (anew or last) and replica.table.budget.live else ()
-                due = anew or recent or replica.persistence.unsaved(mark)
+                parts, self._parts = self._parts, []
+                due = anew or recent or parts or replica.persistence.unsaved(mark)
                 saved = replica.persistence.checkpoint() if due else None
                 horizon = replica.persistence.horizon(self._clock.reading(), whole=anew) if due else ()
                 evicted = self.overflow.waiting()
                 number = self._commits.take()
             if saved is not None:
-                if whole is not None:
-                    whole.update(saved.entries.items())
-                self._write(database, whole or saved.entries, saved.accounted, evicted, recent, horizon, anew=anew)
+                parts.append(saved.entries)
+                if whole is not None:  # a new file has no overwritten value
+                    whole.update(chain.from_iterable(part.items() for part in parts))
+                    parts = [whole]
+                self._write(database, parts, saved.accounted, evicted, recent, horizon, anew=anew)
                 mark = saved.accounted.clear_mark
-            anew, whole, saved = False, None, None  # a large checkpoint must not be freed under the lock
+            anew, whole, saved, parts = False, None, None, []  # a large checkpoint must not be freed under the lock
             database.check_path()
             self._commits.save(number)
             self._stalled_s = 0.0
@@ -418,7 +434,8 @@ class Saver:
         """All entries, read in many turns of the lock. The next checkpoint has those that change meanwhile."""
         table = self._replica.table
         with self._lock:
-            dropped = self._replica.persistence.checkpoint()  # its changes are in the table
+            dropped = self._parts, self._replica.persistence.checkpoint()  # their changes are in the table
+            self._parts = []
             keys = table.snapshot()
         del dropped  # not under the lock, because it may be large
         entries = staging_for(table)
@@ -432,7 +449,7 @@ class Saver:
     def _write(
         self,
         database: Database,
-        saved: Staged,
+        saved: list[Staged],
         accounted: Accounted,
         evicted: Iterable[Mapping[Key, Entry]],
         recent: Iterable[Key],
@@ -450,7 +467,11 @@ class Saver:
         self.overflow.room.begin(database.size)
 
     def _rows(
-        self, saved: Staged, evicted: Iterable[Mapping[Key, Entry]], recent: Iterable[Key], horizon: Iterable[Piece]
+        self,
+        saved: list[Staged],
+        evicted: Iterable[Mapping[Key, Entry]],
+        recent: Iterable[Key],
+        horizon: Iterable[Piece],
     ) -> Iterator[bytes]:
         """The rows of a checkpoint, the order of use and the horizon, each once evicted values have made room."""
         step = self._replica.tuning.step_entries
@@ -462,9 +483,9 @@ class Saver:
             yield row
 
 
-def _with_values(entries: Staged, evicted: Iterable[Mapping[Key, Entry]]) -> Iterator[tuple[Key, Entry | None]]:
-    """`entries`, with the values that were evicted and are not on disk yet. A crash would lose them otherwise."""
-    for key, entry in entries.items():
+def _with_values(parts: list[Staged], evicted: Iterable[Mapping[Key, Entry]]) -> Iterator[tuple[Key, Entry | None]]:
+    """The entries of `parts`, with the evicted values that are not on disk yet. A crash would lose them otherwise."""
+    for key, entry in chain.from_iterable(part.items() for part in parts):
         if entry is not None and entry[STATE] == GHOST:
             for values in evicted:
                 if key in values and values[key][:2] == entry[:2]:

@@ -69,6 +69,34 @@ def test_changes_are_on_disk_soon_without_an_end(tmp_path):
     assert (tmp_path / "cache.db").stat().st_size
 
 
+@pytest.mark.parametrize("anew", [False, True])
+def test_a_backlog_in_parts_is_saved_in_its_order(tmp_path, monkeypatch, anew):
+    monkeypatch.setattr(saver, "_PART", 1)
+    monkeypatch.setattr(database.Database, "outdated", anew)
+    with Process(tmp_path) as first:
+        first.put(**dict.fromkeys("abcdef", 0))
+        first.saver.wait()
+        with first.lock:
+            for number in (1, 2, 3, 4):
+                first.put(**{"a": number, "bcde"[number - 1]: number})
+                first.saver.poll()
+            assert len(first.saver._parts) == 3, "no more changes than the table has values"
+    with Process(tmp_path) as second:
+        assert second.values() == {"a": 4, "b": 1, "c": 2, "d": 3, "e": 4, "f": 0}
+
+
+def test_many_entries_from_before_the_start_are_saved_with_those_of_the_file(tmp_path, monkeypatch):
+    monkeypatch.setattr("crdtcache.core.persistence._MOST_COPIED", 1)
+    with Process(tmp_path) as first:
+        first.put(x=1)
+    second = Process(tmp_path)
+    second.put(y=2, z=3)
+    with second:
+        pass
+    with Process(tmp_path) as third:
+        assert third.values() == {"x": 1, "y": 2, "z": 3}
+
+
 def test_only_the_user_may_read_the_files(tmp_path):
     folder = tmp_path / "new" / "folder"
     with Process(folder) as first:
