@@ -39,7 +39,7 @@ _HEAD: Final = struct.Struct(">QQ?")  # the start of NAMES: its round's version,
 _UNSPARED: Final = 1  # as the low end of a span: members are absent, and cannot be spared any longer
 _SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
 _KEY_BYTES: Final = 100  # of a usual ghost, besides its share of the index
-_NAMES_PER_STEP: Final = 8_000  # about so many are read, filtered or written in one critical section
+_NAMES_PER_STEP: Final = 4_000  # about so many are read, filtered or written in one critical section
 
 
 def is_note(key: Key) -> bool:

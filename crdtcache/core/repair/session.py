@@ -365,7 +365,7 @@ class Session:
                 for sent in first:
                     unsent = filterfalse(sent.__contains__, unsent)
                 batch += unsent
-                scanned += len(keys)
+                scanned += len(keys) * len(first)  # each key is looked up in each dict
                 if (batch and len(batch) >= most // 2) or scanned >= _SCANNED:  # a full cache has sent all by use
                     yield batch
                     batch, scanned = [], 0
