@@ -47,7 +47,8 @@ def offer(table: Table) -> int | None:
 
 
 def _new_writer(maxsize: int | None, max_bytes: int) -> compiled.MirrorWriter:
-    values = min(maxsize, max_bytes // 100) if maxsize else max_bytes // _BYTES_OF_A_VALUE
+    # Twice the values: a key that finds its bucket full evicts another copy, which each follower must then ask for.
+    values = 2 * min(maxsize, max_bytes // 100) if maxsize else max_bytes // _BYTES_OF_A_VALUE
     descriptor = os.memfd_create("crdtcache", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     try:
         writer = compiled.MirrorWriter(descriptor, values, max_bytes, int.from_bytes(os.urandom(8)))
