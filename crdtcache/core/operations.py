@@ -306,7 +306,10 @@ class Operations:
 
     @recovering
     def expire_step(self, reading: Reading) -> tuple[list[Key], bool]:
-        """Expire up to `step_entries` by the local clock now. Returns their keys, and whether there may be more."""
-        found = expiry.expire(self._map, reading, self._state.absences.cutoff(reading), self.tuning.step_entries)
+        """Expire up to `step_entries` by the local clock now. Returns their keys, and whether there may be more.
+
+        After the last step, the table counts no value that has expired or was cleared.
+        """
+        keys, more = expiry.expire(self._map, reading, self._state.absences.cutoff(reading), self.tuning.step_entries)
         self._memory.keep(reading)  # keys are shown again if the clock was set back, or if this reading is older
-        return found
+        return keys, self._map.clears.scan() or more

@@ -50,6 +50,8 @@ static void write_fields(Record *record, const Entry *entry)
 {
     PyObject **value = record->has_annex ? &record->annex->value : &record->value;
     Py_SETREF(*value, Py_NewRef(entry->value));
+    if (PyType_IS_GC(Py_TYPE(entry->value))) /* a `Packed` is in no cycle, and would prolong each full collection */
+        PyObject_GC_UnTrack(entry->value);
     record->stamp = entry->stamp;
     record->origin = entry->origin;
     record->as_of = entry->as_of;
@@ -166,6 +168,7 @@ bool table_hide(Table *table, Record *record)
 
 void table_hide_all(Table *table)
 {
+    scans_end(table);
     mirror_drop_all(table);
     for (Number number = 1; table->former_count && number <= table->count; number++)
         drop_former(table, record_at(table, number));

@@ -68,6 +68,7 @@ PyObject *entry_tuple(const Entry *entry)
         }
         PyTuple_SET_ITEM(tuple, i, item);
     }
+    PyObject_GC_UnTrack(tuple); /* it is in no cycle; so the collector also skips a dict of a million unsaved entries */
     return tuple;
 }
 

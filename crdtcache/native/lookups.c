@@ -28,7 +28,7 @@ static PyObject *find_value(FastPath *fast, PyObject *key, bool is_use)
     Entry shared;
     if (record == NULL && fast->is_follower)
         return mirror_find(table, key, now_ms, is_use, true, &shared) ? shared.value : NULL;
-    if (record == NULL || record->group == HIDDEN) {
+    if (record == NULL || !record_is_shown(table, record)) {
         bool is_miss = !fast->is_follower && is_plain_key(key, fast->longest_key)
                        && (PyDict_GET_SIZE(table->sums) == 0 || PyDict_Contains(table->sums, key) == 0);
         return is_miss ? Py_NewRef(fast->objects[MISSING]) : NULL;
@@ -58,7 +58,7 @@ static bool find_version(FastPath *fast, PyObject *key, bool is_use, Entry *entr
         return false;
     if (record == NULL && fast->is_follower)
         return is_key(key) && mirror_find(table, key, now_ms, is_use, false, entry);
-    if (record == NULL || record->group == HIDDEN || record->state != LIVE)
+    if (record == NULL || !record_is_shown(table, record) || record->state != LIVE)
         return false;
     if (is_use)
         table_use(table, record);

@@ -176,7 +176,8 @@ void mirror_put(Table *table, Record *record)
 {
     Mirror *mirror = writer_of(table);
     Address address;
-    if (mirror == NULL || record->state != LIVE || record->group == HIDDEN || !locate(mirror, record->key, &address))
+    if (mirror == NULL || record->state != LIVE || !record_is_shown(table, record)
+        || !locate(mirror, record->key, &address))
         return;
     Word *chosen = address.bucket; /* the slot of the oldest copy */
     for (Word *slot = address.bucket; slot < address.bucket + WAYS; slot++) {

@@ -181,7 +181,7 @@ void order_hide_all(Table *table)
                 order_hide(table, first_of(table, *group), false);
     } else { /* in the order of memory, which is several times as fast */
         for (Number number = 1; number <= table->count; number++) {
-            Record *record = record_at(table, number);
+            Record *record = record_in_scan(table, number, 1, false);
             record->group = HIDDEN;
             if (table->is_sieve)
                 EVICTED_IN(record) = 0;

@@ -19,11 +19,40 @@ static inline Record *record_at(const Table *table, Number number)
     return (Record *)(table->chunks[number >> CHUNK_BITS] + (number & CHUNK_MASK) * table->record_size);
 }
 
+/* `record_at` in a loop over all numbers, upwards (`step` 1) or downwards (-1). It prefetches what comes soon. */
+static inline Record *record_in_scan(const Table *table, Number number, int step, bool reads_keys)
+{
+    Number far = number + 64 * step, near = number + 24 * step; /* below 1, they wrap around */
+    if (far - 1 < table->count) {
+        PREFETCH(record_at(table, far));
+        PREFETCH((char *)record_at(table, far) + 64);
+        if (reads_keys)
+            PREFETCH(record_at(table, near)->key);
+    }
+    return record_at(table, number);
+}
+
 static inline PyObject *record_former(const Record *record) { return record->has_annex ? record->annex->former : NULL; }
+
+/* snapshot.c */
+extern PyTypeObject SnapshotType;
+PyObject *snapshot_take(Table *table, PyObject *arguments, PyObject *keywords);
+void snapshots_copy(Table *table, Number number); /* before the key of this record changes, or its links do */
+void snapshots_detach(Table *table);              /* before all records are freed */
+
+static inline void links_change(Table *table, Order order, const Record *record, Links neighbours)
+{
+    if ((order == BY_USE || order == BY_ARRIVAL) && table->snapshots != NULL) {
+        snapshots_copy(table, record->number);
+        snapshots_copy(table, neighbours.earlier);
+        snapshots_copy(table, neighbours.later);
+    }
+}
 
 /* Put a record that is in no list of this order between two neighbours. NO_RECORD stands for an end of the list. */
 static inline void list_insert(Table *table, List *list, Order order, Record *record, Links between)
 {
+    links_change(table, order, record, between);
     record->links[order] = between;
     *(between.earlier ? &record_at(table, between.earlier)->links[order].later : &list->first) = record->number;
     *(between.later ? &record_at(table, between.later)->links[order].earlier : &list->last) = record->number;
@@ -37,6 +66,7 @@ static inline void list_append(Table *table, List *list, Order order, Record *re
 static inline void list_remove(Table *table, List *list, Order order, Record *record)
 {
     Links links = record->links[order];
+    links_change(table, order, record, links);
     *(links.earlier ? &record_at(table, links.earlier)->links[order].later : &list->first) = links.later;
     *(links.later ? &record_at(table, links.later)->links[order].earlier : &list->last) = links.earlier;
 }
@@ -103,6 +133,9 @@ int table_rebuild(Table *table, bool forget);
 /* prefixes.c */
 void prefixes_change(Table *table, PyObject *key, bool is_new); /* `Prefixes.change`; it runs no Python code */
 PyObject *prefixes_hide_cleared(Table *table, PyObject *arguments);
+PyObject *scans_begin(Table *table, PyObject *arguments);
+PyObject *scans_step(Table *table, PyObject *unused);
+void scans_end(Table *table);
 
 /* views.c: an object that shows one part of a table. */
 typedef struct {
@@ -112,9 +145,6 @@ typedef struct {
 } Part;
 
 #define TABLE_OF(part) (((Part *)(part))->table)
-/* snapshot.c */
-extern PyTypeObject SnapshotType;
-PyObject *snapshot_take(Table *table, PyObject *arguments, PyObject *keywords);
 
 #define METHOD(function) ((PyCFunction)(void (*)(void))(function))
 

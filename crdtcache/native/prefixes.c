@@ -4,7 +4,8 @@
 #define BUCKETS 4096
 #define KEY_BYTES 64
 #define SPARSE_BYTES 512
-#define AHEAD 16 /* records; a scan asks for their keys early */
+#define STEP_RECORDS 65536 /* the most that one step of a scan checks */
+#define STEP_HIDDEN 4096   /* and the most that it hides */
 
 /* `keys.named`: the counter of a register, and any other key itself. */
 static PyObject *named(PyObject *key)
@@ -106,32 +107,35 @@ void prefixes_change(Table *table, PyObject *key, bool is_new)
 
 /* -- the clear of a namespace ------------------------------------------------------------------------------------- */
 
-typedef struct { PyObject *name, *hidden; unsigned long long stamp, origin; } Clear;
-
 static bool belongs(PyObject *key, PyObject *name)
 {
     key = named(key);
     Py_ssize_t length = PyUnicode_GET_LENGTH(name);
     if (PyUnicode_CheckExact(key))
         return PyUnicode_GET_LENGTH(key) > length && PyUnicode_READ_CHAR(key, length) == ':'
+               && (length == 0 || PyUnicode_READ_CHAR(key, length - 1) == PyUnicode_READ_CHAR(name, length - 1))
                && PyUnicode_Tailmatch(key, name, 0, length, -1) == 1;
     return PyTuple_CheckExact(key) && PyTuple_GET_SIZE(key) == 2 && PyUnicode_CheckExact(PyTuple_GET_ITEM(key, 0))
            && !PyUnicode_CheckExact(PyTuple_GET_ITEM(key, 1)) && PyUnicode_Compare(PyTuple_GET_ITEM(key, 0), name) == 0;
 }
 
-static int hide_if_cleared(Table *table, Record *record, const Clear *clear)
+static bool is_cleared(PyObject *key, uint64_t as_of, uint64_t origin, const Clear *clear)
+{
+    return (as_of < clear->stamp || (as_of == clear->stamp && origin <= clear->origin)) && belongs(key, clear->name);
+}
+
+static int hide_if_cleared(Table *table, Record *record, const Clear *clear, PyObject *hidden)
 {
     Entry entry = {.as_of = record->as_of, .origin = record->origin};
     if (record_former(record) != NULL && entry_parse(record_former(record), &entry) < 0)
         return -1;
-    bool is_older = entry.as_of < clear->stamp || (entry.as_of == clear->stamp && entry.origin <= clear->origin);
-    if (!is_older || !belongs(record->key, clear->name))
+    if (!is_cleared(record->key, entry.as_of, entry.origin, clear))
         return 0;
     table_hide(table, record);
-    return PyList_Append(clear->hidden, record->key);
+    return PyList_Append(hidden, record->key);
 }
 
-/* `Table.hide_cleared`. */
+/* _hide_cleared(a dict of keys or None for all, name, mark): `Table.hide_cleared`. */
 PyObject *prefixes_hide_cleared(Table *table, PyObject *arguments)
 {
     Clear clear;
@@ -140,20 +144,98 @@ PyObject *prefixes_hide_cleared(Table *table, PyObject *arguments)
         return NULL;
     if (keys != Py_None && !PyDict_CheckExact(keys))
         return PyErr_Format(PyExc_TypeError, "expected a bucket of the index, or None");
-    int status = (clear.hidden = PyList_New(0)) != NULL ? 0 : -1;
+    PyObject *hidden = PyList_New(0);
+    int status = hidden != NULL ? 0 : -1;
     for (Number number = keys == Py_None ? table->arrivals.first : NO_RECORD; status == 0 && number != NO_RECORD;) {
-        Record *record = record_at(table, number);
-        if (number + AHEAD <= table->count) /* most records have arrived in the order of their numbers */
-            PREFETCH(record_at(table, number + AHEAD)->key);
+        Record *record = record_in_scan(table, number, 1, true); /* most have arrived in the order of their numbers */
         number = record->links[BY_ARRIVAL].later;
-        status = hide_if_cleared(table, record, &clear);
+        status = hide_if_cleared(table, record, &clear, hidden);
     }
     for (Py_ssize_t position = 0; status == 0 && keys != Py_None && PyDict_Next(keys, &position, &key, NULL);) {
         Record *record = NULL;
         if (is_key(key) && (status = table_find(table, key, &record)) == 0 && record != NULL)
-            status = hide_if_cleared(table, record, &clear);
+            status = hide_if_cleared(table, record, &clear, hidden);
     }
     if (status < 0)
-        Py_CLEAR(clear.hidden);
-    return clear.hidden;
+        Py_CLEAR(hidden);
+    return hidden;
+}
+
+/* -- the same in steps ---------------------------------------------------------------------------------------------
+ *
+ * Until a scan ends, each lookup checks its record against the clear, and so misses at once. A scan runs downwards:
+ * records only move to lower numbers, so it overlooks none.
+ */
+
+bool scans_will_hide(const Table *table, const Record *record)
+{
+    for (const Clear *clear = table->scans; clear < table->scans + table->scan_count; clear++)
+        if (is_cleared(record->key, record->as_of, record->origin, clear))
+            return true;
+    return false;
+}
+
+/* _begin_scan(name, mark). Returns the keys that it has hidden at once; None if too many scans are under way.
+ *
+ * Former values and the copies in the mirror are read without that check, so they go now. If there are many such copies,
+ * the whole mirror is dropped, which takes no time. */
+PyObject *scans_begin(Table *table, PyObject *arguments)
+{
+    Clear clear;
+    if (!PyArg_ParseTuple(arguments, "U(KK)", &clear.name, &clear.stamp, &clear.origin))
+        return NULL;
+    PyObject *hidden = PyList_New(0);
+    if (hidden == NULL)
+        return NULL;
+    if (table->scan_count == MOST_SCANS || !PyUnicode_CheckExact(clear.name)) { /* a subclass may have a finalizer */
+        Py_DECREF(hidden);
+        Py_RETURN_NONE;
+    }
+    bool has_copies = table->mirror != NULL && table->mirror != Py_None;
+    for (Number number = table->count; number > 0 && (has_copies || table->former_count); number--) {
+        Record *record = record_in_scan(table, number, -1, has_copies);
+        if (((has_copies && record->is_mirrored) || record_former(record) != NULL)
+            && hide_if_cleared(table, record, &clear, hidden) < 0) {
+            Py_DECREF(hidden);
+            return NULL;
+        }
+        if (has_copies && PyList_GET_SIZE(hidden) == STEP_HIDDEN) {
+            mirror_drop_all(table);
+            has_copies = false;
+        }
+    }
+    Py_INCREF(clear.name);
+    clear.next = table->count;
+    table->scans[table->scan_count++] = clear;
+    return hidden;
+}
+
+/* `Table.scan_step`. */
+PyObject *scans_step(Table *table, PyObject *unused)
+{
+    PyObject *hidden = PyList_New(0);
+    if (hidden == NULL || table->scan_count == 0)
+        return hidden;
+    Clear *clear = &table->scans[table->scan_count - 1];
+    clear->next = Py_MIN(clear->next, table->count);
+    for (int left = STEP_RECORDS; left > 0 && clear->next > 0 && PyList_GET_SIZE(hidden) < STEP_HIDDEN; left--) {
+        if (hide_if_cleared(table, record_in_scan(table, clear->next, -1, true), clear, hidden) < 0) {
+            Py_DECREF(hidden);
+            return NULL;
+        }
+        clear->next--;
+    }
+    if (clear->next == 0) {
+        table->scan_count--;
+        Py_DECREF(clear->name);
+    }
+    return hidden;
+}
+
+void scans_end(Table *table)
+{
+    while (table->scan_count > 0) {
+        PyObject *name = table->scans[--table->scan_count].name;
+        Py_DECREF(name);
+    }
 }

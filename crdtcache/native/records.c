@@ -156,6 +156,7 @@ int records_open(Table *table)
 void records_close(Table *table)
 {
     char **chunks = table->chunks;
+    snapshots_detach(table);
     for (Number number = 1; number <= table->count; number++) {
         Record *record = record_at(table, number);
         Py_DECREF(record->key); /* keys and values have no finalizers: see `entry_parse` */
@@ -253,6 +254,8 @@ static void move_record(Table *table, const Record *from, Record *to)
 /* Forget a record that is in no list but that of arrivals, and has no former entry. */
 void records_remove(Table *table, Record *record)
 {
+    snapshots_copy(table, record->number);
+    snapshots_copy(table, table->count);
     Py_DECREF(record->key);
     Py_DECREF(record_value(record));
     if (record->has_annex)
@@ -273,7 +276,7 @@ int keys_append(Table *table, PyObject *keys, List list, Order order, bool backw
 {
     for (Number number = backwards ? list.last : list.first; number && PyList_GET_SIZE(keys) < most;) {
         Record *record = record_at(table, number);
-        if (PyList_Append(keys, record->key) < 0)
+        if ((order != BY_USE || record_is_shown(table, record)) && PyList_Append(keys, record->key) < 0)
             return -1;
         number = backwards ? record->links[order].earlier : record->links[order].later;
     }

@@ -1,35 +1,50 @@
 /* The type `Snapshot`: an iterator over the keys that a table had at one moment, in one of its orders.
  *
- * To follow the links of a million records takes 200 ms under the node's lock, because each step misses the caches. So
- * a snapshot copies keys and links in the order of memory, and follows the copied links as its keys are taken.
+ * To copy a million keys would hold the node's lock for 15 to 40 ms. So a snapshot follows the links of the records
+ * themselves, and copies on write: before the table changes the key or the links of a record, it calls `snapshots_copy`.
  * The collector need not look into it: keys refer to nothing that could form a cycle.
  */
 #include "parts.h"
 
-#ifdef __linux__
-#include <sys/mman.h>
-#endif
+/* What a record was. `key` is NULL until it is copied, and after it was taken. */
+typedef struct { PyObject *key; Number next; bool is_copied; } Copy;
 
-#define AHEAD 16 /* records; their keys are prefetched */
-
-typedef struct {
+struct Snapshot {
     PyObject_HEAD
-    PyObject **keys;       /* by number; NULL for one that was taken, or is not in this order */
-    Number *links;         /* by number: the next record; in the same block as `keys` */
+    Table *table;          /* borrowed; NULL once no record is needed any more */
+    Snapshot *other;       /* the next one of that table */
+    Copy *copies;          /* by number; the system gives it memory page by page */
     Number starts[GROUPS]; /* the next record of each list, in the order in which the lists are taken */
-    Number count, left;
-} Snapshot;
+    Number count, owned;   /* of the records at that moment; of the keys in `copies` */
+    Order order;
+    bool backwards;
+};
 
-/* The faults of 3,000 fresh pages take as long as the copy itself. So a large block asks for huge pages. */
-static void *allocate(size_t size)
+static Copy *copy_of(Snapshot *snapshot, Number number)
 {
-    char *block = PyMem_Malloc(size);
-#ifdef MADV_HUGEPAGE
-    size_t huge = (size_t)1 << 21, skipped = (huge - (uintptr_t)block % huge) % huge;
-    if (block != NULL && size >= skipped + huge)
-        madvise(block + skipped, (size - skipped) / huge * huge, MADV_HUGEPAGE);
-#endif
-    return block;
+    Copy *copy = &snapshot->copies[number];
+    if (!copy->is_copied) {
+        const Record *record = record_at(snapshot->table, number);
+        Links links = record->links[snapshot->order];
+        *copy = (Copy){Py_NewRef(record->key), snapshot->backwards ? links.earlier : links.later, true};
+        snapshot->owned++;
+    }
+    return copy;
+}
+
+void snapshots_copy(Table *table, Number number)
+{
+    for (Snapshot *snapshot = table->snapshots; snapshot != NULL; snapshot = snapshot->other)
+        if (number != NO_RECORD && number <= snapshot->count)
+            copy_of(snapshot, number);
+}
+
+void snapshots_detach(Table *table)
+{
+    for (Number number = 1; table->snapshots != NULL && number <= table->count; number++)
+        snapshots_copy(table, number);
+    for (; table->snapshots != NULL; table->snapshots = table->snapshots->other)
+        table->snapshots->table = NULL;
 }
 
 /* snapshot(by_use, latest_first) */
@@ -42,51 +57,53 @@ PyObject *snapshot_take(Table *table, PyObject *arguments, PyObject *keywords)
     Snapshot *snapshot = (Snapshot *)SnapshotType.tp_alloc(&SnapshotType, 0);
     if (snapshot == NULL)
         return NULL;
-    size_t slots = (size_t)table->count + 1;
-    if ((snapshot->keys = allocate(slots * (sizeof(PyObject *) + sizeof(Number)))) == NULL) {
+    if ((snapshot->copies = PyMem_Calloc((size_t)table->count + 1, sizeof(Copy))) == NULL) {
         Py_DECREF(snapshot);
         return PyErr_NoMemory();
     }
-    snapshot->links = (Number *)(snapshot->keys + slots);
     snapshot->count = table->count;
-    for (Number number = 1; number <= table->count; number++) {
-        const Record *record = record_at(table, number);
-        if (number + AHEAD <= table->count)
-            PREFETCH(record_at(table, number + AHEAD)->key);
-        bool is_listed = !by_use || record->group != HIDDEN;
-        Links links = record->links[by_use ? BY_USE : BY_ARRIVAL];
-        snapshot->keys[number] = is_listed ? Py_NewRef(record->key) : NULL;
-        snapshot->links[number] = backwards ? links.earlier : links.later;
-        snapshot->left += is_listed;
-    }
+    snapshot->order = by_use ? BY_USE : BY_ARRIVAL;
+    snapshot->backwards = backwards;
     for (int i = 0; i <= (by_use ? PINS - YOUNG : 0); i++) {
         List list = by_use ? table->groups[backwards ? YOUNG + i : PINS - i] : table->arrivals;
         snapshot->starts[i] = backwards ? list.last : list.first;
     }
+    snapshot->table = table;
+    snapshot->other = table->snapshots;
+    table->snapshots = snapshot;
     return (PyObject *)snapshot;
 }
 
 static void release(Snapshot *snapshot)
 {
-    for (Number number = 1; snapshot->left > 0 && number <= snapshot->count; number++)
-        Py_XDECREF(snapshot->keys[number]);
-    PyMem_Free(snapshot->keys);
-    snapshot->keys = NULL;
-    snapshot->left = 0;
+    if (snapshot->table != NULL) {
+        Snapshot **reference = &snapshot->table->snapshots;
+        while (*reference != snapshot)
+            reference = &(*reference)->other;
+        *reference = snapshot->other;
+        snapshot->table = NULL;
+    }
+    for (Copy *copy = snapshot->copies; snapshot->owned > 0; copy++) {
+        snapshot->owned -= copy->key != NULL;
+        Py_XDECREF(copy->key);
+    }
+    PyMem_Free(snapshot->copies);
+    snapshot->copies = NULL;
 }
 
 static PyObject *snapshot_next(Snapshot *snapshot)
 {
-    for (Number *next = snapshot->starts; snapshot->left > 0 && next < snapshot->starts + GROUPS; next++) {
+    for (Number *next = snapshot->starts; next < snapshot->starts + GROUPS; next++) {
         if (*next == NO_RECORD)
             continue;
-        PyObject *key = snapshot->keys[*next];
-        snapshot->keys[*next] = NULL;
-        *next = snapshot->links[*next];
-        if (--snapshot->left == 0)
-            release(snapshot);
+        Copy *copy = copy_of(snapshot, *next);
+        PyObject *key = copy->key;
+        copy->key = NULL;
+        snapshot->owned--;
+        *next = copy->next;
         return key;
     }
+    release(snapshot);
     return NULL;
 }
 

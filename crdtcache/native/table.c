@@ -51,6 +51,7 @@ static void table_dealloc(Table *table)
     Py_XDECREF(table->levels);
     Py_XDECREF(table->mirror);
     Py_XDECREF(table->sums);
+    scans_end(table);
     records_close(table);
     expiry_reset(table);
     PyMem_Free(table->buckets);
@@ -96,7 +97,7 @@ static PyObject *look_up(Table *table, PyObject *key, bool promotes)
     Record *record;
     if (table_find(table, key, &record) < 0)
         return NULL;
-    if (record == NULL || record->group == HIDDEN) {
+    if (record == NULL || !record_is_shown(table, record)) {
         PyObject *sum = PyDict_GET_SIZE(table->sums) ? PyDict_GetItemWithError(table->sums, key) : NULL;
         return sum != NULL ? Py_NewRef(sum) : none_unless_failed(PyErr_Occurred() ? -1 : 0);
     }
@@ -210,7 +211,8 @@ static PyObject *has_stamp_above(Table *table, PyObject *reach)
 {
     struct { uint64_t origin, stamp; bool is_known; } recent[1021] = {{0}}, *each;
     for (Number number = 1; number <= table->count; number++) {
-        uint64_t origin = record_at(table, number)->origin, stamp = record_at(table, number)->stamp;
+        const Record *record = record_in_scan(table, number, 1, false);
+        uint64_t origin = record->origin, stamp = record->stamp;
         each = &recent[origin % Py_ARRAY_LENGTH(recent)];
         if (!each->is_known || each->origin != origin) {
             PyObject *answer = PyObject_CallFunction(reach, "K", (unsigned long long)origin);
@@ -283,6 +285,8 @@ static PyMethodDef table_methods[] = {
     {"show", METHOD(show), METH_FASTCALL},
     {"hide", METHOD(hide), METH_O},
     {"_hide_cleared", METHOD(prefixes_hide_cleared), METH_VARARGS},
+    {"_begin_scan", METHOD(scans_begin), METH_VARARGS},
+    {"scan_step", METHOD(scans_step), METH_NOARGS},
     {"_index", METHOD(index_keys), METH_O},
     {"hide_all", METHOD(hide_all), METH_NOARGS},
     {"is_used", METHOD(is_used), METH_O},
@@ -312,6 +316,7 @@ PyTypeObject TableType = {
     .tp_methods = table_methods,
     .tp_members = (PyMemberDef[]){{"_sums", T_OBJECT_EX, offsetof(Table, sums), READONLY},
                                   {"_levels", T_OBJECT_EX, offsetof(Table, levels), READONLY},
+                                  {"scans", T_INT, offsetof(Table, scan_count), READONLY},
                                   {"mirror", T_OBJECT, offsetof(Table, mirror)}, {NULL}},
 };
 

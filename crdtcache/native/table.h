@@ -59,6 +59,12 @@ typedef struct {
 typedef struct { uint64_t number; List records; } Slot;
 typedef struct { Slot *slots; size_t count, room; } Ring; /* sorted by number; no slot is empty */
 
+/* The clear of a namespace, and the records that a scan has yet to check for it: those from `next` down to 1. */
+typedef struct { PyObject *name; unsigned long long stamp, origin; Number next; } Clear;
+#define MOST_SCANS 64
+
+typedef struct Snapshot Snapshot;
+
 typedef struct {
     PyObject_HEAD
     /* records.c */
@@ -69,6 +75,8 @@ typedef struct {
     size_t bucket_count, bucket_room, bucket_mask;
     uint64_t changes; /* of the set of keys */
     List arrivals;
+    /* snapshot.c */
+    Snapshot *snapshots; /* those that still read the records */
     /* budget.c */
     int64_t maxsize, max_bytes; /* NO_LIMIT for none */
     int64_t bytes, overhead, bytes_of[STATES], index_bytes[STATES];
@@ -94,6 +102,8 @@ typedef struct {
     PyObject *mirror; /* NULL or None, or a writer or reader */
     /* prefixes.c */
     PyObject *levels; /* a dict: `Prefixes.levels` */
+    int scan_count;
+    Clear scans[MOST_SCANS];
 } Table;
 
 #define NO_LIMIT ((int64_t)1 << 52)
@@ -113,7 +123,16 @@ int64_t weight(PyObject *object);
  * Its `__hash__` and `__eq__` may run Python code; those of an exact str, bytes or int do not. */
 int table_find(Table *table, PyObject *key, Record **found);
 
-/* Borrowed. A lookup may return it if the record is `LIVE`, is not `HIDDEN`, and has not expired. */
+/* Whether a scan that is under way will hide this record. */
+bool scans_will_hide(const Table *table, const Record *record);
+
+/* Whether lookups find this record. */
+static inline bool record_is_shown(const Table *table, const Record *record)
+{
+    return record->group != HIDDEN && !(table->scan_count && scans_will_hide(table, record));
+}
+
+/* Borrowed. A lookup may return it if the record is `LIVE`, is shown, and has not expired. */
 static inline PyObject *record_value(const Record *record)
 {
     return record->has_annex ? record->annex->value : record->value;

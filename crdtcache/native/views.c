@@ -48,7 +48,7 @@ static bool is_in_view(const Part *view, const Record *record)
 {
     if (view->part == FORMER_ENTRIES)
         return record_former(record) != NULL;
-    return view->part == ALL_ENTRIES || view->part == record->group;
+    return view->part == ALL_ENTRIES || (view->part == record->group && record_is_shown(view->table, record));
 }
 
 static int view_find(PyObject *self, PyObject *key, Record **found)

@@ -79,9 +79,9 @@ def main() -> None:
         old = Node(path=folder, max_disk_bytes=None, **limits).start()
         with row("writes and saves"):
             for number in range(chosen.values):
-                old.set(f"key{number % 10}:{number}", f"{number:0{chosen.bytes}}", ttl=3_600)
+                old.set(f"app:{number % 10}:{number}", f"{number:0{chosen.bytes}}", ttl=3_600)
         for number in random.Random(1).sample(range(chosen.values), chosen.values):
-            old.get(f"key{number % 10}:{number}")  # so the order of use is not that of memory
+            old.get(f"app:{number % 10}:{number}")  # so the order of use is not that of memory
         with row("a bootstrap, on both sides"):
             new = Node([old.status()["address"]], **limits).start()
             assert new.wait_ready(PATIENCE_S)
@@ -95,12 +95,20 @@ def main() -> None:
             old.close(timeout=PATIENCE_S)
         eventually(lambda: not any(peer.connected for peer in new.peers))
         with row("the clear of a namespace that has a tenth of the keys"):
-            new.namespace("key0").clear()
+            new.namespace("app:0").clear()
             swept(new)
-        with row("`clear`, and the sweep after it"):
-            new.clear()
+        with row("the clear of a namespace that has all other keys"):
+            new.namespace("app").clear()
             swept(new)
         new.close()
+        with row("a start from the file"):
+            old = Node(path=folder, max_disk_bytes=None, **limits).start(PATIENCE_S)
+            eventually(lambda: parts_of(old).roles.disk.state == "saving", PATIENCE_S)
+            assert len(old) == chosen.values
+        with row("`clear`, and the sweep after it"):
+            old.clear()
+            swept(old)
+        old.close(timeout=PATIENCE_S)
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ tombstone under a key of its own. So it is logged, sent, compared and collected 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from itertools import islice
 
@@ -20,6 +20,7 @@ from crdtcache.core.table.table import Table
 
 _LISTED = 4_096  # keys that are taken from a snapshot at once
 _MOST_SCANS = 4  # for more clears at once, it is cheaper to complete the index first
+_MOST_STEPPED_SCANS = 64  # the same for a large native table, whose scans are no long critical sections
 
 
 class Clears:
@@ -79,27 +80,34 @@ class Clears:
         self.fresh[name] = None
         self.pending.append(key)  # so that `forgetting.clear_step` comes and calls `hide`, if nothing else has
 
-    def hide(self) -> list[Key]:
+    def hide(self, registers: Mapping[Key, Iterable[Key]]) -> list[Key]:
         """Hide the keys that clears of namespaces since the last call remove. Returns the counters among them.
 
         Until the index is built, each clear scans all keys. A peer may send a thousand clears at once.
+        `registers` has the keys of the registers of each counter.
         """
         table, names, self.fresh = self._table, [name for name in self.fresh if name in self.marks], {}
-        if len(names) > _MOST_SCANS or len(table.entries) <= table.scans_above:
+        is_large = len(table.entries) > table.scans_above
+        are_many = len(names) + table.scans > (_MOST_STEPPED_SCANS if is_large else _MOST_SCANS)
+        if are_many or not is_large:
             for name in names:
                 table.prefixes.prepare(f"{name}:")
-        if len(names) > _MOST_SCANS and table.prefixes.waiting:
+        if are_many and table.prefixes.waiting:
             table.prefixes.step(len(table.prefixes.waiting))
         counters: list[Key] = []
         for name in names:
-            hidden = table.hide_cleared(name, self.marks[name], partial(_belongs, name))
+            belongs = partial(_belongs, name)
+            counted = (key for each in filter(belongs, table.sums) for key in (each, *registers.get(each, ())))
+            hidden = table.hide_cleared(name, self.marks[name], belongs, counted)
             if table.sums:
                 counters += [counter for key in hidden if (counter := named(key)) in table.sums]
-            if len(hidden) > len(self.pending):  # to copy a million keys would double the time
-                hidden[:0], self.pending = self.pending, hidden
-            else:
-                self.pending += hidden
+            self.pending += hidden
         return counters
+
+    def scan(self) -> bool:
+        """Take the next step of the table's scans for cleared keys. Returns whether more steps follow."""
+        self.pending += self._table.scan_step()
+        return self._table.scans > 0
 
     def hide_all(self) -> None:
         """Hide all keys. `upcoming` lists them: thousands of clears by a member must not cause thousands of lists."""
@@ -116,6 +124,12 @@ class Clears:
             if len(more) < _LISTED + count:
                 self._unlisted = None
         return self.pending[-count:]
+
+    def checked(self, count: int) -> None:
+        """The keys of `upcoming(count)` are checked. `pending` stays true as long as there are more."""
+        del self.pending[-count:]
+        if not self.pending and self.scan():
+            self.pending.append("")
 
     def rebuild(self) -> None:
         """Compute the marks from the entries. If there is any clear, all keys are checked again."""

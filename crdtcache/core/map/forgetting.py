@@ -197,7 +197,7 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
         elif _is_hidden(lwwmap, key, entry, reading):
             lwwmap.table.show(key, entry)
             lwwmap.journal.emit("set", key, entry, remote=entry[ORIGIN] != lwwmap.origin)
-    del lwwmap.clears.pending[-count:]  # last: a step that an exception ended is taken again
+    lwwmap.clears.checked(count)  # last: a step that an exception ended is taken again
 
 
 def _is_hidden(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:

@@ -7,7 +7,7 @@ This module can be imported only where the extension is built.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from crdtcache.core.entry import LIVE, STATE, Entry, Key
@@ -24,6 +24,7 @@ __all__ = ["IS_SIEVE", "NATIVE_INDEX_BYTES", "NativeTable"]
 NATIVE_INDEX_BYTES: Final = 110
 """The memory of one entry besides its key and value: 96 bytes of record, 5 of index, and what `malloc` rounds up."""
 
+_MOST_AT_ONCE: Final = 16_384  # keys that the clear of a namespace checks in one critical section
 _YOUNG, _OLD, _ENTRIES, _FORMER = 1, 2, 5, 6  # the parts of a `View`, as in views.c
 IS_SIEVE: Final = {"lru": False, "sieve": True}  # the policies that exist in C
 
@@ -105,8 +106,12 @@ class NativeTable(compiled.Table, Table):
             self.replace(key, None, None)
         return list(map(self.digest.keyhash64, keys)), ghosts
 
-    def hide_cleared(self, name: str, mark: tuple[int, int], _belongs: Callable[[Key], bool]) -> list[Key]:
+    def hide_cleared(
+        self, name: str, mark: tuple[int, int], _belongs: Callable[[Key], bool], urgent: Iterable[Key] = ()
+    ) -> list[Key]:
         keys = self._near(name)
+        if len(keys) > _MOST_AT_ONCE and (hidden := self._begin_scan(name, mark)) is not None:
+            return hidden + self._hide_cleared(dict.fromkeys(urgent), name, mark)
         return self._hide_cleared(None if keys is self.entries else keys, name, mark) if keys else []
 
     def rebuild(self, shows: Callable[[Key, Entry], bool] | None) -> None:

@@ -72,6 +72,8 @@ class Table(ABC):
     prefixes: Prefixes
     #: With more entries, a clear builds no index: that would hold the lock for longer than a scan does.
     scans_above = sys.maxsize
+    #: The number of clears whose keys `scan_step` has yet to return. The budget counts these keys as shown until then.
+    scans = 0
     #: The writer or a reader of the shared memory of this host (`followers.mirror`). Only the native table uses it.
     mirror: object = None
     _sums: dict[Key, Entry]
@@ -151,21 +153,28 @@ class Table(ABC):
     def snapshot(self, *, by_use: bool = False, latest_first: bool = False) -> Iterator[Key]:
         """The present keys of all entries, in the order of their arrival; or `by_use`, those of `recent`.
 
-        The table may change while they are taken. The native table then does most of the work, in the caller's steps.
+        The table may change while they are taken. The native table copies on write, so this call is quick.
         """
         keys = self.recent() if by_use else list(self.entries)
         return iter(keys) if by_use == latest_first else reversed(keys)
 
-    def hide_cleared(self, name: str, mark: tuple[int, int], belongs: Callable[[Key], bool], /) -> list[Key]:
+    def hide_cleared(
+        self, name: str, mark: tuple[int, int], belongs: Callable[[Key], bool], _urgent: Iterable[Key] = (), /
+    ) -> list[Key]:
         """Hide the keys that a clear of the namespace `name` at `mark` removes, and return them.
 
-        `belongs`: whether a key is in that namespace.
+        `belongs`: whether a key is in that namespace. If the native table must check many keys, lookups miss at once,
+        but it leaves the keys to `scan_step`, except the `urgent` ones.
         """
         entries, former = self.entries, self.former
         keys = [key for key in self._near(name) if belongs(key) and cleared(former.get(key) or entries[key], mark)]
         for key in keys:
             self.hide(key)
         return keys
+
+    def scan_step(self) -> list[Key]:
+        """Some of the keys that `hide_cleared` has left out; perhaps none. Call it while there are `scans`."""
+        return []
 
     def _near(self, name: str) -> Collection[Key]:
         """Keys among which are all of a namespace. To look up a large share of the keys takes longer than a scan."""

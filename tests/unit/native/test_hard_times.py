@@ -145,6 +145,23 @@ def test_wrong_arguments_raise_and_never_crash():
         table.check()
 
 
+def test_the_collector_visits_no_stored_value_and_no_entry():
+    table = filled(0)
+    table.replace("k", (*ENTRY[:7], Packed(b"\x01\x90")), None)
+    entry = table.entries["k"]
+    assert not gc.is_tracked(entry)
+    assert not gc.is_tracked(entry[7])
+
+
+def test_a_snapshot_outlives_its_table():
+    table = filled(600)
+    keys = table.snapshot()
+    assert next(keys) == 0
+    del table
+    gc.collect()
+    assert list(keys) == list(range(1, 600))
+
+
 def state_of(table):
     entries = [(key, table.entries[key], table.shown(key)) for key in table.entries]
     return entries, table.recent(), table.budget.bytes, table.digest.root(), len(table.expiring)

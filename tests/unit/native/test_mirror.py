@@ -91,6 +91,19 @@ def test_each_change_of_the_table_drops_the_copy(change):
     assert None in (host.read("k"), host.read("n:k"))
 
 
+@pytest.mark.parametrize("count", [10, 5_000])
+def test_a_clear_in_steps_drops_its_copies_at_once_and_others_only_if_it_has_many(count, monkeypatch):
+    monkeypatch.setattr("crdtcache.core.table.native._MOST_AT_ONCE", 0)
+    host, keys = Host(10_000), [f"n:{number}" for number in range(count)]
+    for key in ("other", *keys):
+        host.share(key, "old")
+    host.table.hide_cleared("n", (STAMP, 9), None)
+    for key in keys:
+        host.table.share(key)
+    assert not any(map(host.read, keys))
+    assert (host.read("other") is None) == (count > 4_096)
+
+
 def test_a_follower_reads_no_copy_that_may_be_older_than_its_own_write():
     host = Host()
     host.share("k", "old"), host.share("other", "old")

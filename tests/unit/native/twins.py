@@ -5,6 +5,8 @@ Each step is a method that takes its choices from a `random.Random`. So hypothes
 
 from __future__ import annotations
 
+from itertools import islice
+
 from crdtcache.core.clock import PIN
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, LOADING, STAMP, STATE, VALUE, Packed
 from crdtcache.core.map.clears import _belongs
@@ -39,6 +41,7 @@ class Twins:
         assert type(self.native) is not PythonTable
         self.has_digest, self.keys, self.now = seed is not None, keys, START_MS
         self.pin_share = 0.1
+        self.snapshots = []
 
     def same(self, call):
         """The answer of both tables to `call`."""
@@ -71,6 +74,16 @@ class Twins:
 
     def write(self, rng):
         self.replace(self.key(rng), self.entry(rng), rng.random() < 0.7)
+
+    def use_snapshots(self, rng):
+        """Take a snapshot, drop one, and read some keys of those that earlier steps have taken."""
+        order = {"by_use": rng.random() < 0.5, "latest_first": rng.random() < 0.5}
+        self.snapshots.append({id(table): table.snapshot(**order) for table in (self.reference, self.native)})
+        if len(self.snapshots) > 4:
+            del self.snapshots[rng.randrange(5)]
+        for pair in self.snapshots:
+            count = rng.randrange(self.keys)
+            self.same(lambda table, pair=pair, count=count: list(islice(pair[id(table)], count)))
 
     def write_other_state(self, rng):
         state = rng.choice([GHOST, GHOST, DEAD, LOADING, COUNT, 9, 255])
@@ -210,6 +223,7 @@ STEPS = {
     Twins.inherit: 10,
     Twins.expire: 3,
     Twins.schedule: 10,
+    Twins.use_snapshots: 10,
     Twins.list_prefix: 0.2,
     Twins.clear_namespace: 1,
     Twins.reorder_all: 0.2,

@@ -139,7 +139,7 @@ def test_all_clears_of_one_frame_cost_one_look_at_all_keys(monkeypatch: pytest.M
     world.run(10)
     world.put("b", "user:8:cart", "new")
     hide = Clears.hide
-    monkeypatch.setattr(Clears, "hide", lambda clears: looks.append(len(clears.fresh)) or hide(clears))
+    monkeypatch.setattr(Clears, "hide", lambda clears, rest: looks.append(len(clears.fresh)) or hide(clears, rest))
     world.link_all()
     for _ in range(200):
         world.run(1)

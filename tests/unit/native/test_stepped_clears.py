@@ -1,0 +1,92 @@
+"""A large native table hides the keys of a cleared namespace in steps, and lookups miss them from the beginning."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.core.entry import GHOST, live_entry
+from crdtcache.core.table import new_table
+from crdtcache.node import parts_of
+from sim.engine.manual import World
+from tests.tables import POLICIES_IN_C, needs_native
+
+pytestmark = needs_native
+
+OLD, NEW, MARK = live_entry(5, 7, 0, "old"), live_entry(9, 7, 0, "new"), (6, 7)
+COUNT = 10_000  # one step hides 4,096
+
+
+@pytest.fixture(autouse=True)
+def _always_in_steps(monkeypatch):
+    monkeypatch.setattr("crdtcache.core.table.native._MOST_AT_ONCE", 0)
+
+
+@pytest.mark.parametrize("policy", POLICIES_IN_C)
+def test_the_steps_return_each_cleared_key_while_records_move(policy):
+    table, rng = new_table(None, None, policy, seed=1), random.Random(1)
+    cleared, others = {f"n:{number}" for number in range(COUNT)}, [f"no:{number}" for number in range(COUNT)]
+    for key in rng.sample([*sorted(cleared), *others], 2 * COUNT):
+        table.replace(key, OLD, None)
+    table.replace("n:new", NEW, None)
+    returned = {*table.hide_cleared("n", MARK, None)}
+    assert not returned
+    while table.scans:
+        assert not any(
+            table.shown(key) or table.promote(key) or key in table.young or key in table.old for key in cleared
+        )
+        assert {*table.keys()} == {*others, "n:new"}
+        for _ in range(1_000):
+            table.replace(others.pop(), None, None)
+        returned.update(table.scan_step())
+    assert returned == cleared
+    assert table.budget.live == len(others) + 1
+    table.check()
+
+
+def test_former_values_and_the_scans_beyond_the_limit_are_hidden_at_once():
+    table = new_table(None, None, seed=1)
+    table.replace("n:large", (*NEW[:6], GHOST, None), None)
+    table.show("n:large", OLD)
+    table.replace("last:k", OLD, None)
+    assert table.hide_cleared("n", MARK, None) == ["n:large"]
+    assert not table.former
+    for number in range(63):
+        table.hide_cleared(str(number), MARK, None)
+    assert table.hide_cleared("last", MARK, None) == ["last:k"]
+    table.hide_all()
+    assert not table.scans
+
+
+def test_a_node_misses_at_once_and_counts_no_cleared_key():
+    node = Node()
+    node.set_many({f"n:{number}": "old" for number in range(COUNT)} | {"other": 1})
+    node.incr("n:counter", 5)
+    state = parts_of(node).state
+    state.change(lambda reading: state.backend.clear_space("n", reading), None)  # as the clear of a peer, with no sweep
+    assert state.table.scans
+    assert not any(node.get(key) or key in node for key in ("n:0", "n:5000", "n:counter"))
+    node["n:1"] = "new"
+    assert node.incr("n:counter") == 1
+    assert (len(node), dict(node)) == (3, {"other": 1, "n:1": "new", "n:counter": 1})
+
+
+def test_a_peer_forgets_all_cleared_keys_by_itself(monkeypatch):
+    monkeypatch.setattr("crdtcache.core.table.native.NativeTable.scans_above", 0)
+    world = World("ab", new_table=new_table)
+    for number in range(5_000):
+        world["b"].operations.put(f"n:{number}", "old", 0, world.reading("b"))
+    world.run(1_000)
+    world["a"].operations.clear_space("n", world.reading("a"))
+    world.link_all()
+    world.calm()
+    assert not any(key.__class__ is str for key in world["b"].table.entries)
+    assert not world["b"].table.scans
+    for number in range(600):
+        world["b"].operations.put(number, "old", 0, world.reading("b"))
+    world["b"].operations.clear(world.reading("b"))
+    world.calm()
+    assert not world["b"].table.entries
+    world.check()
