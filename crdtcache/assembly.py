@@ -30,12 +30,12 @@ from crdtcache.network.run_phase import Run
 from crdtcache.process.clocks import CorrectedClock, SystemClock
 from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
-from crdtcache.process.wait import Waiters, await_until, now
+from crdtcache.process.wait import await_until, now
 from crdtcache.runtime.backends import Components, new_follower, new_replica
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 from crdtcache.runtime.waiting import Waiting
-from crdtcache.server.node_interface import PortCounts
+from crdtcache.server import PortCounts
 
 if TYPE_CHECKING:  # these import trio, or the packages of the web port
     from starlette.types import ASGIApp
@@ -79,11 +79,11 @@ class Assembly:
         self.flights = Flights()
         self.port_counts = PortCounts()
         self._condition_log = ConditionLog(self._computed_conditions)
-        run, waiters = Run(), Waiters()
-        parts = Components(self.state, run, waiters, self._tick, self.control, self.client_ports)
+        run = Run()
+        parts = Components(self.state, run, self._tick, self.control, self.client_ports)
         self.roles = Roles(settings, parts, core)
         self.lifecycle = Lifecycle(self.roles, self.state, run, self.flights)
-        self.waiting = Waiting(self.state, self.loads, self.lifecycle, self.roles, waiters)
+        self.waiting = Waiting(self.state, self.loads, self.lifecycle, self.roles)
         self.state.voters = lambda: self.roles.cluster.voters()  # noqa: PLW0108 - that of the role at the time
         self.state.is_heard = lambda: self.roles.listening
         close_former(self.lifecycle)
@@ -164,7 +164,8 @@ class Assembly:
             return await self.waiting.await_(election, _ELECTION_S)
 
         return Keyspace(
-            self.roles,
+            self.state,
+            lambda: self.roles.cluster,
             self.forms.as_keys,
             self.reader.open,
             partial(self.forms.expiry, DEFAULT, None),

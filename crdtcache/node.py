@@ -889,7 +889,7 @@ class Node(MutableMapping[K, V]):
         conditions = {"if_absent": if_absent, "if_present": if_present, "keep_ttl": keep_ttl}
         conditions |= {"pin": True} if pin else {}  # a subclass may override `set` without it
         store = partial(self.set, key, value, ttl, expires_at=expires_at, tags=tags, **conditions)
-        asks = self._state.connection is not None and bool(tags or any(conditions.values()))
+        asks = self._state.remote.exists and bool(tags or any(conditions.values()))
         return await in_thread(store) if asks or self._state.saved is not None else store()
 
     def add(

@@ -1,7 +1,7 @@
 """The interfaces on both sides of the mapping: `Node` in front, and behind it a replica's `Operations` or a `Follower`.
 
-Backends are pure and not thread-safe. Callers hold the lock of the node, and pass a clock reading. A replica knows
-every key. A follower knows only those that it caches, so the mapping first fetches a key over its `Connection`.
+Backends are pure and not thread-safe. Callers hold the lock of the node, and pass a clock reading. A backend
+may lack keys, so the mapping first fetches those that it needs (`upstream_lookups`).
 """
 # ruff: noqa: D102
 
@@ -15,7 +15,6 @@ from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.events import Event
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.table.table import Table
-from crdtcache.followers.protocol.follower import Follower
 from crdtcache.tuning import Tuning
 
 
@@ -68,18 +67,6 @@ class Backend(Protocol):
     def fetch_value(self, key: Key, reading: Reading, within_ms: int = ...) -> bool: ...
     def asks(self, key: Key, reading: Reading, within_ms: int = ...) -> bool: ...
     def take_events(self) -> list[Event]: ...
-
-
-class ToUpstream(Protocol):
-    """How a follower asks its upstream. The methods are documented in `followers.connection.Connection`; they wait."""
-
-    follower: Follower
-    running: bool
-
-    def is_stalled(self) -> bool: ...
-    def ask(self, key: Key, *, patient: bool = False) -> Entry | None: ...
-    def ask_all(self, keys: Iterable[Key], *, patient: bool = False) -> None: ...
-    def rpc(self, name: str, *arguments: object, lists: bool = False) -> Any: ...
 
 
 class NodeMapping(Protocol):

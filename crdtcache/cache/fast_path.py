@@ -22,7 +22,6 @@ from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.config.units import DEFAULT, MISSING, milliseconds
 from crdtcache.core.batched_writes import Batch, Batches
-from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Version
 from crdtcache.native import compiled, extension
 from crdtcache.process.forks import rng, same_process
@@ -81,12 +80,7 @@ class Shortcuts:
     def _read_clock(self) -> tuple[int, int, int]:
         """The corrected time, its correction, and the end of a follower's lease."""
         state = self._state
-        now_ms, connection = state.wall_ms(), state.connection
-        return (
-            now_ms,
-            state.backend.correction.state[1],
-            NEVER if connection is None else max(0, connection.follower.lease_ms),
-        )
+        return state.wall_ms(), state.backend.correction.state[1], state.remote.lease_ms()
 
     def _begin(self) -> None:
         """Give a permit for native writes, unless each write needs Python now."""
@@ -95,11 +89,11 @@ class Shortcuts:
             self._kept_house = state.writes
             state.keep_house()
         with state.lock:
-            replica, subscribed = state.replica, state.subscriptions.beginnings("set")
-            if replica is None or subscribed is None or state.saved is not None or state.postponed:
+            batches, subscribed = state.batches, state.subscriptions.beginnings("set")
+            if batches is None or subscribed is None or state.saved is not None or state.postponed:
                 return
-            permit = replica.batches.permit(evicts=state.subscriptions.beginnings("evicted") == ())
-            self._batches = replica.batches
+            permit = batches.permit(evicts=state.subscriptions.beginnings("evicted") == ())
+            self._batches = batches
             self._fast_path.allow(permit, subscribed + self._forms.regional_prefixes, state.driver, rng.random)
         if state.postponed:  # perhaps by a finalizer just now. The change revokes the permit again.
             state.postponed.catch_up()
@@ -114,7 +108,7 @@ class Shortcuts:
 
     def _make_room(self) -> None:
         """A write has exceeded a limit, and the permit does not cover the next eviction."""
-        self._state.change_now(lambda reading: self._state.replica and self._state.replica.batches.keep(reading), None)
+        self._state.change_now(lambda reading: self._state.batches and self._state.batches.keep(reading), None)
 
 
 def _span_ms(ttl: Any) -> int:

@@ -61,7 +61,7 @@ class Loads:
 
     def __init__(self, mapping: NodeMapping, state: State, forms: Forms, reader: Reader, writer: Writer) -> None:
         self.mapping, self.forms, self.reader, self.writer = mapping, forms, reader, writer
-        self.interrupts = state.interrupts
+        self.interrupts, self.waiters = state.interrupts, state.waiters
         self.unstored = self.unstored_in_transaction = 0
         self.has_regional = False  # whether a function or namespace of this node is regional
         self.faults: dict[str, str] = {}
@@ -153,18 +153,18 @@ class Loads:
         """Whether `key` certainly has no value, here, on the disk or on another node, and no announcement."""
         state = self._state
         table = state.table
-        if state.connection is not None or state.overflow is not None:
+        if state.remote.exists or state.overflow is not None:
             return False
         own = self.forms.as_key(key)
         return ((entry := table.entries.get(own)) is None or entry[STATE] == DEAD) and own not in table.sums
 
     def begin_if_unknown(self, key: Any) -> tuple[int, Moment] | None:
         """If `key` `is_unknown`, begin its load: returns the results of `began` and `moment`."""
-        state, replica = self._state, self._state.replica
-        if replica is not None and self.fast_path is not None and state.overflow is None:
+        state, batches, backend = self._state, self._state.batches, self._state.backend
+        if batches is not None and self.fast_path is not None and state.overflow is None:
             wall_ms = state.wall_ms()
-            if as_of := replica.batches.began(self.forms.as_key(key), wall_ms, self.fast_path.least_as_of):
-                return as_of, (wall_ms, replica.operations.written[0])
+            if as_of := batches.began(self.forms.as_key(key), wall_ms, self.fast_path.least_as_of):
+                return as_of, (wall_ms, backend.written[0])
         return (self.began(key), self.moment()) if self.is_unknown(key) else None
 
     def value_with_marks(self, key: Any, found: object) -> tuple[object, Marks, bool]:
@@ -286,7 +286,7 @@ class Loads:
     def began(self, key: Any, *, writes: bool = False) -> int:
         """The time of a load of `key` that begins now, for `put_loaded`; or of a function that `writes` the source."""
         own = self.forms.as_key(key)
-        if self._state.connection is not None:
+        if self._state.remote.exists:
             self._state.fetch_entry(own, patient=False)
         with self._state.lock:
             return self._state.backend.began(own, self._state.clock.reading(), writes=writes)
@@ -347,7 +347,7 @@ class Loads:
         own, within_ms = self.forms.as_key(key), int(min(1_000 * within_s, NEVER))
         if (overflow := self._state.overflow) is not None and overflow.fetch_value(own, within_ms):
             return True
-        if own not in self._state.table.entries and self._state.connection is None:
+        if own not in self._state.table.entries and not self._state.remote.exists:
             return False  # the usual miss, without waking the driver
         return self._state.change_now(lambda now: self._state.backend.fetch_value(own, now, within_ms), False)
 
@@ -388,7 +388,7 @@ class Loads:
             return None
         if marks:
             stored = wrap(stored, marks)
-        if state.connection is not None:
+        if state.remote.exists:
             state.fetch_entry(own, patient=False)
         reading, version = state.clock.reading(), None
         if expires := forms.expiry(ttl, None, reading.wall_ms):

@@ -70,7 +70,7 @@ class Reader:
             own = self._forms.as_key(key)
             if own is not key:
                 return self.find(own)
-            return self._fetch_live(own) if state.connection is not None else None
+            return self._fetch_live(own) if state.remote.exists else None
         return entry
 
     def _fetch(self, key: Key) -> Entry | None:
@@ -117,16 +117,15 @@ class Reader:
     def prefetch(self, keys: Iterable[object]) -> None:
         """In a follower, fetch all `keys` in one round trip."""
         self._state.use()
-        if (connection := self._state.connection) is not None and not (
-            self._state.disabled or self._state.interrupts()
-        ):
+        remote = self._state.remote
+        if remote.exists and not (self._state.disabled or self._state.interrupts()):
             wanted = [self._forms.as_key(key) for key in keys if is_key(key)]
-            connection.ask_all([key for key in wanted if self._state.shared(key, with_value=False) is None])
+            remote.ask_all([key for key in wanted if self._state.shared(key, with_value=False) is None])
 
     def prefetched(self, keys: Iterable[T], stored: Callable[[T], object] | None = None) -> Iterable[T]:
         """`keys`, to be looked up one by one. A follower fetches them in batches. `stored` gives the stored key."""
         self._state.use()
-        return keys if self._state.connection is None else self._in_batches(iter(keys), stored)
+        return self._in_batches(iter(keys), stored) if self._state.remote.exists else keys
 
     def _in_batches(self, keys: Iterator[T], stored: Callable[[T], object] | None) -> Iterator[T]:
         budget = self._state.table.budget  # a batch must not evict its own first values
@@ -163,14 +162,8 @@ class Reader:
     def accepts(self, tag: Key, stamp: int, origin: int) -> bool:
         """Whether the tag under the key `tag` has not been invalidated since it had this version."""
         try:
-            if (
-                self._state.connection is not None
-                and tag not in self._state.table.entries
-                and not self._state.shared(tag)
-            ):
-                self._state.fetch_entry(
-                    self._forms.as_key(tag)
-                )  # or `afetch` would miss a value that it has waited for
+            if self._state.remote.lacks(tag) and not self._state.shared(tag):
+                self._state.fetch_entry(self._forms.as_key(tag))  # or `afetch` would miss a value that it waited for
             entry = self.find(tag) or self.visible(tag)
         except KeyTypeError:
             return False

@@ -14,54 +14,27 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Protocol, TypeVar, cast
 
-from crdtcache.cache.backend import Backend, ToUpstream
+from crdtcache.cache.backend import Backend
 from crdtcache.cache.hot_keys import NEVER_SAMPLED, Countdown
 from crdtcache.cache.lock import Postponed, new_lock
 from crdtcache.cache.subscriptions import Subscriptions
+from crdtcache.cache.upstream_lookups import AtUpstream, Remote
+from crdtcache.core.batched_writes import Batches
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Entry, Key, Packed, Version
 from crdtcache.core.events import Dial
 from crdtcache.core.replica import Replica
 from crdtcache.core.table import new_table
 from crdtcache.core.table.table import Table
-from crdtcache.followers.protocol.follower import Follower
+from crdtcache.followers.connection import Connection
 from crdtcache.native import compiled
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.forks import notice, same_process
-from crdtcache.process.wait import StartOnUse, Wakeable
+from crdtcache.process.wait import StartOnUse, Waiters, Wakeable
 
 T = TypeVar("T")
 
 _BEGIN_S: Final = 5.0  # the longest wait for another thread that starts the node; it usually takes a few ms
-
-
-class Leased(dict[Any, Entry]):
-    """Stands in for the young group of `follower`, and shows its entries only while its lease lasts (N6).
-
-    Once the lease is over, it calls `end_lease`, which empties the group.
-
-    The lookup itself must check the clock. A process that was paused may serve a request before any other thread runs.
-    """
-
-    __slots__ = ("_end_lease", "_follower", "_wall_ms", "_young")
-
-    def __init__(self, follower: Follower, wall_ms: Callable[[], int], end_lease: Callable[[], None]) -> None:
-        super().__init__()
-        self._follower = follower
-        self._young = cast("dict[Any, Entry]", follower.table.young)
-        self._wall_ms = wall_ms
-        self._end_lease = end_lease
-
-    def __getitem__(self, key: object) -> Entry:
-        if self._wall_ms() >= self._follower.lease_ms:
-            self._end_lease()
-        return self._young[key]
-
-    def get(self, key: object, default: Any = None) -> Any:
-        """The entry of `key`, or `default`. This does not count as a use of the key."""
-        if self._wall_ms() >= self._follower.lease_ms:
-            self._end_lease()
-        return self._young.get(key, default)
 
 
 class OverflowLookup(Protocol):
@@ -86,8 +59,8 @@ class State:
     __slots__ = (
         "_flush",
         "backend",
+        "batches",
         "clock",
-        "connection",
         "countdown",
         "disabled",
         "driver",
@@ -100,12 +73,14 @@ class State:
         "misses",
         "overflow",
         "postponed",
+        "remote",
         "replica",
         "saved",
         "subscriptions",
         "table",
         "until_sample",
         "voters",
+        "waiters",
         "wall_ms",
         "writes",
         "young",
@@ -128,8 +103,12 @@ class State:
         self.saved: Callable[[], None] | None = None
         #: With `path=`: the evicted values on disk.
         self.overflow: OverflowLookup | None = None
-        #: In a follower: asks the upstream for a key that is not cached.
-        self.connection: ToUpstream | None = None
+        #: The entries that the backend lacks.
+        self.remote = Remote()
+        #: Gives permits for writes straight into the table, if the backend takes such writes.
+        self.batches: Batches | None = None
+        #: The callers that wait for an answer of another process or of the disk.
+        self.waiters: Final = Waiters()
         self.listening = False
         self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._voters, self.use, unpack)
         self.disabled = 0  # blocks of `with disabled()` that have not ended
@@ -165,29 +144,24 @@ class State:
         """The fast path has no table while the cache is disabled, and until the first use, which Python must notice."""
         if self.fast_path is not None:
             is_off = self.disabled or self.driver.__class__ is StartOnUse
-            self.fast_path.use_table(None if is_off else self.table, self.connection is not None)
+            self.fast_path.use_table(None if is_off else self.table, self.remote.exists)
 
     def use_table(self, table: Table) -> None:
         """Let lookups read `table`."""
-        connection = self.connection if not self.disabled else None
         self.table = table
-        young = cast("dict[Any, Entry]", table.young)
-        self.young = young if connection is None else Leased(connection.follower, self.wall_ms, self._end_lease)
+        self.young = (Remote() if self.disabled else self.remote).young(table)
         self._show_table()
 
-    def use_backend(self, backend: Backend, connection: ToUpstream | None) -> None:
-        """Switch to another backend, and its `connection` if it is a follower. The caller holds the lock."""
-        self.backend, self.connection = backend, connection
+    def use_backend(self, backend: Backend, source: Replica | Connection) -> None:
+        """Switch to the backend of a replica, or to the follower of a connection. The caller holds the lock."""
+        if isinstance(source, Replica):
+            self.replica, self.batches, remote = source, source.batches, Remote()
+        else:
+            self.replica, self.batches, remote = None, None, AtUpstream(source, self.wall_ms, self.interrupts)
+        self.backend, self.remote = backend, remote
         backend.listening = self.listening
         if not self.disabled:
             self.use_table(backend.table)
-
-    def _end_lease(self) -> None:
-        """Let a follower drop its cache, if its lease is over."""
-        connection = self.connection
-        if connection is not None and not self.interrupts():
-            with self.lock:
-                connection.follower.check_lease(self.wall_ms())
 
     @contextmanager
     def disable(self) -> Iterator[None]:
@@ -260,7 +234,7 @@ class State:
             return
         self.use()
         self.postponed.catch_up()
-        self._end_lease()
+        self.remote.check_lease()
         while True:
             reading = self.clock.reading()
             with self.lock:
@@ -282,29 +256,22 @@ class State:
         as a thread does, also in an event loop. A lookup may miss, but an `add` must not.
         """
         self.use()  # a node that starts at its first use does so before the change, not after it
-        connection = self.connection
-        if connection is None or self.disabled or self.interrupts():
+        remote = self.remote
+        if not remote.exists or self.disabled or self.interrupts():
             return None
-        entry = connection.ask(key, patient=patient)
-        if self.connection is connection:
+        entry = remote.ask(key, patient=patient)
+        if self.remote is remote:
             return entry
         with self.lock:  # this process has become the replica meanwhile
             return self.backend.entry(key, self.clock.reading())
 
     def shared(self, key: Key, *, with_value: bool = True) -> Entry | None:
-        """In a follower: the visible entry of a `key` that is not cached, if the shared memory of the host has it."""
-        connection = self.connection
-        if connection is None or self.table.mirror is None or self.interrupts():
-            return None
-        with self.lock:
-            return connection.follower.shared(key, self.wall_ms(), with_value=with_value)
+        """The visible entry of a `key` that the backend lacks, if the shared memory of the host has it."""
+        return None if self.disabled else self.remote.shared(key, with_value=with_value)
 
     def rpc(self, name: str, *arguments: object) -> Any:
-        """In a follower: the upstream's answer to a call about all keys. None in a replica, and without an answer."""
-        connection = self.connection
-        if connection is None or self.disabled or self.interrupts():
-            return None
-        return connection.rpc(name, *arguments, lists=True)
+        """The upstream's answer to a call about all keys. None without an upstream, and without an answer."""
+        return None if self.disabled or self.interrupts() else self.remote.rpc(name, *arguments, lists=True)
 
     # ---- the driver, and what stands in its place until the first use ---------------------------------------------
 

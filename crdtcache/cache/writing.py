@@ -84,7 +84,7 @@ class Writer:
             return None
         if not same_process[0]:
             notice()
-        if state.connection is not None:
+        if state.remote.exists:
             state.use()  # a fork attaches first, so that it can write as an origin that is lent to it
         fetched = self.fetch_tagged(key) if if_absent or if_present or keep_ttl else None
         with state.lock:

@@ -25,7 +25,6 @@ from crdtcache.followers.protocol.role_machine import RoleMachine
 from crdtcache.followers.sources import HostSource, Source
 from crdtcache.network.control_socket import Control
 from crdtcache.network.run_phase import Run
-from crdtcache.process.wait import Waiters
 
 if TYPE_CHECKING:  # these import trio
     from crdtcache.network.admission import Admitted
@@ -39,7 +38,6 @@ class Components(NamedTuple):
 
     state: State
     run: Run
-    waiters: Waiters
     #: To be called often while the node runs.
     tick: Callable[[], None]
     #: Makes the control socket for this origin, unless it is switched off.
@@ -138,7 +136,7 @@ def replica_driver(
         control=parts.control(replica.origin),
         clients=parts.clients(),
         tick=both_ticks,
-        waiters=parts.waiters,
+        waiters=parts.state.waiters,
         take_follower=take_follower,
         has_disk=settings.path is not None,
     )
@@ -165,4 +163,4 @@ def follower_driver(
     else:
         source = HostSource(connection, host_lock)
     control = parts.control(connection.attachment.identity.number)  # its siblings and its replica know it by that
-    return FollowerDriver(connection, source, role, parts.waiters, control, parts.tick)
+    return FollowerDriver(connection, source, role, parts.state.waiters, control, parts.tick)

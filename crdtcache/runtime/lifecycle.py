@@ -215,9 +215,7 @@ class Lifecycle:
         state.attach(None)
         if ran or unused:
             self._run.phase = Phase.FORKED if self._later is None else self._run.phase
-            state.await_use(
-                self._later or self._resume, may_follow=self._roles.may_follow or state.connection is not None
-            )
+            state.await_use(self._later or self._resume, may_follow=self._roles.may_follow or state.remote.exists)
 
     def _resume(self) -> None:
         try:

@@ -95,15 +95,6 @@ class Roles:
             self._use_replica(backend) if isinstance(backend, Replica) else self._use_follower(backend)
 
     @property
-    def backend(self) -> Backend:
-        """The operations of the replica, or the follower."""
-        return self._state.backend
-
-    def stats(self) -> dict[str, int]:
-        """The figures of the backend. The caller holds the lock."""
-        return self._state.stats()
-
-    @property
     def sharing(self) -> bool | str:
         """The value of `one_copy_per_host` that is in force. Under gevent, no replica can run in this process."""
         given = self.settings.one_copy_per_host
@@ -187,13 +178,13 @@ class Roles:
         self._local = ReplicaView(replica, state.lock, state.clock, readiness, lambda: run.driver, state.change, commit)
         self._local.is_process = bool(self._services)
         self.cluster, self.replica, self.connection = self._local, replica, None
-        self._adopt(replica.operations, saver)
+        self._adopt(replica.operations, replica, saver)
         return self._local
 
     def _read_back(self) -> None:
         """Evicted values have come back from the disk."""
         self._state.changed()
-        self._parts.waiters.wake_all()
+        self._state.waiters.wake_all()
 
     def _use_follower(self, follower: Follower, writes: Sequence[QueuedWrite] = ()) -> None:
         parts, state = self._parts, self._state
@@ -203,7 +194,7 @@ class Roles:
                 connection.missed = False
                 state.subscriptions.notify_gap()
             followed.note_frames()
-            parts.waiters.wake_all()
+            state.waiters.wake_all()
             wake_handlers(parts)
 
         follower.inherit(writes)
@@ -211,13 +202,13 @@ class Roles:
         self.connection = connection = Connection(follower, identity, state.lock, state.clock, arrived)
         self.cluster = followed = FollowerView(connection, parts.run, state.change)
         self.replica, self._local = None, None
-        self._adopt(follower, None)
+        self._adopt(follower, connection, None)
 
-    def _adopt(self, backend: Backend, disk: Saver | None) -> None:
+    def _adopt(self, backend: Backend, source: Replica | Connection, disk: Saver | None) -> None:
         state = self._state
         self.disk, backend.emit = disk, state.subscriptions.emit
-        state.overflow, state.replica = disk.overflow if disk is not None else None, self.replica
-        state.use_backend(backend, self.connection)
+        state.overflow = disk.overflow if disk is not None else None
+        state.use_backend(backend, source)
 
     def _follow(self) -> None:
         with self._state.lock:
@@ -504,7 +495,7 @@ class Roles:
     def changed(self, wake: Callable[[], None] | None) -> None:
         """Wake the driver, because followers have written or are waiting. `wake` is called once, at the next wakeup."""
         if wake is not None:
-            self._parts.waiters.wakes[wake] = True
+            self._state.waiters.wakes[wake] = True
         self._state.changed()
 
 

@@ -23,7 +23,7 @@ from crdtcache.core.table.budget import weight
 from crdtcache.followers.protocol.calls import Done, Wait
 from crdtcache.process.event_loops import in_thread
 from crdtcache.process.log import span
-from crdtcache.process.wait import Waiters, await_until, now, wait_until
+from crdtcache.process.wait import await_until, now, wait_until
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 
@@ -43,9 +43,9 @@ def as_version(version: Version | str) -> Version:
 class Waiting:
     """The waits of one node."""
 
-    def __init__(self, state: State, loads: Loads, lifecycle: Lifecycle, roles: Roles, waiters: Waiters) -> None:
+    def __init__(self, state: State, loads: Loads, lifecycle: Lifecycle, roles: Roles) -> None:
         self._state, self._loads, self._forms, self._mapping = state, loads, loads.forms, loads.mapping
-        self._lifecycle, self._roles, self._waiters = lifecycle, roles, waiters
+        self._lifecycle, self._roles, self._waiters = lifecycle, roles, state.waiters
         self._outage_s = self._doubted_s = -inf  # when calls first and last found no authoritative replica
 
     def wait(self, wait: Wait[T], timeout: Seconds | None) -> T:
@@ -78,7 +78,7 @@ class Waiting:
                 if not callable(step):
                     result = await await_until(*step, waiters=self._waiters)
                 else:
-                    may_block = self._state.saved is not None or self._state.connection is not None
+                    may_block = self._state.saved is not None or self._state.remote.exists
                     result = await in_thread(step) if may_block else step()
         except StopIteration as end:
             return cast("T", end.value)
@@ -139,7 +139,7 @@ class Waiting:
     ) -> bool:
         """Run an `add`, confirmed unless `patience_s` is None. It blocks an event loop, as a sync Redis client does."""
         if patience_s is not None and not self.can_wait():
-            if self._state.connection is not None or not self._roles.cluster.readiness().is_authoritative:
+            if self._state.remote.exists or not self._roles.cluster.readiness().is_authoritative:
                 self._state.refuse_interrupt("add()")
                 return False
             patience_s = None

@@ -101,8 +101,8 @@ class KeyResource:
     async def _with_key(self, name: str, answer: Callable[[Reading], Response]) -> Response:
         """Call `answer` under the lock. The event loop goes on while a follower asks for the key."""
         key = self._space.key(name.encode())
-        if self._space.lacks(key):
-            await in_thread(partial(self._space.prefetch, [key]))
+        if (remote := self._space.remote).lacks(key):
+            await in_thread(partial(remote.ask_all, [key], patient=True))
         return self._change(answer, PlainTextResponse(_DISABLED, 503))
 
     def _answer(self, method: str, fields: dict[str, str], name: bytes, body: bytes) -> Response:

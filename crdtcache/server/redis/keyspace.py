@@ -12,6 +12,9 @@ from typing import Final, TypeAlias
 
 from crdtcache.cache.backend import Backend
 from crdtcache.cache.hot_keys import HotKeys
+from crdtcache.cache.state import State
+from crdtcache.cache.upstream_lookups import Remote
+from crdtcache.cluster.view import Cluster
 from crdtcache.config.units import MAX_MS, MISSING
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key, Packed, Value
@@ -19,8 +22,7 @@ from crdtcache.core.map.counter_value import fits
 from crdtcache.core.table.budget import weight
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CounterError, EncodeError
-from crdtcache.server.node_interface import AllKeys, Backing, PortCounts
-from crdtcache.server.redis.batched import write_all
+from crdtcache.server import PortCounts
 from crdtcache.server.redis.conversion import NAMESPACES, key_in, locate, text_of, text_or_bytes
 from crdtcache.server.redis.protocol import LOADING, CommandError, whole_number
 from crdtcache.values.format import PLAIN
@@ -43,7 +45,7 @@ class Keyspace:
     """The entries of one node, for commands. The caller holds the lock of the node, and calls `begin` before and `end`
     after them. Names are those of the selected `database`.
 
-    A follower asks its upstream for a key that it does not hold. `prefetch` does that before, without the lock.
+    The backend and the `cluster` may change between two requests, so they are looked up each time.
 
     `as_keys` returns the keys that stand for a long one, the one to use first. `read` returns the value in a `Packed`
     or MISSING, and `usual_expiry` when an entry without an expiry of its own expires. `largest`: bytes of a value.
@@ -52,7 +54,8 @@ class Keyspace:
 
     def __init__(
         self,
-        backing: Backing,
+        state: State,
+        cluster: Callable[[], Cluster],
         as_keys: Callable[[object], list[Key]],
         read: Callable[[object], object],
         usual_expiry: Callable[[int], int],
@@ -71,7 +74,7 @@ class Keyspace:
         self.database = 0
         self.now_ms = 0
         self._reading = Reading(0, 0)
-        self._backing = backing
+        self._state, self._cluster = state, cluster
         #: Writes that wait for `end`: a text and when it expires, or the sum of a counter and what to add for it
         self._later: dict[Key, tuple[str | bytes | int, int]] = {}
         self._counts_later = False  # some of them are increments
@@ -83,23 +86,13 @@ class Keyspace:
         self._usual_expiry = usual_expiry
 
     @property
-    def follows(self) -> bool:
-        """Whether the node is a follower now."""
-        return self._backing.connection is not None
-
-    def lacks(self, key: Key) -> bool:
-        """Whether a lookup of `key` would wait for an upstream. It needs no lock."""
-        connection = self._backing.connection
-        return connection is not None and key not in connection.follower.table.entries
-
-    def prefetch(self, keys: list[Key]) -> None:
-        """Let a follower hold `keys`, in one round trip. Call it without the lock, so that no other thread waits."""
-        if (connection := self._backing.connection) is not None:
-            connection.ask_all(keys, patient=True)
+    def remote(self) -> Remote:
+        """The entries that the node lacks now. Fetch them without the lock, so that no other thread waits."""
+        return self._state.remote
 
     def is_settled(self) -> bool:
         """Whether lookups raise no `LoadingError`. It needs no lock."""
-        return bool(self._backing.cluster.readiness().is_settled)
+        return self._cluster().readiness().is_settled
 
     def begin(self, reading: Reading) -> None:
         """Commands until the next call happen at this moment."""
@@ -107,8 +100,8 @@ class Keyspace:
         self.now_ms = reading.wall_ms
         if reading.mono_ns - self._drawn_ns > 1_000_000_000:
             self._drawn_ns, self._until_sample = reading.mono_ns, self._hot_keys.gap()
-        backend = self._backing.backend
-        self._young = {} if self.follows else backend.table.young
+        backend = self._state.backend
+        self._young = {} if self._state.remote.exists else backend.table.young
         self.heard = backend.listening
         self._lasting = not self.heard and not self._usual_expiry(self.now_ms)
 
@@ -118,9 +111,9 @@ class Keyspace:
         A pipeline often writes one key again and again, such as a counter. Its last value is enough, because
         the lock hides the others. If someone listens to changes, no write waits.
         """
-        backend, replica = self._backing.backend, self._backing.replica
+        backend, batches = self._state.backend, self._state.batches
         try:
-            if replica is not None and not self._counts_later and write_all(replica, self._later, self._reading):
+            if batches is not None and not self._counts_later and batches.write_all(self._later, self._reading):
                 return
             for key, (value, rest) in self._later.items():
                 if value.__class__ is not int:
@@ -136,14 +129,14 @@ class Keyspace:
         """The backend, with every write so far."""
         if self._later:
             self.end()
-        return self._backing.backend
+        return self._state.backend
 
     @property
-    def cluster(self) -> AllKeys:
+    def cluster(self) -> Cluster:
         """All keys, with every write so far."""
         if self._later:
             self.end()
-        return self._backing.cluster
+        return self._cluster()
 
     @property
     def _table(self) -> Table:
@@ -234,8 +227,8 @@ class Keyspace:
 
     def _shown(self, name: bytes, *, use: bool = False) -> Entry | None:
         """The entry that `find` reads. The map may hold a newer one, with a large value that is still on its way."""
-        key, table, connection = self.key(name), self._table, self._backing.connection
-        reported = connection.ask(key, patient=True) if connection is not None else None
+        key, table, remote = self.key(name), self._table, self._state.remote
+        reported = remote.ask(key, patient=True)
         entry = table.promote(key) if use else table.shown(key)
         if entry is None and reported is not None and reported[STATE] == LIVE:  # it is too large to be held
             entry = reported
@@ -244,9 +237,9 @@ class Keyspace:
                 raise LoadingError(LOADING)
             return None
         value = entry[VALUE]
-        if connection is not None and value.__class__ is Packed and is_tagged(value):
+        if remote.exists and value.__class__ is Packed and is_tagged(value):
             with suppress(EncodeError):  # `read` reports it
-                connection.ask_all([tag for tag, _, _ in unwrap(value)[1]], patient=True)
+                remote.ask_all([tag for tag, _, _ in unwrap(value)[1]], patient=True)
         return entry
 
     def has_expired(self, key: Key) -> bool:
@@ -262,8 +255,7 @@ class Keyspace:
         entry = self._shown(name)
         if entry is None:
             return None
-        connection = self._backing.connection
-        counts = self.key(name) in (self._table.sums if connection is None else connection.follower.near.sums)
+        counts = self.remote.is_counter(self.key(name), self._table)
         return entry[STAMP], entry[ORIGIN], entry[TOUCH], entry[VALUE] if counts else None
 
     def idle_s(self, name: bytes) -> int:
@@ -294,12 +286,12 @@ class Keyspace:
     def put_guard(self, name: bytes, text: bytes, expires: int | None) -> None:
         """As `put`, for SET NX. With an expiry, that is how clients take a lock, so it is pinned if there is room."""
         self.check_size(len(text))
-        key, value, connection = self.key(name), text_or_bytes(text), self._backing.connection
+        key, value = self.key(name), text_or_bytes(text)
         if (
             expires is not None
             and expires > self.now_ms
             and self._backend.admits_pin(key, weight(value), self._reading)
-            and (connection is None or connection.rpc("admits_pin", key, weight(value)) is not False)
+            and self.remote.rpc("admits_pin", key, weight(value)) is not False
         ):
             self.counts.writes += 1
             self._backend.put_pinned(key, value, min(expires, MAX_MS), self._reading)
@@ -427,12 +419,12 @@ class Keyspace:
     @property
     def evicted(self) -> int:
         """How many values had to leave this node's memory."""
-        return self._backing.stats()["evicted"]
+        return self._state.stats()["evicted"]
 
     @property
     def expired(self) -> int:
         """How many entries have expired."""
-        return self._backing.stats().get("expired", 0)
+        return self._state.stats().get("expired", 0)
 
     @property
     def most_bytes(self) -> int:

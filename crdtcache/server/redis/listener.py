@@ -344,9 +344,9 @@ class RedisPort:
     def _run(self) -> None:
         """Run commands that wait, notify others of changes, and send the replies."""
         server, served = self._server, self._served
-        if server.space.follows:
+        if (remote := server.space.remote).exists:
             wanted = (each.client.keys_to_read(each.waiting[:_MOST_AT_ONCE]) for each in self._busy)
-            server.space.prefetch([key for keys in wanted for key in keys])
+            remote.ask_all([key for keys in wanted for key in keys], patient=True)
         count = self._change(self._burst, -1)
         server.writer = None
         if count < 0:

@@ -41,7 +41,7 @@ def any_name(space: Keyspace) -> bytes | None:
 def scan(space: Keyspace, cursor: int, count: int) -> tuple[int, list[bytes]]:
     """About `count` names of the selected database from `cursor` on, and the next cursor. 0 begins and ends."""
     cursor, keys = space.cluster.scan(cursor, count, _PREFIXES.get(space.database, ""))
-    return cursor, [name for name in _names(space, keys) if space.follows or name in space]
+    return cursor, [name for name in _names(space, keys) if space.remote.exists or name in space]
 
 
 def _candidates(space: Keyspace) -> list[Key]:

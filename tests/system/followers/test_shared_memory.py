@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.slow,
 ]
 
-ASKED = "cache._state.connection.asked"
+ASKED = "cache._parts.roles.connection.asked"
 ROUNDS = int(os.environ.get("ROUNDS", "40"))
 
 

@@ -71,7 +71,7 @@ def test_a_follower_hits_in_c_while_its_lease_lasts():
             state = parts_of(follower).state
             eventually(lambda: follower.get("k") == "old" and state.fast_path.hits)
             with state.lock:  # as after a freeze. The lock keeps the lease from being renewed.
-                state.connection.follower.lease_ms, hits = 1, state.fast_path.hits
+                state.backend.lease_ms, hits = 1, state.fast_path.hits
                 follower.get("k")
                 assert state.fast_path.hits == hits
             for number in range(10):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from crdtcache.core.batched_writes import Batches
 from crdtcache.core.entry import LIVE, VALUE
-from crdtcache.server.redis import batched
 from crdtcache.testing import LocalCluster
 from tests.system.server.support import Peer, door, hear, port_of
 from tests.tables import needs_native
@@ -23,8 +23,8 @@ def check(cache):
 
 @needs_native
 def test_mset_replaces_entries_of_every_kind_in_batches(monkeypatch):
-    sizes, write = [], batched._write
-    monkeypatch.setattr(batched, "_write", lambda *given: sizes.append(len(given[2])) or write(*given))
+    sizes, write = [], Batches._write
+    monkeypatch.setattr(Batches, "_write", lambda *given: sizes.append(len(given[2])) or write(*given))
     with door() as (cache, port), Peer(port) as client:
         cache.update({"own": "v", "deleted": "v"})
         cache.set("expiring", "v", ttl=3_600)
@@ -69,7 +69,7 @@ def test_writes_before_an_exception_are_accounted_for(monkeypatch):
         with monkeypatch.context() as patch:
             patch.setattr(replica.table, "replace", fail_at_the_fourth)
             with pytest.raises(MemoryError):
-                batched.write_all(replica, dict.fromkeys(range(20), ("v", 0)), cache._parts.state.clock.reading())
+                replica.batches.write_all(dict.fromkeys(range(20), ("v", 0)), cache._parts.state.clock.reading())
         assert {key: entry[VALUE] for key, entry in replica.table.entries.items()} == dict.fromkeys(range(3), "v")
         assert list(replica.map.log.records(replica.origin)[1]) == [0, 1, 2]
         replica.check()
