@@ -22,6 +22,7 @@ from crdtcache.core.entry import Key, Value
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.replica import Replica
 from crdtcache.errors import ConfigError
+from crdtcache.followers.protocol.calls import Until
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.loading.single_flight import Flights
 from crdtcache.native import extension, warn_of_fallback
@@ -30,7 +31,7 @@ from crdtcache.network.run_phase import Run
 from crdtcache.process.clocks import CorrectedClock, SystemClock
 from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
-from crdtcache.process.wait import await_until, now
+from crdtcache.process.wait import now
 from crdtcache.runtime.backends import Components, new_follower, new_replica
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
@@ -159,7 +160,7 @@ class Assembly:
 
         async def elect(key: Key, value: Value, expires_at: int) -> bool:
             # After a pause, a free key is not refused at once.
-            await await_until(lambda: self.roles.cluster.readiness().is_authoritative, _ELECTION_S)
+            await self.waiting.await_(Until(lambda: self.roles.cluster.readiness().is_authoritative), _ELECTION_S)
             election = self.roles.cluster.elect(key, value, expires_at, _ELECTION_S, counter=False)
             return await self.waiting.await_(election, _ELECTION_S)
 

@@ -100,7 +100,6 @@ log = logging.getLogger("crdtcache")
 
 CLOSE_S = 10.0  # for the handover of entries to a peer; nearly always some ms
 _REQUIRED = object()  # `pop` without a default; MISSING may be one
-_REQUEST_S = 0.001  # the longest time between two polls of a wait that delays a request
 
 
 class Node(MutableMapping[K, V]):
@@ -1319,12 +1318,14 @@ class Node(MutableMapping[K, V]):
         """
         refuse_loop("wait_handled()", "await node.ahandled()")
         self._state.rpc("sync")  # the events of a follower come from its upstream
-        return wait_until(self._state.subscriptions.thread.caught_up(), seconds(timeout), _REQUEST_S)
+        thread = self._state.subscriptions.thread
+        return wait_until(thread.caught_up(), seconds(timeout), waiters=thread.waiters)
 
     async def ahandled(self, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
         """Wait in trio or asyncio until the handlers have run. See `wait_handled`."""
         self._state.rpc("sync")
-        return await await_until(self._state.subscriptions.thread.caught_up(), seconds(timeout), _REQUEST_S)
+        thread = self._state.subscriptions.thread
+        return await await_until(thread.caught_up(), seconds(timeout), waiters=thread.waiters)
 
     def watch(self, *kinds: Kind, prefix: Prefix = "", buffer: int = 1_000) -> Watch:
         """The events from now on, for `for event in watch` in a thread or `async for` in trio and asyncio.

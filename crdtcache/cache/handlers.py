@@ -19,6 +19,7 @@ from queue import Empty, SimpleQueue
 
 from crdtcache.errors import WouldBlock
 from crdtcache.process.exits import at_exit, not_at_exit
+from crdtcache.process.wait import Waiters
 
 _IDLE_S = 1.0
 _SLOW_S = 1.0  # a handler that runs for longer is a condition
@@ -37,6 +38,7 @@ class HandlerThread:
 
     def renew(self) -> None:
         """Begin without a thread and without events: in a forked child, which has neither of its parent's."""
+        self.waiters = Waiters()  # the callers of `caught_up`
         self.asleep = False  # events wait, and no thread is there for them
         self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()  # safe in finalizers, too
         self._starting = threading.RLock()
@@ -80,10 +82,15 @@ class HandlerThread:
         if threading.current_thread() is self._thread:
             raise WouldBlock("a handler that waits for the handlers would wait for itself")
         done = threading.Event()
+
+        def end() -> None:
+            done.set()
+            self.waiters.wake_all()
+
         if self._thread is None and self._calls.empty():
             done.set()
         else:
-            self.put(done.set)
+            self.put(end)
             self.wake()
         return done.is_set
 

@@ -21,6 +21,7 @@ from typing import Any, Final
 from crdtcache.loading.sync_and_async import Steps, Until, await_, block, inside
 from crdtcache.loading.transactions import entered
 from crdtcache.process.event_loops import event_loop
+from crdtcache.process.wait import Waiters
 
 log = logging.getLogger("crdtcache")
 
@@ -53,6 +54,7 @@ class Background:
         """In a forked child: the renewals exist in the parent only."""
         self._lock = threading.RLock()
         self._running: set[_Renewal] = set()
+        self._waiters = Waiters()
 
     def is_idle(self) -> bool:
         """Whether no renewal is running."""
@@ -66,7 +68,7 @@ class Background:
                 with suppress(RuntimeError):  # its loop has ended
                     renewal.cancel()
         if not self.is_idle():
-            yield Until("close", self.is_idle, most_s)
+            yield Until("close", self._waiters, self.is_idle, most_s)
 
     def start(self, keys: list[Hashable], steps: Steps, ended: Callable[[], None], *, plain: bool) -> bool:
         """Carry out `steps`, and then call `ended`. Returns False if there is no room, or a key is being renewed."""
@@ -75,6 +77,7 @@ class Background:
         def end(*_: object) -> None:
             self._running.discard(renewal)
             ended()
+            self._waiters.wake_all()
 
         with self._lock:
             self._running -= {each for each in self._running.copy() if each.is_lost()}

@@ -14,6 +14,7 @@ of its own (`Loads.announcement_key`).
 from __future__ import annotations
 
 from collections.abc import Generator, Hashable
+from functools import partial
 from typing import Final
 
 from crdtcache.cache.loader_api import Loads
@@ -25,6 +26,7 @@ from crdtcache.process.wait import now
 
 SLOW_S: Final = 0.01  # a function that takes as long is announced to other nodes
 _LONGEST_MS: Final = 10_000  # for so long other nodes wait
+_LONGEST_S: Final = _LONGEST_MS / 1_000
 _PAUSE_S: Final = 0.25  # the longest pause before a load, in which an earlier one may be heard of
 _TAKEOVER_SHARE: Final = 0.1  # of the wait for another region, in which this one agrees on its own loader
 
@@ -47,7 +49,7 @@ def fetch(cache: Loads, name: str, loads: list[Load], far_s: float) -> Generator
     """Wait for the values that the disk or another node has, `far_s` for other regions. Whether any was asked for."""
     asked = [load.key for load in loads if load.old is MISSING and cache.begin_fetch(load.key, far_s)]
     if asked:
-        yield Until(name, lambda: not any(cache.is_fetching(key, far_s) for key in asked), _LONGEST_MS / 1_000)
+        yield Until(name, cache.waiters, lambda: not any(cache.is_fetching(key, far_s) for key in asked), _LONGEST_S)
     return bool(asked)
 
 
@@ -72,7 +74,7 @@ def _await_acks(cache: Loads, name: str, sent: list[Hashable], most_s: float, *,
         return not sent
 
     if sent and most_s > 0:
-        yield Until(name, is_settled, most_s)
+        yield Until(name, cache.waiters, is_settled, most_s)
 
 
 def is_loaded_elsewhere(cache: Loads, load: Load) -> bool:
@@ -83,11 +85,11 @@ def is_loaded_elsewhere(cache: Loads, load: Load) -> bool:
 def await_loads(cache: Loads, name: str, loads: list[Load], far_s: float) -> Steps:
     """Wait until the other processes have ended `loads`; for those of other regions, at most `far_s`."""
     keys = [load.announced for load in loads if load.announced is not None]
-    end_s, most_s = now() + far_s, _LONGEST_MS / 1_000
-    yield Until(name, lambda: not any(map(cache.loads_elsewhere, keys)), min(far_s * (1 - _TAKEOVER_SHARE), most_s))
+    end_s, until = now() + far_s, partial(Until, name, cache.waiters)
+    yield until(lambda: not any(map(cache.loads_elsewhere, keys)), min(far_s * (1 - _TAKEOVER_SHARE), _LONGEST_S))
     taken = [key for key in keys if cache.loads_far(key) and cache.announce(key, _LONGEST_MS)]
     yield from _await_acks(cache, name, taken, min(far_s * _TAKEOVER_SHARE, _PAUSE_S))
-    yield Until(name, lambda: not any(cache.loads_elsewhere(key) and not cache.loads_far(key) for key in keys), most_s)
+    yield until(lambda: not any(cache.loads_elsewhere(key) and not cache.loads_far(key) for key in keys), _LONGEST_S)
     yield from fetch(cache, name, loads, max(0.0, end_s - now()))  # a large value follows its write
 
 

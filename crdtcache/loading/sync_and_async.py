@@ -16,10 +16,10 @@ from typing import Any, Final, Protocol, TypeAlias
 from crdtcache.cache.loader_api import Loads, Moment
 from crdtcache.cache.tags import VOID
 from crdtcache.process.log import span
-from crdtcache.process.wait import await_until, wait_until
+from crdtcache.process.wait import Waiters, await_until, wait_until
 from crdtcache.values.tag_envelope import Marks
 
-_POLL_S: Final = 0.02  # the longest time between two checks of a wait
+_POLL_S: Final = 0.02  # the longest time between two checks of a wait that nothing wakes
 
 inside: Final[ContextVar[tuple[Run, ...]]] = ContextVar("crdtcache_runs", default=())
 """The runs that the caller is inside, the outermost first. Some may have ended: a task can outlive its parent's run."""
@@ -59,18 +59,18 @@ async def await_(steps: Steps) -> None:
 class Until:
     """The step that waits until `done` returns True, or for `most_s`. `name` is that of the function, for the span."""
 
-    def __init__(self, name: str, done: Callable[[], bool], most_s: float) -> None:
-        self._name, self._done, self._most_s = name, done, most_s
+    def __init__(self, name: str, waiters: Waiters, done: Callable[[], bool], most_s: float) -> None:
+        self._name, self._waiters, self._done, self._most_s = name, waiters, done, most_s
 
     def block(self) -> None:
         """Wait in this thread."""
         with span("wait", self._name):
-            wait_until(self._done, self._most_s, _POLL_S)
+            wait_until(self._done, self._most_s, _POLL_S, self._waiters)
 
     async def await_(self) -> None:
         """Wait in trio or asyncio."""
         with span("wait", self._name):
-            await await_until(self._done, self._most_s, _POLL_S)
+            await await_until(self._done, self._most_s, _POLL_S, self._waiters)
 
 
 class Run:

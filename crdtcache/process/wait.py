@@ -1,8 +1,9 @@
 """The one way to wait for a condition, in a thread or in a task; and the way in which a write wakes the driver.
 
-A wait for the cluster is woken by each frame that arrives (`Waiters`), so it adds only the hand-over between two
-threads. Many conditions also depend on time, or on a thread that reports nothing. So each wait also polls, with pauses
-of a quarter of the time that it has taken. Writes that have no waiter pay nothing, and a wait leaves nothing behind.
+A wait is woken by the events of its `Waiters`, such as each frame that arrives, so it adds only the hand-over between
+two threads. Many conditions also depend on time. So each wait also polls, with pauses of a quarter of the time that it
+has taken. Only a wait for something that sends no event, such as the lock file of another process, has no `Waiters`.
+Writes that have no waiter pay nothing, and a wait leaves nothing behind.
 
 Decision: one thread wakes the tasks of all loops, not a `threading.Timer` for each poll. `Thread.start` waits until the
 new thread runs, and the event loop would stall meanwhile: 3 ms for each task, on a busy machine.
@@ -38,7 +39,7 @@ _LINGER_S: Final = 1.0  # the alarm thread ends if there was no task to wake for
 
 
 class Waiters:
-    """The callers of one node that wait for answers of its peers. The driver calls `wake_all` after each read.
+    """The callers that wait for one source of events. The driver wakes those of a node after each read.
 
     There is no lock, which a fork or a signal handler could find taken.
     """

@@ -29,7 +29,6 @@ from starlette.websockets import WebSocketClose
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Version
 from crdtcache.process.event_loops import in_thread
-from crdtcache.process.wait import await_until
 from crdtcache.server.http.access import fields_of, has_tag
 from crdtcache.server.redis.conversion import text_of
 from crdtcache.server.redis.keyspace import Keyspace, LoadingError
@@ -94,7 +93,7 @@ class KeyResource:
                 self._space.end()
 
         response = await self._with_key(key, at_once)
-        if "retry-after" in response.headers and await await_until(self._space.is_settled, _SETTLE_S):
+        if "retry-after" in response.headers and await self._space.settled(_SETTLE_S):
             response = await self._with_key(key, at_once)
         return response
 

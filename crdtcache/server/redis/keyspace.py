@@ -22,6 +22,7 @@ from crdtcache.core.map.counter_value import fits
 from crdtcache.core.table.budget import weight
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CounterError, EncodeError
+from crdtcache.process.wait import await_until
 from crdtcache.server import PortCounts
 from crdtcache.server.redis.conversion import NAMESPACES, key_in, locate, text_of, text_or_bytes
 from crdtcache.server.redis.protocol import LOADING, CommandError, whole_number
@@ -93,6 +94,10 @@ class Keyspace:
     def is_settled(self) -> bool:
         """Whether lookups raise no `LoadingError`. It needs no lock."""
         return self._cluster().readiness().is_settled
+
+    async def settled(self, seconds: float) -> bool:
+        """Wait without the lock until `is_settled`. False if that takes longer than `seconds`."""
+        return await await_until(self.is_settled, seconds, waiters=self._state.waiters)
 
     def begin(self, reading: Reading) -> None:
         """Commands until the next call happen at this moment."""
