@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Collection, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from heapq import nlargest
 from pathlib import Path
@@ -68,9 +69,6 @@ def nodes(cluster: str | None = None) -> list[tuple[Path, _Found]]:
         return []
     check_own(folder)
     paths = sorted(folder.glob("*.sock"))
-    # Not at the top: a fork hook imports this module, and that one registers fork hooks of its own, which then fail.
-    from concurrent.futures import ThreadPoolExecutor
-
     with ThreadPoolExecutor(_AT_ONCE) as pool:  # or each stopped process would add a second
         found = [(path, node) for path, node in zip(paths, pool.map(_node_at, paths), strict=True) if node is not None]
     return [(path, node) for path, node in found if cluster is None or node.get("cluster", cluster) == cluster]

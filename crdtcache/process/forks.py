@@ -86,6 +86,10 @@ def watch_forks(node: Forked) -> None:
     notice()  # first, because this node is no copy of one in the parent
     _nodes.add(node)
     if not _registered and hasattr(os, "register_at_fork"):
+        # `before_fork` imports the network code, which needs this module. It registers fork hooks itself: if that
+        # happened during a fork, its hook after the fork would release a lock that no hook has taken.
+        import concurrent.futures.thread  # noqa: F401
+
         os.register_at_fork(before=_before, after_in_parent=_after, after_in_child=_after_in_child)
         _registered.append(_before)
         if "uwsgi" in sys.modules:
