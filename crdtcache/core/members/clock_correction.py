@@ -116,16 +116,18 @@ class Correction:
             offsets = sorted([(own, 0), *((peer.plain, peer.error_at(now_ns)) for _, peer in peers)])
             plain, error = offsets[(len(offsets) - 1) // 2]
             used = plain
-        ms = before
+        ms, corrected_off = before, abs(own + before - plain)
         if abs(own - plain) > self._half + error:
             order = "ahead of" if own > plain else "behind"
             others = f"the median of {len(peers) + 1} clocks" if len(peers) > 1 else "the clock of the only peer"
             self.reason = f"this node is {abs(own - plain) / 1_000:.1f} s {order} {others}"
             if follows and abs(own + before - used) > self._half + error:
                 ms = used - own
-            elif not follows and 2 * abs(own - plain) < abs(own + before - plain):
+            elif not follows and 2 * abs(own - plain) < corrected_off:
                 ms = 0
-        elif error <= self._half and abs(own - plain) <= max(self._half // 2, abs(own + before - plain)):
+        elif corrected_off > self._half + error or (
+            error <= self._half and abs(own - plain) <= max(self._half // 2, corrected_off)
+        ):
             ms, self.reason = 0, ""
         self.state = own, ms
         return ms - before

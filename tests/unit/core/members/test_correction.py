@@ -516,3 +516,14 @@ def test_who_ran_with_a_fast_clock_long_ago_does_not_count_as_replaced_by_that_p
     for name in "ab":
         members = world[name].members
         assert not members.succeeded(members.known[world["c"].origin])
+
+
+def test_a_distant_peer_confirms_a_jump_that_is_far_greater_than_its_error():
+    """A virtual machine resumes after an hour. The round trip to its only peer takes 1.4 s."""
+    wall_ms, hour_ms = 1_700_000_000_000, 3_600_000
+    correction = Correction(1_000, Reading(wall_ms, 0))
+    correction.holds = True
+    assert correction.now(Reading(wall_ms + hour_ms, 0)).wall_ms == wall_ms
+    peer = ClockOffset(wall_ms + hour_ms, wall_ms + hour_ms, error_ms=700, since_ns=0)
+    assert correction.judge([(True, peer)], 0) == hour_ms
+    assert (correction.ms, correction.reason) == (0, "")
