@@ -107,6 +107,22 @@ def test_what_lies_behind_a_gap_is_not_passed_on() -> None:
     assert all(world.get(name, key) == "v" for name in (first, second, third) for key in ("lost", "k"))
 
 
+def test_what_lies_behind_a_long_gap_is_offered_and_moves_no_frontier() -> None:
+    """Otherwise the region would serve deleted values until its gateway has the whole backlog."""
+    world = regions(1, 3)
+    first, *others = order(world, "r1", "r0n0")
+    world.put("r0n0", "session", "ada")
+    world.carry()
+    lost = world.put("r0n0", "lost", "v")
+    assert world.pump("r0n0", first)
+    world.pipes["r0n0", first].frames.clear()
+    world.step(2 * TREE.keepalive_ms)
+    world.delete("r0n0", "session")
+    world.carry(("r0n0", first), *((first, other) for other in others))
+    assert [world.get(name, "session") for name in others] == [None, None]
+    assert not any(world.covers(name, lost, "lost") for name in (first, *others))
+
+
 def test_who_becomes_the_gateway_begins_at_the_head() -> None:
     """What it lacks of the time before it pulls; what comes after is pushed, and nothing twice."""
     world = regions(1, 5)
