@@ -19,6 +19,7 @@ __all__ = ["Window"]
 
 _QUEUE_MS = 250  # bytes may be queued for so long on their way
 _RETURN_QUEUE_MS = 2 * _QUEUE_MS  # the window covers so long a queue on the way back
+_JITTER_MS = 25  # round trips that differ by less have taken the same route
 _STEPS = 16  # marks in a window of the first size
 _LEAST_STEPS = 4
 _GROWTH = 4  # the window is at most so many times the bytes that were in flight
@@ -104,13 +105,14 @@ class Window:
     def _measure(self, took_ms: int, reading: Reading) -> None:
         """Keep the least round trip. A longer route looks like a queue, so each epoch begins by draining the queue.
 
-        Epochs follow the wall clock. So all links of a bottleneck drain it at once, and see the bare route.
+        Epochs follow the wall clock. So all links of a bottleneck drain it at once, and see the bare route. The
+        link is not in full use meanwhile, so the first round trip that confirms the former route ends that.
         """
         self._least_ms = min(self._least_ms or took_ms, took_ms)
         epoch, self._epoch = self._epoch, reading.wall_ms // _EPOCH_MS
         if self._drain_ns:
             self._drained_ms = min(self._drained_ms, took_ms)
-            if reading.mono_ns >= self._drain_ns:
+            if reading.mono_ns >= self._drain_ns or took_ms <= self._least_ms + _JITTER_MS:
                 self._least_ms, self._drain_ns = self._drained_ms, 0
         elif epoch != self._epoch and self._is_queued and took_ms > self._least_ms + _QUEUE_MS // 2:
             self._drained_ms, self._drain_ns = took_ms, reading.mono_ns + 2 * took_ms * MS
