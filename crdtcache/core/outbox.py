@@ -119,6 +119,9 @@ class Outbox:
         feed, values, is_open = target.feed, target.values, not target.window.full
         if target.window.size:
             size = self._between_regions(target, messages, size, room, reading)
+            lasts = self._map.context.last
+            is_behind = any(cursor < lasts.get(origin, 0) for origin, cursor in feed.cursors.items())
+            feed.behind_ns = (feed.behind_ns or reading.mono_ns) if is_behind else 0
         else:
             size = self._slices(target, messages, self._better(target, messages, size, room), room)
         if has_ack and feed.cursors.get(self._map.origin, last) < last:
@@ -150,9 +153,9 @@ class Outbox:
         size = self._slices(link, messages, before, room)
         feed.chunks_lead = max(0, feed.chunks_lead - (size - before))
         versions_ahead.earn(link, size - before)
-        last = self._map.context.last
-        is_behind = any(cursor < last.get(origin, 0) for origin, cursor in feed.cursors.items())
-        feed.behind_ns = (feed.behind_ns or now) if is_behind else 0
+        if size > before and len(feed.cursors) > 1:  # origins take turns: the backlog of the first may never end
+            first = next(iter(feed.cursors))
+            feed.cursors[first] = feed.cursors.pop(first)
         return size
 
     def _chunk(self, link: Link, messages: list[bytes]) -> None:
