@@ -321,6 +321,17 @@ def test_a_window_does_not_grow_to_cover_a_long_queue_on_the_way_back():
     assert 90_000 < window.size < 95_000
 
 
+@pytest.mark.parametrize(("round_trip_ms", "drains"), [(165, False), (400, True)])
+def test_a_window_drains_only_until_the_former_route_is_confirmed(round_trip_ms, drains):
+    window, now_ms = Window(16_384), 9_100
+    for took_ms in (160, 400, 400, round_trip_ms):  # a queue forms, and the third one ends in a new epoch
+        mark = window.sent(2_000, now_ms * MS)
+        now_ms += took_ms
+        window.returned(mark, Reading(wall_ms=now_ms, mono_ns=now_ms * MS), 0)
+    window.sent(window.size // 2, now_ms * MS)
+    assert window.full is drains
+
+
 def test_an_overload_of_the_way_back_does_not_slow_this_way():
     ocean = Ocean(mbit=8)
     ocean.world.network._bottlenecks[AP, EU] = MBIT, 0
@@ -442,6 +453,41 @@ def test_a_joiner_does_not_fetch_the_values_of_a_backlog():
 )
 def test_what_sweeps_have_found(seed, until_ms):
     assert run(find("slow-link-crashes").draw(seed, None), SLOW_LINKS, until_ms=until_ms).violation is None
+
+
+def test_the_backlog_of_a_killed_writer_does_not_wait_for_that_of_its_neighbour():
+    ocean = Ocean(3)
+    ocean.burst(2, 2_000, 3_000, "long")  # 24 s
+    ocean.burst(0, 100, 3_000, "short")
+    ocean.run(200)
+    ocean.world.nodes[0].stop()
+    assert ocean.until(lambda: ocean.get(1, "short99")) < 10_000
+
+
+@pytest.mark.parametrize("killed", [0, 2])
+@pytest.mark.parametrize("after_ms", [200, 900])
+def test_a_backlog_is_not_pulled_from_a_restarted_writer_that_has_no_log(killed, after_ms):
+    ocean = Ocean(4, log_records=200)
+    ocean.burst(killed, 300, 10, "old")
+    ocean.run(2_000)
+    ocean.burst(killed, 400, 3_000)
+    ocean.run(after_ms)
+    ocean.world.nodes[killed].stop()
+    ocean.world.nodes[killed].start()
+    ocean.until(ocean.has(700, 1, 3))
+    assert ocean.crossed() < 1.25 * 400 * 3_000
+
+
+def test_writes_behind_a_full_window_are_a_backlog():
+    """So their gateway stays one when a member joins its region (X3)."""
+    ocean = Ocean()
+    (link,) = ocean[0]._state.links.values()
+    for number in range(100):  # one by one, so that no frame leaves writes behind
+        ocean.do(0, "put", f"k{number}", "x" * 3_000)
+        ocean.run(1)
+    assert link.has_backlog
+    ocean.until(ocean.has(100, 1))
+    assert not link.has_backlog
 
 
 def test_the_lag_stays_visible_when_the_writer_is_killed():

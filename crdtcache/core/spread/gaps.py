@@ -221,8 +221,12 @@ class Gaps:
         others = [link for link in links if link is not far]
         if gap.ahead and any(link.number == gap.feeder for link in others):
             return self._tuning.silent_ms
-        if far is None:
-            return 0
+        if far is None:  # without the gap, overtaken values are refetched, and cross again when a row reopens it
+            return self._tuning.silent_ms if gap.ahead else 0
+        if not _has_logged(far, origin, gap.lo or 0) and any(
+            link.hello.region == far.hello.region and _has_logged(link, origin, gap.lo or 0) for link in others
+        ):
+            return self._tuning.silent_ms  # by then, that neighbour has sent its row
         if gap.is_gateway and reading.wall_ms - stamp_ms(gap.lo or 0) < 2 * self.turn_ms:
             return self._tuning.graft_delay_ms  # a short hole from a change of gateways, which holds up the region
         pushes = any(link.hello.origin == origin and not link.too_old for link in others)
@@ -244,7 +248,9 @@ class Gaps:
         for link in able:
             if link.hello.origin == origin:
                 return link
-        return self._rng.choice(compat.full_links(able) or able) if able else None
+        able = compat.full_links(able) or able
+        older = [link for link in able if self._is_far(link) and _has_logged(link, origin, beyond)]
+        return self._rng.choice(older or able) if able else None
 
     def _is_far(self, link: Link) -> bool:
         return link.hello.region != self._region
@@ -255,3 +261,8 @@ def _has(link: Link, origin: int, beyond: int) -> bool:
     if origin in link.too_old and compat.closes_gaps(link, origin):
         return False  # a session with the peer, or its new origin, closes the gap
     return link.rows.get(origin, 0) > max(beyond, compat.offered(link, origin))
+
+
+def _has_logged(link: Link, origin: int, beyond: int) -> bool:
+    """Whether the peer was running at that stamp. A later process may need a session, which repeats a backlog."""
+    return origin not in link.too_old and link.hello.generation <= stamp_ms(beyond)
