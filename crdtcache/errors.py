@@ -136,7 +136,7 @@ class NotSaved(CrdtCacheError, OSError):
 class JoinRefused(CrdtCacheError):
     """Fault: the configuration of one of two nodes (cluster name, secret or version differ); from `wait_ready`.
 
-    State: the link is closed, nothing was exchanged but the greeting; the node goes on alone, and calls again. Do:
+    State: the link is closed, nothing was exchanged but the handshake; the node goes on alone, and dials again. Do:
     compare `cluster=` and `secret=` of both; both logs hold the same reason.
 
     >>> with Node(cluster="shop", listen="127.0.0.1:0") as shop:

@@ -79,59 +79,59 @@ class Timers:
             self.state.detector.stalled(now_ns)
 
 
-def _clear(up: Timers, reading: Reading) -> None:
-    forgetting.clear_step(up.lwwmap, reading)
+def _clear(owner: Timers, reading: Reading) -> None:
+    forgetting.clear_step(owner.lwwmap, reading)
 
 
-def _keep_limits(up: Timers, reading: Reading) -> None:
-    up.sweeper.lead_ms = offset_of(*reading)
-    up.memory.keep(reading)
-    if up.sweeper.refetches():
-        up.state.refetch.advance(reading.mono_ns, up.state.gaps.target)
+def _keep_limits(owner: Timers, reading: Reading) -> None:
+    owner.sweeper.lead_ms = offset_of(*reading)
+    owner.memory.keep(reading)
+    if owner.sweeper.refetches():
+        owner.state.refetch.advance(reading.mono_ns, owner.state.gaps.target)
 
 
-def _detect(up: Timers, reading: Reading) -> None:
-    up.state.detector.advance(reading.mono_ns)
-    up.links.judge(reading)
+def _detect(owner: Timers, reading: Reading) -> None:
+    owner.state.detector.advance(reading.mono_ns)
+    owner.links.judge(reading)
 
 
-def _gossip(up: Timers, reading: Reading) -> None:
+def _gossip(owner: Timers, reading: Reading) -> None:
     """Send the context to a random peer."""
-    state = up.state
-    up.gossip_ns = reading.mono_ns + round(state.tuning.context_ms * state.rng.uniform(0.8, 1.2) * MS)
+    state = owner.state
+    owner.gossip_ns = reading.mono_ns + round(state.tuning.context_ms * state.rng.uniform(0.8, 1.2) * MS)
     if not state.gaps:  # no write is missing here that any peer has announced
         for link in state.links.values():
             state.members.known[link.hello.origin].heard_out = link.gossip.complete_at
         state.absences.widen_horizon(reading.mono_ns)
     number = state.rng.choice(list(state.links))
-    up.outbox.send_context(state.links[number], reading)
+    owner.outbox.send_context(state.links[number], reading)
     state.ready[number] = None
 
 
-def _pull_ns(up: Timers) -> int:
-    return up.state.gaps.due_ns() if up.state.gaps and not up.state.filling else NEVER
+def _pull_ns(owner: Timers) -> int:
+    return owner.state.gaps.due_ns() if owner.state.gaps and not owner.state.filling else NEVER
 
 
-def _pull(up: Timers, reading: Reading) -> None:
-    state = up.state
+def _pull(owner: Timers, reading: Reading) -> None:
+    state = owner.state
     if not state.gaps or state.filling:
         return
-    patience_ms = partial(_patience_ms, up, reading.mono_ns)
-    for link, pull in state.gaps.pulls(reading, up.lwwmap.context.reach, state.links.values(), patience_ms):
+    patience_ms = partial(_patience_ms, owner, reading.mono_ns)
+    for link, pull in state.gaps.pulls(reading, owner.lwwmap.context.reach, state.links.values(), patience_ms):
         link.send(encode(pull))
         state.counts["pulls"] += 1
 
 
-def _patience_ms(up: Timers, reading_ns: int, origin: int) -> int:
+def _patience_ms(owner: Timers, reading_ns: int, origin: int) -> int:
     """X3: a ready replica waits for the members before it in the origin's order; a joiner for the older ones."""
-    state = up.state
+    state = owner.state
     turn_ms = state.gaps.turn_ms
     near = [m for m in full_members(state.members.alive(reading_ns)) if m.row.region == state.region]
-    if up.joining.ready:
+    if owner.joining.ready:
         # A replica that was ready from its start has yet to meet its region.
-        meets = not up.lwwmap.context.reach(origin) and any(member.link is None for member in near)
-        return turn_ms * max(meets, min(up.forwarding.turn(origin), _MOST_TURNS))
-    own = state.detector.own.generation, up.lwwmap.origin
+        meets = not owner.lwwmap.context.reach(origin) and any(member.link is None for member in near)
+        return turn_ms * max(meets, min(owner.forwarding.turn(origin), _MOST_TURNS))
+    own = state.detector.own.generation, owner.lwwmap.origin
     older = [member for member in near if (member.row.generation, member.row.origin) < own]
     links = [state.links[member.link] for member in older if member.link is not None]
     if any(not link.is_ready for link in links):
@@ -141,15 +141,15 @@ def _patience_ms(up: Timers, reading_ns: int, origin: int) -> int:
     return turn_ms if older else turn_ms // 2 if near else turn_ms // 4  # pods of one deploy meet in that time
 
 
-def _end_waits(up: Timers, reading: Reading) -> None:
-    up.lwwmap.end_waits(reading, up.state.gaps.target)
+def _end_waits(owner: Timers, reading: Reading) -> None:
+    owner.lwwmap.end_waits(reading, owner.state.gaps.target)
 
 
-def _dial(up: Timers, reading: Reading) -> None:
-    up.state.events.extend(map(Dial, up.state.directory.book.calls(reading.mono_ns)))
+def _dial(owner: Timers, reading: Reading) -> None:
+    owner.state.events.extend(map(Dial, owner.state.directory.book.calls(reading.mono_ns)))
 
 
-class _Chore(NamedTuple):
+class _Timer(NamedTuple):
     """One timer of the table."""
 
     due_ns: Callable[[Timers], int]  # when `run` is due
@@ -159,41 +159,44 @@ class _Chore(NamedTuple):
 
 _TIMERS: Final = (
     # The map
-    _Chore(lambda up: 0 if up.lwwmap.clears.pending else NEVER, _clear),
-    _Chore(lambda up: up.sweeper.due_ns(), lambda up, now: up.sweeper.sweep(now)),
-    _Chore(lambda up: 0 if up.lwwmap.table.prefixes.waiting else NEVER, lambda up, _: up.operations.index_step()),
-    _Chore(lambda up: up.lwwmap.large.due_ns(), _end_waits),
+    _Timer(lambda owner: 0 if owner.lwwmap.clears.pending else NEVER, _clear),
+    _Timer(lambda owner: owner.sweeper.due_ns(), lambda owner, now: owner.sweeper.sweep(now)),
+    _Timer(
+        lambda owner: 0 if owner.lwwmap.table.prefixes.waiting else NEVER,
+        lambda owner, _: owner.operations.index_step(),
+    ),
+    _Timer(lambda owner: owner.lwwmap.large.due_ns(), _end_waits),
     # Memory. While a limit is exceeded or values can be fetched, the sweeper is due.
-    _Chore(lambda up: up.memory.due_ns, lambda up, now: up.memory.compare_limits(now)),
-    _Chore(lambda _: NEVER, _keep_limits, eager=True),
-    _Chore(lambda up: up.rounds.due_ns(), lambda up, now: up.rounds.step(now)),
+    _Timer(lambda owner: owner.memory.due_ns, lambda owner, now: owner.memory.compare_limits(now)),
+    _Timer(lambda _: NEVER, _keep_limits, eager=True),
+    _Timer(lambda owner: owner.rounds.due_ns(), lambda owner, now: owner.rounds.step(now)),
     # Links. Without one, none of these wakes the process.
-    _Chore(
-        lambda up: up.forwarding.due_ns if up.state.links else NEVER,
-        lambda up, now: up.forwarding.advance(now),
+    _Timer(
+        lambda owner: owner.forwarding.due_ns if owner.state.links else NEVER,
+        lambda owner, now: owner.forwarding.advance(now),
         eager=True,
     ),
-    _Chore(lambda up: up.outbox.deferral.due_ns, lambda up, _: up.outbox.deferral.release()),
-    _Chore(lambda up: up.links.due_ns if up.state.links else NEVER, lambda up, now: up.links.watch(now)),
-    _Chore(
-        lambda up: up.state.fetches.due_ns if up.state.links else NEVER,
-        lambda up, now: up.state.fetches.advance(now.mono_ns),
+    _Timer(lambda owner: owner.outbox.deferral.due_ns, lambda owner, _: owner.outbox.deferral.release()),
+    _Timer(lambda owner: owner.links.due_ns if owner.state.links else NEVER, lambda owner, now: owner.links.watch(now)),
+    _Timer(
+        lambda owner: owner.state.fetches.due_ns if owner.state.links else NEVER,
+        lambda owner, now: owner.state.fetches.advance(now.mono_ns),
         eager=True,
     ),
-    _Chore(lambda up: up.state.detector.due_ns, _detect, eager=True),
-    _Chore(lambda up: up.gossip_ns if up.state.links else NEVER, _gossip),
-    _Chore(_pull_ns, _pull, eager=True),
-    _Chore(
-        lambda up: up.sessions.due_ns() if up.state.links else NEVER,
-        lambda up, now: up.sessions.compare(now),
+    _Timer(lambda owner: owner.state.detector.due_ns, _detect, eager=True),
+    _Timer(lambda owner: owner.gossip_ns if owner.state.links else NEVER, _gossip),
+    _Timer(_pull_ns, _pull, eager=True),
+    _Timer(
+        lambda owner: owner.sessions.due_ns() if owner.state.links else NEVER,
+        lambda owner, now: owner.sessions.compare(now),
         eager=True,
     ),
     # Members
-    _Chore(
-        lambda up: min(up.joining.due_ns, up.joining.pauses.due_ns),
-        lambda up, now: up.joining.advance(now),
+    _Timer(
+        lambda owner: min(owner.joining.due_ns, owner.joining.pauses.due_ns),
+        lambda owner, now: owner.joining.advance(now),
         eager=True,
     ),
-    _Chore(lambda up: up.state.directory.book.next_call_ns, _dial),
+    _Timer(lambda owner: owner.state.directory.book.next_call_ns, _dial),
 )
 _DUE: Final = [timer.due_ns for timer in _TIMERS]

@@ -243,7 +243,7 @@ class Driver:
     # ---- links ----------------------------------------------------------------------------------------------------
 
     def _take_link(self, admitted: Admitted, dialed: str | None) -> None:
-        assert self._nursery is not None, "doors are open only while the driver runs"
+        assert self._nursery is not None, "the listener is open only while the driver runs"
         if admitted.hello.follows:
             self._take_follower(admitted)
             self._nursery.start_soon(admitted.link.close)  # it does nothing if the socket was taken

@@ -60,7 +60,7 @@ def test_an_origin_without_a_row_is_accounted_for_up_to_the_prune_mark() -> None
     assert context.rows()[1] == Row(D, 9, 9)
 
 
-def test_who_begins_anew_accounts_for_nothing() -> None:
+def test_a_node_that_begins_anew_accounts_for_nothing() -> None:
     context = Context(4)
     context.apply_row(Row(C, 5, 9), 1_000)
     context.prune([C], 9)
@@ -89,16 +89,16 @@ def test_a_row_is_pruned_when_it_is_old_and_all_who_are_connected_agree_on_it() 
     world.check()
 
 
-def test_who_says_something_else_of_it_or_nothing_keeps_it_from_being_pruned() -> None:
+def test_a_node_that_says_something_else_of_it_or_nothing_keeps_it_from_being_pruned() -> None:
     world = met("ab")
     wrote(world, "a", C, "k")
     [link] = world["a"]._state.links.values()
     now = world["a"].map.context.frontier[C]
     later_ms = WALL_MS + 2 * BRIEF.forget_ms
     used = [world["b"].origin]
-    for told in (None, now - 1, now + 1, now):
-        link.rows[C] = told  # type: ignore[assignment]
-        assert to_prune(world["a"].map, used, [link], later_ms) == ([C] if told == now else [])
+    for reported in (None, now - 1, now + 1, now):
+        link.rows[C] = reported  # type: ignore[assignment]
+        assert to_prune(world["a"].map, used, [link], later_ms) == ([C] if reported == now else [])
     assert to_prune(world["a"].map, [*used, C], [link], later_ms) == [], "it is waited for"
 
 
@@ -115,7 +115,7 @@ def test_a_late_slice_of_a_pruned_process_is_forwarded_to_nobody_even_if_it_asks
     world.check()
 
 
-def test_who_meets_one_that_has_pruned_more_takes_what_that_one_holds_before_it_prunes() -> None:
+def test_a_node_that_meets_one_that_has_pruned_more_takes_what_that_one_holds_before_it_prunes() -> None:
     """What processes without a row wrote: its own mark, raised before, would answer for that as if it were gone."""
     world = World("ab", tuning=BRIEF)
     wrote(world, "b", D, "of one without a row")
@@ -148,7 +148,7 @@ def test_a_mark_that_nobody_could_have_yet_keeps_nobody_from_pruning() -> None:
         assert to_prune(world["a"].map, [world["b"].origin], [link], later_ms) == pruned
 
 
-def test_who_is_alone_prunes_nothing() -> None:
+def test_a_node_that_is_alone_prunes_nothing() -> None:
     world = World("a", tuning=BRIEF)
     wrote(world, "a", C, "k")
     world.run(8_000)
@@ -165,7 +165,7 @@ def test_a_peer_that_has_sent_no_rows_yet_agrees_with_nothing() -> None:
     assert to_prune(world["b"].map, (), [link], world.wall_ms("b")) == []
 
 
-def test_who_is_connected_to_partial_members_only_prunes_nothing() -> None:
+def test_a_node_that_is_connected_to_partial_members_only_prunes_nothing() -> None:
     """They hold few entries, so they could not restore what is missing here."""
     world = World("a", tuning=BRIEF)
     world.add("p", released=True, partial=True)
@@ -213,7 +213,7 @@ def test_it_prunes_nothing_while_another_host_may_be_cut_off_since_it_started() 
     assert world.get("a", "k") == world.get("b", "k") == "living"
 
 
-def test_who_has_no_row_of_what_the_own_mark_answers_for_agrees_once_it_has_spoken() -> None:
+def test_a_node_that_has_no_row_of_what_the_own_mark_answers_for_agrees_once_it_has_spoken() -> None:
     world = met("ab")
     wrote(world, "a", C, "k")
     world["a"].map.context.prune_mark = world["a"].map.context.frontier[C]
@@ -298,7 +298,7 @@ def test_of_ten_thousand_processes_that_lived_for_a_minute_each_no_trace_is_left
         world.now_ms += 59_000
         if number % 500 == 499:
             for replica in replicas:  # a stall is not what this is about
-                replica._upkeep._expected_ns = 0
+                replica._timers._expected_ns = 0
                 for link in replica._state.links.values():
                     link.heard_ns += 500 * 59_000 * MS
             world.run(2_000, 1_000)
