@@ -77,7 +77,7 @@ def main() -> int:
     for test in tests.unit.values():
         guarded(test)
     used, turns, failed = dict.fromkeys(tests, 0.0), dict.fromkeys(tests, 0), []
-    end, told = time.process_time() + 60 * chosen.minutes, time.monotonic()
+    end, reported = time.process_time() + 60 * chosen.minutes, time.monotonic()
     while time.process_time() < end and len(failed) < len(tests):
         name = min((each for each in tests if each not in failed), key=used.__getitem__)
         began = time.process_time()
@@ -89,8 +89,8 @@ def main() -> int:
             traceback.print_exc(limit=-8, file=sys.stdout)
         used[name] += time.process_time() - began
         turns[name] += 1
-        if time.monotonic() - told > 60 or time.process_time() >= end:
-            told = time.monotonic()
+        if time.monotonic() - reported > 60 or time.process_time() >= end:
+            reported = time.monotonic()
             left = max(0.0, end - time.process_time()) / 60
             peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024
             examples = sum(turns.values()) * _EXAMPLES

@@ -64,7 +64,7 @@ def answer_of_a_node_that_is_behind() -> list[Patch]:
     answer = vars(PartialMembers)["_answer"]
 
     def broken(*arguments: Any) -> Answer:
-        told: Answer = answer(*arguments)
-        return told._replace(behind=False)
+        reported: Answer = answer(*arguments)
+        return reported._replace(behind=False)
 
     return [Patch(PartialMembers, "_answer", broken)]

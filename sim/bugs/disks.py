@@ -18,8 +18,8 @@ def context_without_its_entries() -> list[Patch]:
     """Restart: the context of a torn file is adopted, although some of its entries are missing."""
     account = checkpoint.account
 
-    def broken(held: LWWMap, saved: Any, *, whole: bool) -> bool:  # noqa: ARG001
-        return account(held, saved, whole=True)
+    def broken(lwwmap: LWWMap, saved: Any, *, whole: bool) -> bool:  # noqa: ARG001
+        return account(lwwmap, saved, whole=True)
 
     return [Patch(checkpoint, "account", broken)]
 
@@ -39,9 +39,9 @@ def evicted_value_of_an_earlier_version() -> list[Patch]:
     """D4: a value comes back from the disk although its key was written again since it was evicted."""
     take_back = eviction.take_back
 
-    def broken(held: LWWMap, key: Any, saved: Any, reading: Any) -> bool:
-        entry = held.table.entries.get(key)
-        return entry is not None and take_back(held, key, (*entry[:VALUE], saved[VALUE]), reading)
+    def broken(lwwmap: LWWMap, key: Any, saved: Any, reading: Any) -> bool:
+        entry = lwwmap.table.entries.get(key)
+        return entry is not None and take_back(lwwmap, key, (*entry[:VALUE], saved[VALUE]), reading)
 
     return [Patch(eviction, "take_back", broken)]
 

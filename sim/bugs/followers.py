@@ -114,7 +114,7 @@ def increments_are_sent_again() -> list[Patch]:
 
 @bug("followers")
 def leases_never_end() -> list[Patch]:
-    """N6: a follower that was frozen shows what it held before."""
+    """N6: a follower that was frozen shows what it cached before."""
     return [Patch(Follower, "check_lease", _nothing)]
 
 
@@ -170,7 +170,7 @@ def hits_of_followers_are_no_use() -> list[Patch]:
 
 @bug("followers")
 def dropped_keys_stay_noted() -> list[Patch]:
-    """I21: an upstream notes each key that a follower has ever held."""
+    """I21: an upstream notes each key that a follower has ever cached."""
     drop = Holders.drop
 
     def broken(self: Holders, served: FollowerState, keys: Any) -> None:

@@ -93,15 +93,15 @@ def older_write_in_a_slice() -> list[Patch]:
     """Slices: if an older write has replaced a forgotten delete, the slice has the write instead of the delete."""
     make_slice = slices.make_slice
 
-    def broken(held: LWWMap, *args: Any) -> Any:
-        part = make_slice(held, *args)
-        return part and part._replace(items=[_as_held(held, item) for item in part.items])
+    def broken(lwwmap: LWWMap, *args: Any) -> Any:
+        part = make_slice(lwwmap, *args)
+        return part and part._replace(items=[_as_stored(lwwmap, item) for item in part.items])
 
     return [Patch(outbox, "make_slice", broken)]
 
 
-def _as_held(held: LWWMap, item: Item) -> Item:
-    entry = held.table.entries.get(item.key)
+def _as_stored(lwwmap: LWWMap, item: Item) -> Item:
+    entry = lwwmap.table.entries.get(item.key)
     return item._replace(entry=entry) if entry is not None and entry[:2] < item.entry[:2] else item
 
 
@@ -128,7 +128,7 @@ def loads_ordered_by_their_end() -> list[Patch]:
 
 @bug("cleared-namespace")
 def spaces_that_miss_what_comes_later() -> list[Patch]:
-    """Spaces: the clear of a namespace removes the keys that are held, but not older ones that arrive later."""
+    """Spaces: the clear of a namespace removes the keys that are stored, but not older ones that arrive later."""
 
     def broken(self: Clears, key: Key) -> tuple[int, int]:  # noqa: ARG001
         return (0, 0)

@@ -33,7 +33,7 @@ offer = LWWMap.offer
 
 @bug("two-returners", "away-across-collection")
 def o3_off() -> list[Patch]:
-    """O3: an entry that is covered but not held is stored again instead of answered GONE."""
+    """O3: an entry that is covered but not stored is stored again instead of answered GONE."""
 
     def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> Verdict:
         if self.table.entries.get(key) is None and entry[STATE] != DEAD and not cleared(entry, self.context.clear_mark):
@@ -45,11 +45,11 @@ def o3_off() -> list[Patch]:
 
 @bug("two-returners")
 def o3_only_when_absent() -> list[Patch]:
-    """O3 applies only if the key is absent. A covered live entry beats an older one that is held."""
+    """O3 applies only if the key is absent. A covered live entry beats an older one that is stored."""
 
     def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> Verdict:
-        held = self.table.entries.get(key)
-        if held is not None and held[:2] < entry[:2] and entry[STATE] != DEAD:
+        stored = self.table.entries.get(key)
+        if stored is not None and stored[:2] < entry[:2] and entry[STATE] != DEAD:
             return _offer_uncovered(self, key, entry, *args, **kw)
         return offer(self, key, entry, *args, **kw)
 
@@ -71,8 +71,8 @@ def c2_gap_ignored() -> list[Patch]:
     """C2: a slice that begins beyond the frontier moves it."""
     apply_slice = slices.apply_slice
 
-    def broken(held: LWWMap, part: Any, *args: Any) -> Any:
-        return apply_slice(held, part._replace(lo=min(part.lo, held.context.frontier.get(part.origin, 0))), *args)
+    def broken(lwwmap: LWWMap, part: Any, *args: Any) -> Any:
+        return apply_slice(lwwmap, part._replace(lo=min(part.lo, lwwmap.context.frontier.get(part.origin, 0))), *args)
 
     return [Patch(inbox, "apply_slice", broken)]
 
@@ -82,10 +82,10 @@ def c2_parked_item_skipped() -> list[Patch]:
     """C2: a parked item is skipped, and the frontier passes it."""
     apply_slice = slices.apply_slice
 
-    def broken(held: LWWMap, part: Any, reading: Reading, slowest_ms: int | None) -> Any:
-        judge = held.clock.judge
+    def broken(lwwmap: LWWMap, part: Any, reading: Reading, slowest_ms: int | None) -> Any:
+        judge = lwwmap.clock.judge
         now = [i for i in part.items if judge(max(i.entry[0], i.entry[2]), reading.wall_ms) is Guard.ACCEPT]
-        return apply_slice(held, part._replace(items=now), reading, slowest_ms)
+        return apply_slice(lwwmap, part._replace(items=now), reading, slowest_ms)
 
     return [Patch(inbox, "apply_slice", broken)]
 
@@ -175,11 +175,11 @@ def absent_item_left_out() -> list[Patch]:
     """Slices leave out keys that are absent now, instead of sending them as tombstones."""
     make_slice = slices.make_slice
 
-    def broken(held: LWWMap, *args: Any) -> Any:
-        part = make_slice(held, *args)
+    def broken(lwwmap: LWWMap, *args: Any) -> Any:
+        part = make_slice(lwwmap, *args)
         if part is None:
             return None
-        kept: list[Item] = [item for item in part.items if item.key in held.table.entries]
+        kept: list[Item] = [item for item in part.items if item.key in lwwmap.table.entries]
         return part._replace(items=kept)
 
     return [Patch(outbox, "make_slice", broken)]
@@ -286,11 +286,11 @@ def relayed_behind_a_gap() -> list[Patch]:
     """Relay: a node that has a slice behind a gap forwards it as if it had all writes before it."""
     make_slice = slices.make_slice
 
-    def broken(held: LWWMap, origin: int, *args: Any) -> Any:
-        part = make_slice(held, origin, *args)
-        if part is None or origin == held.origin:
+    def broken(lwwmap: LWWMap, origin: int, *args: Any) -> Any:
+        part = make_slice(lwwmap, origin, *args)
+        if part is None or origin == lwwmap.origin:
             return part
-        versions = (entry[:2] for entry in held.table.entries.values())
+        versions = (entry[:2] for entry in lwwmap.table.entries.values())
         return part._replace(hi=max([part.hi, *(stamp for stamp, writer in versions if writer == origin)]))
 
     return [Patch(outbox, "make_slice", broken)]
@@ -328,11 +328,11 @@ def d4_eviction_forgets() -> list[Patch]:
     """D4: an evicted entry is forgotten, and leaves the digest."""
 
     def evict(self: LWWMap, key: Key, reading: Reading) -> bool:
-        held = self.table.entries.get(key)
-        if held is None or held[STATE] != 0:
+        stored = self.table.entries.get(key)
+        if stored is None or stored[STATE] != 0:
             return False
         self.journal.evicted += 1
-        self.replace(key, None, held, reading, remote=False, silent=True)
+        self.replace(key, None, stored, reading, remote=False, silent=True)
         return True
 
     return [Patch(LWWMap, "evict", evict)]
@@ -347,9 +347,9 @@ def d4_ghost_read_as_an_older_value() -> list[Patch]:
     evict, entry = LWWMap.evict, Operations.entry
 
     def keeps(self: LWWMap, key: Key, reading: Reading) -> bool:
-        held = self.table.entries.get(key)
-        if held is not None and held[STATE] == LIVE and not held[EXPIRES]:
-            vars(self).setdefault("aside", {}).setdefault(key, held)
+        stored = self.table.entries.get(key)
+        if stored is not None and stored[STATE] == LIVE and not stored[EXPIRES]:
+            vars(self).setdefault("aside", {}).setdefault(key, stored)
         return evict(self, key, reading)
 
     def broken(self: Operations, key: Key, reading: Reading) -> Entry | None:
@@ -407,9 +407,9 @@ def pruned_before_all_was_taken() -> list[Patch]:
 def pruned_without_agreement() -> list[Patch]:
     """Pruning: a replica prunes an old row even if its connected peers have another one."""
 
-    def broken(held: LWWMap, used: Any, links: Any, wall_ms: int, **_: bool) -> list[int]:  # noqa: ARG001
-        old = (wall_ms - held.tuning.forget_ms) << 16
-        return [o for o, now in held.context.frontier.items() if now < old and o not in used and o != held.origin]
+    def broken(lwwmap: LWWMap, used: Any, links: Any, wall_ms: int, **_: bool) -> list[int]:  # noqa: ARG001
+        old = (wall_ms - lwwmap.tuning.forget_ms) << 16
+        return [o for o, now in lwwmap.context.frontier.items() if now < old and o not in used and o != lwwmap.origin]
 
     return [Patch(origins, "to_prune", broken)]
 

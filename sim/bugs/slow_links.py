@@ -21,7 +21,7 @@ def second_member_gets_a_copy() -> list[Patch]:
     targets = Forwarding._targets  # noqa: SLF001 - a planted bug reaches inside
 
     def broken(self: Forwarding, origin: int, role: Role) -> dict[int, Delivery]:
-        return {to: Delivery.COPY if tell is Delivery.ROW else tell for to, tell in targets(self, origin, role).items()}
+        return {to: Delivery.COPY if form is Delivery.ROW else form for to, form in targets(self, origin, role).items()}
 
     return [Patch(Forwarding, "_targets", broken)]
 

@@ -52,10 +52,10 @@ class Counted(Check):
         for key, increments in self._increments.items():
             if not world.is_intact(key) or (world.oracle.set_back and self._was_misdated(key)):
                 continue
-            # A delete may be held beyond a gap in the writes of its process.
-            held = [replica.table.entries.get(key, ())[:2] for replica in replicas]
+            # A delete may be stored beyond a gap in the writes of its process.
+            stored = [replica.table.entries.get(key, ())[:2] for replica in replicas]
             removals = world.oracle.removals.get(key, ())
-            known = [write for write in removals if write.version in held or _known(replicas, write.version)]
+            known = [write for write in removals if write.version in stored or _known(replicas, write.version)]
             clears = [version for version, _, _ in world.oracle.clears]
             clears += [clear.version for name, clear in world.oracle.spaces if key.startswith(f"{name}:")]
             clears = [version for version in clears if _known(replicas, version)]
@@ -70,8 +70,8 @@ class Counted(Check):
             pruned = {each.key for each in increments if each.version in waived}
             rejected = map(self._ahead, removals)
             ended = max([ended, *(delete.version for delete in known), *rejected])
-            lapsed = {each.key for each in left if each.may_expire_by(now_ms)}
-            ends = lapsed | {each.key for each in left if not each.may_expire} if lapsed else lapsed
+            expired = {each.key for each in left if each.may_expire_by(now_ms)}
+            ends = expired | {each.key for each in left if not each.may_expire} if expired else expired
             least = sum(not each.cleared_by(ended) and each.key not in pruned | ends for each in left)
             for node in running:
                 entry = node.replica.operations.entry(key, node.reading()) if node.replica is not None else None

@@ -143,7 +143,7 @@ class Digests(Check):
 
 
 class NothingLost(Check):
-    """I4: in the end the visible value of a key is the greatest version that has left its node, or is held there.
+    """I4: in the end the visible value of a key is the greatest version that has left its node, or is stored there.
 
     These losses are allowed:
       - A process ended, and no replica has accounted for its write.
@@ -160,11 +160,11 @@ class NothingLost(Check):
         node = next((world.nodes[i] for i in world.core if world.nodes[i].full), None)
         if node is None or node.replica is None:
             return  # all nodes have left
-        held = {str(key): entry for key, entry in shown(node.replica)}
+        stored = {str(key): entry for key, entry in shown(node.replica)}
         replicas = [n.full for n in world.nodes if n.full and n.index in world.core]
         mark = max([v for v, _, _ in world.oracle.clears if _knows(replicas, v)], default=(0, 0))
         for key, writes in world.oracle.writes.items():
-            entry = held.get(key)
+            entry = stored.get(key)
             shows = entry[:2] if entry is not None else None
             alive = [
                 w
@@ -272,14 +272,14 @@ class Bounded(Check):
 
     def _dead(self, node: SimNode, replica: Replica) -> None:
         """Old tombstones must be gone, except those that wait for a member, or a share of the index (G3)."""
-        tuning, held = self._tuning, replica.map
+        tuning, stored = self._tuning, replica.map
         long_ago = node.reading().mono_ns - (tuning.min_dead_age_ms + 2_000) * MS
-        share = tuning.dead_share * max(len(held.table.entries), 1_000)
+        share = tuning.dead_share * max(len(stored.table.entries), 1_000)
         if self._may_wait():
-            share = len(held.table.entries)
+            share = len(stored.table.entries)
         for what, queue, most in (
-            ("expired", held.tombstones.ttl_expired, 0.0),
-            ("deleted", held.tombstones.deleted, share),
+            ("expired", stored.tombstones.ttl_expired, 0.0),
+            ("deleted", stored.tombstones.deleted, share),
         ):
             # Only those in order count. A tombstone without room for its dots waits again, behind younger ones.
             old = [key for key, _ in takewhile(lambda waiting: waiting[1] < long_ago, queue.items())]

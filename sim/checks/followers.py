@@ -76,14 +76,14 @@ class Mirrors(FollowerCheck):
         """Check that the upstream's word has not replaced a write which it had not applied."""
         follower = process.follower
         for write, made in process.owed.items():
-            held = follower.table.entries.get(made.key) if made.key is not None and not made.servers else None
-            if held is None or write.entry is None or made.key in follower.near.sums:
+            stored = follower.table.entries.get(made.key) if made.key is not None and not made.servers else None
+            if stored is None or write.entry is None or made.key in follower.near.sums:
                 continue
-            if order_of(held) < order_of(write.entry):
+            if order_of(stored) < order_of(write.entry):
                 raise self.fail(f"f{process.number} has gone back behind its {text_of(made.version)}", key=made.key)
 
     def final(self) -> None:
-        """Compare each held key with the upstream. A value may have been evicted there."""
+        """Compare each cached key with the upstream. A value may have been evicted there."""
         for process in self._processes():
             server = process.server
             if server is None or not process.is_at_rest():
@@ -301,14 +301,14 @@ class Tidy(FollowerCheck):
             follower, server = process.follower, process.server
             if server is None or process.stream is None or not process.is_at_rest():
                 continue
-            noted, held = server.upstream.followers[process.stream.number].cached, follower.table.entries
-            if lacking := [key for key in held if key not in noted]:
+            noted, stored = server.upstream.followers[process.stream.number].cached, follower.table.entries
+            if lacking := [key for key in stored if key not in noted]:
                 raise self.fail(
                     f"does not know that f{process.number} holds it", node=server.node.index, key=lacking[0]
                 )
-            if process.stream.is_empty() and (more := noted.keys() - held.keys() - follower.near.dropped.keys()):
+            if process.stream.is_empty() and (more := noted.keys() - stored.keys() - follower.near.dropped.keys()):
                 raise self.fail(f"believes that f{process.number} holds it", node=server.node.index, key=min(more))
-            if follower.calls.asked or follower.near.sums.keys() - held.keys():
+            if follower.calls.asked or follower.near.sums.keys() - stored.keys():
                 raise self.fail(f"f{process.number} keeps notes of keys that it does not hold", node=process.node.index)
         for server in self.crowd.servers.values() if self.crowd is not None else ():
             followers = sum(process.server is server for process in self._processes())

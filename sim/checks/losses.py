@@ -24,28 +24,28 @@ def is_unrecorded(key: Key) -> bool:
     return key.startswith(FILLER) if key.__class__ is str else is_note(key) or home_of(key) is not None
 
 
-def forgotten(held: LWWMap) -> dict[tuple[int, int], int]:
-    """The versions that `held` has forgotten early since its start or its last clock correction, with their `as_of`."""
-    by_start: dict[int, dict[tuple[int, int], int]] = vars(held.horizon).setdefault("watched", {})
-    return by_start.setdefault(held.horizon.born, {})
+def forgotten(lwwmap: LWWMap) -> dict[tuple[int, int], int]:
+    """The versions that `lwwmap` has forgotten early since its start or last clock correction, with their `as_of`."""
+    by_start: dict[int, dict[tuple[int, int], int]] = vars(lwwmap.horizon).setdefault("watched", {})
+    return by_start.setdefault(lwwmap.horizon.born, {})
 
 
-def dropped_early(held: LWWMap) -> set[tuple[int, int]]:
-    """The versions of the tombstones that `held` has forgotten early."""
-    versions: set[tuple[int, int]] = vars(held.horizon).setdefault("dropped_early", set())
+def dropped_early(lwwmap: LWWMap) -> set[tuple[int, int]]:
+    """The versions of the tombstones that `lwwmap` has forgotten early."""
+    versions: set[tuple[int, int]] = vars(lwwmap.horizon).setdefault("dropped_early", set())
     return versions
 
 
 def watch(
-    held: LWWMap, lost: Callable[[list[tuple[int, int]]], None], deleted: Callable[[Key, Version, Entry | None], None]
+    lwwmap: LWWMap, lost: Callable[[list[tuple[int, int]]], None], deleted: Callable[[Key, Version, Entry | None], None]
 ) -> None:
-    """Call `lost` with the versions that `held` drops early or refuses, and `deleted` for each dropped counter."""
-    note, refuses, drop_counter = held.horizon.note, held.horizon.refuses, held.drop_counter
+    """Call `lost` with the versions that `lwwmap` drops early or refuses, and `deleted` for each dropped counter."""
+    note, refuses, drop_counter = lwwmap.horizon.note, lwwmap.horizon.refuses, lwwmap.drop_counter
 
     def noted(places: Sequence[int], entries: Sequence[Entry]) -> None:
         lost([entry[:2] for entry in entries if entry[STATE] != DEAD])
-        dropped_early(held).update(entry[:2] for entry in entries if entry[STATE] == DEAD)
-        forgotten(held).update((entry[:2], entry[AS_OF]) for entry in entries)
+        dropped_early(lwwmap).update(entry[:2] for entry in entries if entry[STATE] == DEAD)
+        forgotten(lwwmap).update((entry[:2], entry[AS_OF]) for entry in entries)
         note(places, entries)
 
     def refused(key: Key, entry: Entry) -> bool:
@@ -55,10 +55,10 @@ def watch(
         return late
 
     def dropped(key: Key, reading: Reading) -> Version:
-        seen = held.table.entries.get(key)
+        seen = lwwmap.table.entries.get(key)
         version = drop_counter(key, reading)
         deleted(key, version, seen)
         return version
 
-    vars(held.horizon).update(note=noted, refuses=refused)
-    vars(held).update(drop_counter=dropped)
+    vars(lwwmap.horizon).update(note=noted, refuses=refused)
+    vars(lwwmap).update(drop_counter=dropped)

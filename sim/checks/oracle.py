@@ -28,7 +28,7 @@ Version = tuple[int, int]
 class Write:
     """One put, load, claim or delete. A claim announces a load, and has no value.
 
-    `seen`: the version that its writer held. `frontier`: all that it had covered.
+    `seen`: the version that its writer stored. `frontier`: all that it had covered.
     """
 
     version: Version
@@ -148,11 +148,11 @@ class Oracle:
         above: int,
         mark: Version,
         believed: Callable[[Version], bool],
-        held: Collection[Version],
+        stored: Collection[Version],
     ) -> None:
         """The writes of an origin above a stamp count as never made, except those that another node has believed.
 
-        `mark` is its clear mark from now on. `held` has the versions that any replica still holds.
+        `mark` is its clear mark from now on. `stored` has the versions that any replica still holds.
 
         The older writes that they had replaced may be lost. No correction brings them back.
         """
@@ -162,7 +162,7 @@ class Oracle:
                 kept = [w for w in writes if w.version[1] != origin or w.version[0] <= above or believed(w.version)]
                 if len(kept) < len(writes):
                     latest = max(w for w in writes if w not in kept)
-                    self.waived.update(w.version for w in kept if w < latest and w.version not in held)
+                    self.waived.update(w.version for w in kept if w < latest and w.version not in stored)
                 # Only processes that believed these writes hold them, until they end.
                 self.waived.update(w.version for w in kept if w.version[1] == origin and w.version[0] > above)
                 if kept:
@@ -170,9 +170,9 @@ class Oracle:
                 else:
                     del lists[key]
         if mark not in [version for version, _, _ in self.clears]:
-            self._move_clears(origin, above, mark, held)
+            self._move_clears(origin, above, mark, stored)
 
-    def _move_clears(self, origin: int, above: int, mark: Version, held: Collection[Version]) -> None:
+    def _move_clears(self, origin: int, above: int, mark: Version, stored: Collection[Version]) -> None:
         """Replace the clears above a stamp by `mark`, also those of other nodes.
 
         A clear of this origin keeps its stamp once another node believes it, because it may be on its way. Writes
@@ -182,9 +182,9 @@ class Oracle:
         self.taken_back += [version for version, _, _ in moved if version[1] == origin]
         self.clears += [(mark, node, process) for _, node, process in moved]
         latest = max([version for version, _, _ in moved], default=mark)
-        self.waived.update(v for v in self.by_version if mark < v <= latest and v not in held)
+        self.waived.update(v for v in self.by_version if mark < v <= latest and v not in stored)
 
-    def stamp_again(self, before: Version, entry: Entry, who: tuple[int, int], held: Collection[Version]) -> None:
+    def stamp_again(self, before: Version, entry: Entry, who: tuple[int, int], stored: Collection[Version]) -> None:
         """A write was stamped again. It continues as `entry`, with another version or lease, by `who`: (node, process).
 
         Writes in between may be lost if no replica holds them any more. They had been beaten, as one of two concurrent
@@ -202,7 +202,7 @@ class Oracle:
             self.again[before] = version
         now = (entry[AS_OF], *version)
         between = [w.version for w in self.writes.get(write.key, []) if now < w.order <= write.order]
-        self.waived.update(w for w in between if w not in held)
+        self.waived.update(w for w in between if w not in stored)
         as_of = entry[AS_OF] if write.as_of else 0
         self.wrote(replace(write, version=version, leases=leases, node=who[0], process=who[1], as_of=as_of))
 

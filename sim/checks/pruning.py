@@ -76,15 +76,15 @@ class _State(NamedTuple):
     mark: int
     frontier: dict[int, int]
     linked: set[int]
-    held: set[tuple[int, int]]
+    stored: set[tuple[int, int]]
 
     def has_heard(self, version: tuple[int, int]) -> bool:
         """Whether the replica knows of that write, by a row or by an entry."""
-        return self.frontier.get(version[1], 0) >= version[0] or version in self.held
+        return self.frontier.get(version[1], 0) >= version[0] or version in self.stored
 
     @classmethod
     def of(cls, replica: Replica) -> _State:
         linked = {member.row.origin for member in replica.members.known.values() if member.link is not None}
-        held = {entry[:2] for entry in replica.table.entries.values()}
+        stored = {entry[:2] for entry in replica.table.entries.values()}
         context = replica.map.context
-        return cls(context.prune_mark, dict(context.frontier), linked, held)
+        return cls(context.prune_mark, dict(context.frontier), linked, stored)

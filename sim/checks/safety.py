@@ -110,7 +110,7 @@ class NoResurrection(Check):
 
 
 class Covered(Check):
-    """I6: a covered version is held, or beaten by a held entry, or dominated by a removal.
+    """I6: a covered version is stored, or beaten by a stored entry, or dominated by a removal.
 
     The removal is covered here. Or a node that knew of it answered GONE, or agreed in a session, which ignores
     tombstones.
@@ -119,7 +119,7 @@ class Covered(Check):
     name = "I6"
 
     def sample(self) -> None:
-        """Check that the greatest covered write of each key is held, unless it was removed."""
+        """Check that the greatest covered write of each key is stored, unless it was removed."""
         world, waived = self.world, self.world.oracle.waived
         for node in world.nodes:
             replica = node.replica
@@ -127,22 +127,22 @@ class Covered(Check):
                 continue
             context, entries = replica.map.context, replica.table.entries
             for key, writes in world.oracle.writes.items():
-                held = entries.get(key)
-                if held is not None and order_of(held) >= writes[-1].order:
+                stored = entries.get(key)
+                if stored is not None and order_of(stored) >= writes[-1].order:
                     continue
-                if node.full is None and (held is None or held[STATE] in (DEAD, LOADING) or key in hidden(replica)):
+                if node.full is None and (stored is None or stored[STATE] in (DEAD, LOADING) or key in hidden(replica)):
                     continue  # a partial member may miss, but what it shows is the latest that it has heard of
                 covered = next((w for w in reversed(writes) if context.covers(*w.version)), None)
                 if covered is None or covered.removal or covered.cleared_by(replica.map.clears.mark_of(key)):
                     continue
-                if covered.version in waived or (held is not None and order_of(held) >= covered.order):
+                if covered.version in waived or (stored is not None and order_of(stored) >= covered.order):
                     continue
-                if not self._may_be_gone(node, replica, covered, held):
-                    holds = text_of(held[:2]) if held is not None else "nothing"
+                if not self._may_be_gone(node, replica, covered, stored):
+                    holds = text_of(stored[:2]) if stored is not None else "nothing"
                     text = f"covers {text_of(covered.version)} but holds {holds}, and nothing has removed it"
                     raise self.fail(text, node=node.index, key=key)
 
-    def _may_be_gone(self, node: SimNode, replica: Replica, covered: Write, held: Entry | None) -> bool:
+    def _may_be_gone(self, node: SimNode, replica: Replica, covered: Write, stored: Entry | None) -> bool:
         """Whether something that the context does not show may have removed a covered write."""
         world, context = self.world, replica.map.context
         writes, latest_ms = world.oracle.writes[covered.key], world.unix_ms + world.skew_ms
@@ -154,7 +154,7 @@ class Covered(Check):
         expired = any(w.may_expire_by(latest_ms) for w in [covered, *(above if context.uncovered or restored else ())])
         if expired or (lied and any(w.may_expire for w in [covered, *above])):
             return True
-        absent = held is None or any(w.kind == "claim" and w.version == held[:2] for w in writes)
+        absent = stored is None or any(w.kind == "claim" and w.version == stored[:2] for w in writes)
         succeeded = absent and any(w.version in world.oracle.given_away for w in above)  # then in a round
         if succeeded or (covered.node == node.index and world.untold(covered)):
             return True
@@ -329,12 +329,12 @@ class Expiry(Check):
     def _learn(self) -> None:
         """Find the touches that all replicas know, and that no frame in flight can contradict."""
         now = self.world.now
-        held = [node.replica.table.entries for node in self.world.nodes if node.replica is not None]
+        stored = [node.replica.table.entries for node in self.world.nodes if node.replica is not None]
         for key, writes in self.world.oracle.writes.items():
             write = writes[-1]
-            if len(write.leases) < 2 or not held:
+            if len(write.leases) < 2 or not stored:
                 continue
-            entries = [entries.get(key) for entries in held]
+            entries = [entries.get(key) for entries in stored]
             if any(e is None or e[:2] != write.version or e[STATE] == DEAD for e in entries):
                 continue
             least = min((e[TOUCH], e[TOUCHER]) for e in entries if e is not None)

@@ -94,9 +94,9 @@ class Outgrown(Check):
 def _containers(replica: Replica) -> Iterator[tuple[str, Sized]]:
     """The containers of the map and its table, but for those with a fixed cap."""
     # `watched` has the keys that followers cache, so their limits are its cap.
-    held, capped = replica.map, ("lacking", "missed", "valued", "unsaved", "watched")
-    parts = (held.table, held.journal, held.tombstones, held.expired_entries, held.clears, held.counters)
-    found = {name: each for part in parts for name, each in vars(part).items()} | {"shown": held.table.keys()}
+    stored, capped = replica.map, ("lacking", "missed", "valued", "unsaved", "watched")
+    parts = (stored.table, stored.journal, stored.tombstones, stored.expired_entries, stored.clears, stored.counters)
+    found = {name: each for part in parts for name, each in vars(part).items()} | {"shown": stored.table.keys()}
     return ((name, each) for name, each in found.items() if isinstance(each, dict | list) and name not in capped)
 
 
@@ -115,14 +115,14 @@ class NoOlderWrite(Check):
         for node in self.world.nodes:
             if not isinstance(node.replica, Replica):
                 continue
-            held = node.replica.map
-            for version, as_of in losses.forgotten(held).items():
+            stored = node.replica.map
+            for version, as_of in losses.forgotten(stored).items():
                 write = oracle.by_version.get(version)
-                entry = held.table.entries.get(write.key) if write is not None else None
+                entry = stored.table.entries.get(write.key) if write is not None else None
                 if write is None or entry is None or entry[STATE] not in (LIVE, GHOST) or entry[AS_OF] >= as_of:
                     continue
                 writes = oracle.writes.get(write.key, ())
-                if not any(each.version[0] <= held.horizon.born or oracle.counts(each.version) for each in writes):
+                if not any(each.version[0] <= stored.horizon.born or oracle.counts(each.version) for each in writes):
                     text = f"holds {text_of(entry[:2])}, and has forgotten the newer {text_of(version)}"
                     raise self.fail(text, node=node.index, key=write.key)
 

@@ -62,7 +62,7 @@ class Observer(Protocol):
         seen: Entry | None,
         began: int | None = None,
     ) -> None:
-        """A put, load, delete or clear. `seen`: the entry that the writer held. `began`: the true time a load began."""
+        """A put, load, delete or clear. `seen`: the entry that the writer had. `began`: the true time a load began."""
 
     def touched(self, node: SimNode, key: Key, base: Entry, entry: Entry) -> None:
         """A touch replaced the lease of `base`, which gave `entry`."""
@@ -371,14 +371,14 @@ class SimNode:
         self.established(connection)
 
     def established(self, connection: TcpConnection) -> None:
-        """A connection is open: send the greeting."""
+        """A connection is open: send the handshake."""
         replica = self.replica
         if replica is not None and connection.open[connection.side(self)]:
             self._own_origins[connection.number] = replica.origin
             self.network.send_hello(connection, self, replica.links.hello(self.reading()))
 
     def hello_arrived(self, connection: TcpConnection, hello: Hello) -> None:
-        """The greeting of the other end has come."""
+        """The handshake of the other end has come."""
         replica, side = self.replica, connection.side(self)
         if replica is None or not connection.open[side]:
             return
@@ -395,7 +395,7 @@ class SimNode:
         self._after(replica)
 
     def lost(self, connection: TcpConnection, reason: str) -> None:
-        """A connection is gone, or failed before the greeting."""
+        """A connection is gone, or failed before the handshake."""
         replica = self.replica
         if replica is None:
             return
@@ -437,7 +437,7 @@ class SimNode:
             self._after(self.replica, wake=False)
 
     def _unread(self, connection: TcpConnection | None = None) -> int:
-        """How long the oldest frame or greeting has waited to be read: on this connection, or on any."""
+        """How long the oldest frame or handshake has waited to be read: on this connection, or on any."""
         read = self.arrived, self.hello_arrived
         waiting = (s for call, args, s in self._inbox if call in read and connection in (None, args[0]))
         return self.engine.now - next(waiting, self.engine.now)

@@ -327,8 +327,8 @@ class World:
 
     def covers(self, name: str, version: tuple[int, int], key: Key) -> bool:
         """Whether `name` holds the version, or its context accounts for it."""
-        held = self.held(name, key)
-        return (held is not None and held[:2] == version) or self[name].map.context.covers(*version)
+        stored = self.held(name, key)
+        return (stored is not None and stored[:2] == version) or self[name].map.context.covers(*version)
 
     def agree(self) -> bool:
         """Whether all nodes hold the same entries, know it, and miss nothing."""

@@ -43,7 +43,7 @@ class Endpoint(Protocol):
         """The connection is open."""
 
     def hello_arrived(self, connection: TcpConnection, hello: Hello) -> None:
-        """The greeting of the other end has come."""
+        """The handshake of the other end has come."""
 
     def arrived(self, connection: TcpConnection, frame: bytes, sent: int) -> None:
         """A frame has come. `sent`: when it was sent."""
@@ -200,7 +200,7 @@ class Network:
         target = target or self.node_at(address)
         process = caller.process
         if target is None or target is caller:
-            # A node that calls its own address gets itself. The greeting tells it.
+            # A node that calls its own address gets itself. The handshake tells it.
             self._fail(caller, process, address, self._engine.now + MS, "no node here")
             return
         deadline = self._engine.now + timeout_ns
@@ -234,7 +234,7 @@ class Network:
         self._engine.at(max(deadline, self._engine.now), Rank.TIMER, self._give_up, connection)
 
     def _give_up(self, connection: TcpConnection) -> None:
-        """Close a connection without a greeting in time."""
+        """Close a connection without a handshake in time."""
         for side in (0, 1):
             if connection.open[side] and not connection.up[side]:
                 self._notify_lost(connection, side, "no greeting in time")
@@ -279,7 +279,7 @@ class Network:
     # ---- bytes ------------------------------------------------------------------------------------------------
 
     def send_hello(self, connection: TcpConnection, node: Endpoint, hello: Hello) -> None:
-        """Send a greeting."""
+        """Send a handshake."""
         self._send(connection, connection.side(node), _HANDSHAKE, hello, _HANDSHAKE_BYTES)
 
     def has_room(self, connection: TcpConnection, node: Endpoint) -> bool:

@@ -35,33 +35,33 @@ _TUNING = replace(
 
 def play(text: str) -> str:
     """The transcript as it is today. Raises AssertionError if the replicas do not agree at its end."""
-    told: list[str] = []
+    transcript: list[str] = []
     stage: TranscriptStage | None = None
     for line in text.splitlines():
         if line.startswith(">"):
-            told.append(line)
+            transcript.append(line)
             name, *words = shlex.split(line[1:])
             if stage is None:
                 assert name == "nodes", "a transcript begins with its nodes"
-                stage = TranscriptStage(words, told)
+                stage = TranscriptStage(words, transcript)
             else:
                 getattr(stage, name)(*words)
         elif stage is None or line.startswith("#") or not line:
-            told.append(line)  # the sentence at the top, a remark, or room to breathe
+            transcript.append(line)  # the sentence at the top, a remark, or room to breathe
     assert stage is not None, "no commands"
     stage.world.check()
-    assert stage.world.agree(), "\n".join([*told, "at the end they do not agree"])
-    return "\n".join(told) + "\n"
+    assert stage.world.agree(), "\n".join([*transcript, "at the end they do not agree"])
+    return "\n".join(transcript) + "\n"
 
 
 class TranscriptStage:
     """The replicas of one transcript, and the log."""
 
-    def __init__(self, words: Iterable[str], told: list[str]) -> None:
+    def __init__(self, words: Iterable[str], transcript: list[str]) -> None:
         settings = [word for word in words if "=" in word]
         names = [word for word in words if "=" not in word]
         numbers: dict[str, Any] = {k: float(v) if "." in v else int(v) for k, v in (s.split("=") for s in settings)}
-        self._told = told
+        self._transcript = transcript
         self._words = Words()
         self._quiet = False
         self.world = _World(self._is, replace(_TUNING, **numbers))
@@ -169,14 +169,14 @@ class TranscriptStage:
             for name in self.world.nodes:
                 entry = self.world.held(name, key)
                 if entry is None:
-                    self._told.append(f"  {name} holds no {key}")
+                    self._transcript.append(f"  {name} holds no {key}")
                 else:
                     seen = (
                         ""
                         if entry[STATE] == DEAD or self.world.get(name, key) is not None
                         else ", which reads as missing"
                     )
-                    self._told.append(f"  {name} holds {self._words.entry(key, entry)}{seen}")
+                    self._transcript.append(f"  {name} holds {self._words.entry(key, entry)}{seen}")
 
     def covers(self, version: str) -> None:
         """Show which nodes have accounted for a version."""
@@ -186,13 +186,13 @@ class TranscriptStage:
         origin = next(origin for origin, known in self._words.names.items() if known == name)
         for name in self.world.nodes:
             covered = self.world[name].map.context.covers(stamp, origin)
-            self._told.append(f"  {name} {'has' if covered else 'has not'} accounted for {version}")
+            self._transcript.append(f"  {name} {'has' if covered else 'has not'} accounted for {version}")
 
     def rows(self) -> None:
         """Show the context of each node."""
         for name, replica in self.world.nodes.items():
             dots = replica.map.context.dot_count()
-            self._told.append(
+            self._transcript.append(
                 f"  {name} has accounted for {self._words.rows(replica.map.context.rows())}"
                 + (f" and {dots} beyond" if dots else "")
             )
@@ -205,13 +205,13 @@ class TranscriptStage:
                 + (f" in incarnation {member.claim.incarnation}" if member.claim.incarnation else "")
                 for origin, member in sorted(replica.members.known.items())
             ]
-            self._told.append(f"  {name} holds {', '.join(believed)}")
+            self._transcript.append(f"  {name} holds {', '.join(believed)}")
 
     def count(self, *counters: str) -> None:
         """Show counters of each node."""
         for name, replica in self.world.nodes.items():
             stats = replica.report.stats()
-            self._told.append(f"  {name} " + ", ".join(f"{counter} {stats[counter]}" for counter in counters))
+            self._transcript.append(f"  {name} " + ", ".join(f"{counter} {stats[counter]}" for counter in counters))
 
     # ---- the log --------------------------------------------------------------------------------------------------
 
@@ -222,7 +222,7 @@ class TranscriptStage:
         self._words.names[replica.origin] = name
 
     def _say(self, text: str) -> None:
-        self._told.append(f"{self.world.now_ms:6} {text}")
+        self._transcript.append(f"{self.world.now_ms:6} {text}")
 
     def _did(self, name: str, text: str) -> None:
         self._say(f"{name}: {text}")

@@ -41,4 +41,4 @@ class History(NamedTuple):
 
     def at(self, at_s: float) -> tuple[Held, ...]:
         """What each node holds at that second."""
-        return next(held for at, held in reversed(self.steps) if at <= at_s * SECOND)
+        return next(stored for at, stored in reversed(self.steps) if at <= at_s * SECOND)

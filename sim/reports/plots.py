@@ -298,11 +298,11 @@ def history(history: History) -> Drawing:
     for node in range(len(plan.machines)):
         y = TOP + row * node
         drawing.text(LEFT - 8, y + row / 2 + 4, history.names[node] if history.names else f"n{node}", "end")
-        spans = [(held[node], at, end) for (at, held), end in zip(history.steps, ends, strict=True)]
-        for held, group in groupby(spans, lambda span: span[0]):
+        spans = [(stored[node], at, end) for (at, stored), end in zip(history.steps, ends, strict=True)]
+        for stored, group in groupby(spans, lambda span: span[0]):
             together = list(group)
-            if held in colours:
-                _holding(drawing, axis, held, colours[held], (together[0][1], together[-1][2]), y + row / 2)
+            if stored in colours:
+                _holding(drawing, axis, stored, colours[stored], (together[0][1], together[-1][2]), y + row / 2)
     for op in plan.ops:
         if op.key == history.key and op.kind in ("put", "delete"):
             x, y = axis.x(op.at_us * 1_000), TOP + row * op.node
@@ -310,17 +310,19 @@ def history(history: History) -> Drawing:
             drawing.text(x - 5, y + row / 2 + 4, op.kind, "end over head")
     heals(drawing, axis, plan, TOP, bottom)
     cut = [("shade", "a cut")] if longest_cut(plan) is not None else []
-    for number, (css, name) in enumerate([*((css, held.value or held.kind) for held, css in colours.items()), *cut]):
+    for number, (css, name) in enumerate(
+        [*((css, stored.value or stored.kind) for stored, css in colours.items()), *cut]
+    ):
         drawing.rect(axis.right + 10, TOP + 20 * number, 14, 14, css)
         drawing.text(axis.right + 30, TOP + 20 * number + 12, name)
     return drawing
 
 
 def _colours(history: History) -> dict[Held, str]:
-    seen = dict.fromkeys(held for _, nodes in history.steps for held in nodes if held != NOTHING)
-    values = [held for held in seen if held.kind == "value"]
-    colours = {held: _VALUES[number % len(_VALUES)] for number, held in enumerate(values)}
-    return colours | {held: css for held, css in ((TOMBSTONE, "c1"), (DOWN, "down")) if held in seen}
+    seen = dict.fromkeys(stored for _, nodes in history.steps for stored in nodes if stored != NOTHING)
+    values = [stored for stored in seen if stored.kind == "value"]
+    colours = {stored: _VALUES[number % len(_VALUES)] for number, stored in enumerate(values)}
+    return colours | {stored: css for stored, css in ((TOMBSTONE, "c1"), (DOWN, "down")) if stored in seen}
 
 
 def _holding(drawing: Drawing, axis: Axis, held: Held, css: str, span: tuple[int, int], y: float) -> None:

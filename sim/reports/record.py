@@ -163,9 +163,9 @@ class _Recorder(Check):
                 missing = []
                 for index, replica in enumerate(replicas):
                     if replica is not None and replica.origin != origin:
-                        held = replica.table.entries.get(key)
+                        stored = replica.table.entries.get(key)
                         if not replica.map.context.covers(stamp, origin) and (
-                            held is None or order_of(held) < write.order
+                            stored is None or order_of(stored) < write.order
                         ):
                             missing.append(index)
                 if len(missing) < sum(replica is not None for replica in replicas):

@@ -124,8 +124,8 @@ def _why(recording: Recording) -> str:
         return ""
     plan = recording.result.plan
     before = plan.but(faults=tuple(fault for fault in plan.faults if fault.start_ms * MS <= found.now))
-    told = why(before, found.key, found.node, found.now / SECOND)
-    lines = "".join(f"<p>{escape(line)}</p>" for line in told)
+    reported = why(before, found.key, found.node, found.now / SECOND)
+    lines = "".join(f"<p>{escape(line)}</p>" for line in reported)
     return f"<section><h2>Why n{found.node} showed that</h2>{lines}</section>"
 
 

@@ -90,7 +90,7 @@ def why(plan: Plan, key: str, node: int, at_s: float) -> list[str]:
         lines.append(f"n{node} never came to hold it.")
     elif got > best.at + 100 * MS:
         lines.append(f"n{node} held it or something newer {(got - best.at) / SECOND:.3f} s after it was written.")
-    lines += [f"Meanwhile: {_told(fault)}." for fault in plan.faults if _between(fault, node, best, until)]
+    lines += [f"Meanwhile: {_fault_text(fault)}." for fault in plan.faults if _between(fault, node, best, until)]
     return lines
 
 
@@ -99,9 +99,9 @@ def _spread(seen: list[_Seen], best: Write, count: int) -> list[str]:
     for change in seen:
         if change.version == best.version:
             first.setdefault(change.node, change.at)
-    held = ", ".join(f"n{n} from {first[n] / SECOND:.3f} s" for n in sorted(first, key=first.__getitem__))
+    stored = ", ".join(f"n{n} from {first[n] / SECOND:.3f} s" for n in sorted(first, key=first.__getitem__))
     never = [f"n{n}" for n in range(count) if n not in first]
-    return [f"It was on {held}" + (f"; nothing of it was seen on {', '.join(never)}." if never else ".")]
+    return [f"It was on {stored}" + (f"; nothing of it was seen on {', '.join(never)}." if never else ".")]
 
 
 def _named(write: Write | None, version: Version) -> str:
@@ -120,7 +120,7 @@ def _between(fault: Fault, node: int, best: Write, until: int) -> bool:
     return touches and fault.start_ms * MS <= until and max(fault.end_ms, fault.start_ms + 1_000) * MS >= best.at
 
 
-def _told(fault: Fault) -> str:
+def _fault_text(fault: Fault) -> str:
     where = ", ".join([*(f"n{n}" for n in fault.nodes), *(f"n{a}-n{b}" for a, b in fault.pairs)])
     amount = f" {fault.amount}" if fault.amount else ""
     start, end = fault.start_ms / 1_000, fault.end_ms / 1_000

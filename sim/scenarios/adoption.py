@@ -73,8 +73,8 @@ def dies_with_its_knowledge(seed: int, nodes: int | None) -> Plan:
     """
     rng, count = rng_of("dies-with-its-knowledge", seed), max(nodes or 4, 3)
     writer, remover, *survivors = rng.sample(range(count), count)
-    told = rng.randrange(5_000, 5_400)
-    dies = told + rng.randrange(800, 1_600)  # its links are slow: the delete is there before what a session tells
+    linked = rng.randrange(5_000, 5_400)
+    dies = linked + rng.randrange(800, 1_600)  # its links are slow: the delete is there before what a session tells
     back = dies + rng.randrange(6_000, 8_000)
     ops = []
     for number in range(12):
@@ -97,9 +97,9 @@ def dies_with_its_knowledge(seed: int, nodes: int | None) -> Plan:
         calm_ms=back + 3_000,
         faults=[
             faults.cut(faults.between([writer], survivors), 2_500, back, "one"),
-            faults.cut(faults.between([remover], survivors), 2_500, told, "one"),
+            faults.cut(faults.between([remover], survivors), 2_500, linked, "one"),
             faults.cut(faults.between([writer], [remover]), 3_400, back, "one"),
-            Fault("delay", told, dies, pairs=faults.between([remover], survivors), amount=60),
+            Fault("delay", linked, dies, pairs=faults.between([remover], survivors), amount=60),
             Fault("crash", dies, back + 1_000, nodes=(remover,)),
         ],
         ops=ops,
@@ -163,8 +163,8 @@ def collected_amid_a_session(seed: int, nodes: int | None) -> Plan:
     """
     rng, count = rng_of("collected-amid-a-session", seed), max(nodes or 4, 4)
     writer, remover, donor, filled = rng.sample(range(count), 4)
-    told = 3_400 + rng.randrange(100)
-    dies = told + rng.randrange(1_200, 1_900)
+    linked = 3_400 + rng.randrange(100)
+    dies = linked + rng.randrange(1_200, 1_900)
     meet = 8_600 + rng.randrange(500)
     back = meet + rng.randrange(500, 900)
     ops = []
@@ -183,11 +183,11 @@ def collected_amid_a_session(seed: int, nodes: int | None) -> Plan:
         nodes=count,
         calm_ms=meet + 6_000,
         faults=[
-            faults.cut(faults.between([donor, filled], [remover, writer]), 1_700, told, "one"),
-            faults.cut(faults.between([writer], [donor, filled]), told, back, "one"),
+            faults.cut(faults.between([donor, filled], [remover, writer]), 1_700, linked, "one"),
+            faults.cut(faults.between([writer], [donor, filled]), linked, back, "one"),
             faults.cut(faults.between([remover], [writer, filled]), 2_600, meet + 4_000, "one"),
             faults.cut(faults.between([donor], [filled]), 1_700, meet, "one"),
-            Fault("delay", told, dies, pairs=faults.between([remover], [donor]), amount=rng.randrange(80, 160)),
+            Fault("delay", linked, dies, pairs=faults.between([remover], [donor]), amount=rng.randrange(80, 160)),
             Fault("delay", meet - 500, meet + 4_000, pairs=faults.between([donor], [filled]), amount=80),
             Fault("crash", dies, meet + 5_000, nodes=(remover,)),
         ],

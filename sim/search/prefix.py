@@ -68,8 +68,8 @@ class Step(NamedTuple):
 class Prefix(TranscriptStage):
     """The replicas as the transcript leaves them, the writes so far, what may happen, and steps to take first."""
 
-    def __init__(self, words: Sequence[str], told: list[str]) -> None:
-        super().__init__([*_TUNING, *words], told)
+    def __init__(self, words: Sequence[str], transcript: list[str]) -> None:
+        super().__init__([*_TUNING, *words], transcript)
         self.text = ""
         self.writes: list[ExploredWrite] = []
         self.acts: list[Step] = []
@@ -108,13 +108,13 @@ class Prefix(TranscriptStage):
 
     def tell(self, name: str, wall_ms: int, events: Sequence[Event], source: str, frame: bytes) -> list[str]:
         """The log of one step: the frame that came, and what it has changed."""
-        self._told.clear()
+        self._transcript.clear()
         self.world.now_ms = wall_ms - WALL_MS - self.world.offset_ms[name]
         if frame:
             self._passed(source, name, frame)
         for event in events:
             self._happened(name, event)
-        return list(self._told)
+        return list(self._transcript)
 
     def _view(self, name: str) -> View:
         return view_of(self.world[name], self.world.reading(name))

@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 
 class Handshake(NamedTuple):
-    """The greeting of each side on a link. `answer`: it answers the greeting of the side that dialled."""
+    """The handshake of each side on a link. `answer`: it answers the handshake of the side that dialled."""
 
     hello: Hello
     answer: bool
@@ -185,9 +185,9 @@ class Snapshots:
     def adopt(self, replica: Replica, reading: Reading) -> int:
         """Take over a replica that ran elsewhere. The caller must not use it any more."""
         replica.take_events()
-        held = replica.map
-        held.table.digest.__class__ = _SmallDigest  # in its place, because other rooms hold on to it
-        held.table.digest.empty()  # type: ignore[attr-defined]
+        stored = replica.map
+        stored.table.digest.__class__ = _SmallDigest  # in its place, because other rooms hold on to it
+        stored.table.digest.empty()  # type: ignore[attr-defined]
         for room in (replica, *vars(replica).values()):
             for name in ("rng", "_rng"):
                 if hasattr(room, name):
@@ -323,11 +323,11 @@ def view_of(replica: Replica, reading: Reading) -> View:
     """The view of a replica as it is now."""
     entries = replica.table.entries
     shown = {key: entry[:2] for key in entries if (entry := replica.operations.entry(key, reading)) is not None}
-    held = {key: entry[:2] for key, entry in entries.items()}
+    stored = {key: entry[:2] for key, entry in entries.items()}
     settled, broken = replica.report.caught_up() and not replica.map.clears.pending, ""
     try:
         replica.check()
     except AssertionError as error:
         broken = f"breaks an invariant of its own: {str(error) or 'see Replica.check'}"
     context = pickle.loads(pickle.dumps(replica.map.context))  # noqa: S301 it was made here
-    return View(held, shown, context, replica.report.digest(), settled, broken)
+    return View(stored, shown, context, replica.report.digest(), settled, broken)

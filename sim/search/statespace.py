@@ -296,13 +296,13 @@ class Space:
 
     def tell(self, path: Sequence[Step]) -> list[str]:
         """A path from the start as a transcript: each event as a command, and its effects."""
-        told, state = [], self.start
+        transcript, state = [], self.start
         for step in path:
-            told.append(f"> {self.command(step)}")
+            transcript.append(f"> {self.command(step)}")
             if step.what == "deliver":
-                told += self._arrived(state, step)
+                transcript += self._arrived(state, step)
             state = self.take(state, step._replace(choice=0))[step.choice][1]
-        return told
+        return transcript
 
     def command(self, step: Step) -> str:
         """A step as it is written in a file."""

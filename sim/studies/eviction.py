@@ -61,15 +61,15 @@ def _node(trace: Sequence[int], size: int, policy: str) -> int:
 
 def _fifo(trace: Sequence[int], size: int) -> int:
     """The value that was stored first is dropped first."""
-    held: dict[int, None] = {}
+    stored: dict[int, None] = {}
     count = 0
     for key in trace:
-        if key in held:
+        if key in stored:
             count += 1
         else:
-            held[key] = None
-            if len(held) > size:
-                del held[next(iter(held))]
+            stored[key] = None
+            if len(stored) > size:
+                del stored[next(iter(stored))]
     return count
 
 
@@ -107,4 +107,4 @@ def crowd(keys: int = 1_000, room: int = 100) -> dict[str, Holdings]:
     world.run(1_000)
     equal = world["large"].report.digest() == world["small"].report.digest()
     states = {name: [entry[STATE] for entry in world[name].table.entries.values()] for name in world.nodes}
-    return {name: Holdings(held.count(LIVE), held.count(GHOST), equal) for name, held in states.items()}
+    return {name: Holdings(stored.count(LIVE), stored.count(GHOST), equal) for name, stored in states.items()}

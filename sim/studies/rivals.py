@@ -118,8 +118,8 @@ class _Stores:
                 self.engine.at(now + way, Rank.DELIVER, self._store, other, write)
 
     def _store(self, node: int, write: _Write) -> None:
-        held = self.held[node]
-        if not self._forgotten(write) and (held is None or held[:2] < write[:2]):
+        stored = self.held[node]
+        if not self._forgotten(write) and (stored is None or stored[:2] < write[:2]):
             self.held[node] = write
 
     def _forgotten(self, write: _Write) -> bool:

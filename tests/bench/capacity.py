@@ -72,11 +72,11 @@ def live(node: Node[Any, Any], others: int) -> None:
     began, used = time.monotonic(), time.process_time()
     node.get("end")  # the first use: in a fork it runs from here on
     leader = os.getppid()
-    told = False
+    reported = False
     while "end" not in node and os.getppid() == leader:
-        if not told and sum(peer.connected for peer in node.peers) >= others:
+        if not reported and sum(peer.connected for peer in node.peers) >= others:
             node[("linked", os.getpid())] = [time.monotonic() - began, time.process_time() - used]
-            told = True
+            reported = True
         time.sleep(0.2)
     node.close()
 

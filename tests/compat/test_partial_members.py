@@ -233,7 +233,7 @@ def test_it_forgets_what_a_full_one_has_changed_before_that_got_a_new_origin() -
     world.check()
 
 
-def test_it_forgets_what_a_process_had_changed_that_only_a_disk_tells_of() -> None:
+def test_it_forgets_what_a_process_had_changed_that_only_a_disk_records() -> None:
     """The next process does not adopt the context of the disk, for example because a part of that is damaged."""
     world = World("a", tuning=QUIET)
     world.add("p", **PARTIAL)

@@ -104,9 +104,9 @@ def test_prometheus_gets_every_counter(world):
     [example] = [text for text in examples("docs/monitoring.md") if "prometheus" in text]
     run(example, world)
     world["cache"]["a"] = 1
-    told = generate_latest().decode()
-    assert "# TYPE crdtcache_values gauge\ncrdtcache_values 1.0" in told
-    assert "# TYPE crdtcache_writes_total counter\ncrdtcache_writes_total 1.0" in told
+    reported = generate_latest().decode()
+    assert "# TYPE crdtcache_values gauge\ncrdtcache_values 1.0" in reported
+    assert "# TYPE crdtcache_writes_total counter\ncrdtcache_writes_total 1.0" in reported
 
 
 def test_the_simulators_example_is_the_file_that_runs():

@@ -40,11 +40,11 @@ class Oracle:
 
     def _listen(self, held: object) -> None:
         """Note which versions a replica was told to forget; nothing is changed."""
-        told = held.gone  # type: ignore[attr-defined]
+        reported = held.gone  # type: ignore[attr-defined]
 
         def gone(key: Key, version: Pair, reading: object) -> bool:
             self.gone.add(version)
-            return bool(told(key, version, reading))
+            return bool(reported(key, version, reading))
 
         held.gone = gone  # type: ignore[attr-defined]
 
@@ -117,19 +117,19 @@ class Oracle:
         A touch that comes after the old lease was over may be lost with its entry, so the shortest one counts.
         What was removed in another way is dead at its version too, where a slice says that it is absent.
         """
-        held = self.world.held(name, key)
-        if held is not None and held[STATE] == DEAD and held[EXPIRES]:
+        stored = self.world.held(name, key)
+        if stored is not None and stored[STATE] == DEAD and stored[EXPIRES]:
             deletes = [v for v, write in self.writes[key].items() if write.kind == "delete"]
-            if any(held[:2] <= removal for removal in self.clears + deletes):
+            if any(stored[:2] <= removal for removal in self.clears + deletes):
                 return
-            early = self.ends[held[:2]] - WALL_MS - self.world.now_ms
+            early = self.ends[stored[:2]] - WALL_MS - self.world.now_ms
             assert early <= self.world.tuning.max_drift_ms, f"I10: {key} died {early} ms early at {name}"
 
     def _check_key(self, name: str, key: Key) -> None:
         world, writes = self.world, self.writes[key]
         context = world[name].map.context
         entry = world[name].operations.entry(key, world.reading(name))
-        held = world.held(name, key)
+        stored = world.held(name, key)
         shown = entry[:2] if entry is not None else None
         if shown is not None:
             assert shown in writes, f"{name} shows {key} at a version that nobody wrote"
@@ -142,7 +142,7 @@ class Oracle:
             )
             self.shown[name, key] = shown
         for version, write in writes.items():
-            at_hand = held is not None and held[:2] == version
+            at_hand = stored is not None and stored[:2] == version
             covered = context.covers(*version)
             if not at_hand and not covered:
                 continue
@@ -150,7 +150,7 @@ class Oracle:
                 # I3, and for every other write too: what it had seen stays away from those who know of it.
                 assert shown not in write.seen, f"I3: {name} shows {key} at {shown}, which {version} had seen"
                 assert write.kind == "set", f"{name} shows {key} at {shown} and knows of its later delete {version}"
-            if not at_hand and write.kind == "set" and (held is None or held[:2] < version):
+            if not at_hand and write.kind == "set" and (stored is None or stored[:2] < version):
                 assert self._removed(name, key, version), f"I6: {name} covers {key} at {version} without reason"
 
     def _removed(self, name: str, key: Key, version: Pair) -> bool:
@@ -159,13 +159,13 @@ class Oracle:
         context = world[name].map.context
         if version <= context.clear_mark or self._lapsed(version):
             return True
-        told = any(other in self.gone for other in self.writes[key] if other >= version)
+        reported = any(other in self.gone for other in self.writes[key] if other >= version)
         for later, write in self.writes[key].items():
             if later <= version or not (write.kind == "delete" or self._lapsed(later)):
                 continue
-            if told or world.covers(name, later, key):
+            if reported or world.covers(name, later, key):
                 return True
-        return told and any(version <= mark for mark in self.clears)
+        return reported and any(version <= mark for mark in self.clears)
 
     def _lapsed(self, version: Pair) -> bool:
         """Whether the shortest lease that `version` ever had is over by the fastest clock."""

@@ -16,15 +16,15 @@ PATIENT = replace(FAST, gc_hold_ms=HOUR_MS, log_records=1_000)
 def what_was_removed_in_a_gap_stays_removed() -> bool:
     """The dot of O5: `c` has a value only as an offer, sees its delete, forgets both, and is offered it again."""
     world = World("c")
-    held: LWWMap = world["c"].map
+    stored: LWWMap = world["c"].map
     now = world.reading("c")
     stamp = now.wall_ms << 16
     value = live_entry(stamp, 77, 0, "old")
     dead = dead_entry(stamp + 5, 88, (stamp, 77))
-    assert held.offer("k", value, now, None) is Verdict.TAKEN
-    assert held.offer("k", dead, now, None) is Verdict.TAKEN
-    assert held.forget("k", dead, now)
-    return held.offer("k", value, now, None) is Verdict.GONE
+    assert stored.offer("k", value, now, None) is Verdict.TAKEN
+    assert stored.offer("k", dead, now, None) is Verdict.TAKEN
+    assert stored.forget("k", dead, now)
+    return stored.offer("k", value, now, None) is Verdict.GONE
 
 
 def a_slice_behind_a_gap_moves_no_frontier() -> bool:

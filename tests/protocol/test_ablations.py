@@ -194,9 +194,9 @@ def clears_do_not_end_sessions(patch: Patch) -> None:
 
 
 def own_clock_only(patch: Patch) -> None:
-    lapsed = ExpiredEntries.may_die
+    expired = ExpiredEntries.may_die
     patch.setattr(
-        ExpiredEntries, "may_die", lambda self, entry, reading, _: lapsed(self, entry, reading, reading.wall_ms)
+        ExpiredEntries, "may_die", lambda self, entry, reading, _: expired(self, entry, reading, reading.wall_ms)
     )
 
 
@@ -261,11 +261,11 @@ OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
     ),
     "O3 also where the key is present": (
         o3_only_when_absent,
-        partial(offers.test_o3_a_live_one_that_is_covered_but_not_held_is_answered_gone, 0, True),
+        partial(offers.test_o3_a_live_one_that_is_covered_but_not_stored_is_answered_gone, 0, True),
     ),
     "O4's exception for the dead": (
         the_covered_dead_are_stored,
-        offers.test_o4_a_dead_one_that_is_covered_is_stored_only_where_a_smaller_version_is_held,
+        offers.test_o4_a_dead_one_that_is_covered_is_stored_only_where_a_smaller_version_is_stored,
     ),
     "C2's cut at a parked item": (
         parked_items_skipped,
@@ -288,14 +288,14 @@ OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
     ),
     "C3 only when complete": (
         partial_sessions_adopted,
-        sessions.test_an_incomplete_session_adopts_nothing_and_is_held_again,
+        sessions.test_an_incomplete_session_adopts_nothing_and_runs_again,
     ),
     "C3 cuts the log": (log_not_cut, sessions.test_what_was_adopted_from_a_session_has_no_log_and_is_answered_too_old),
     "C3 brings the dead": (
         the_dead_not_offered,
         comparing.test_the_dead_of_an_adopted_origin_are_offered_also_where_the_digests_agree,
     ),
-    "BUSY while clearing": (never_busy, sessions.test_one_who_clears_is_busy),
+    "BUSY while clearing": (never_busy, sessions.test_a_replica_that_clears_is_busy),
     "a clear ends sessions": (
         clears_do_not_end_sessions,
         clear.test_a_session_ends_when_a_clear_begins_because_it_cannot_be_complete_any_more,

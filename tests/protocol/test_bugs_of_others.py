@@ -39,7 +39,7 @@ B06 | riak ReapErase, aerospike     | what expired is not brought back by a peer
 B07 | keydb, ditto, chitchat        | what a delete had seen stays deleted, after a split of any length
     protocol/test_tombstones.py::test_a_returner_resurrects_nothing_however_long_it_was_away
     protocol/test_long_absence.py::test_a_replica_that_was_away_720_times_as_long_as_it_was_waited_for
-    system/chaos/test_far_away.py::test_who_was_away_for_long_brings_nothing_back_and_loses_nothing
+    system/chaos/test_far_away.py::test_a_node_that_was_away_for_long_brings_nothing_back_and_loses_nothing
     system/chaos/test_cut.py::test_two_that_were_cut_apart_agree_and_nothing_deleted_returns
     system/chaos/test_cut.py::test_a_delete_that_was_forgotten_during_the_cut_still_counts
 B08 | akka 21249, akka.net 5103     | adding and deleting millions of distinct keys leaves memory flat
@@ -68,7 +68,7 @@ B17 | keydb 367                     | after a cut, bytes are proportional to wha
     protocol/test_bugs_of_others.py::test_b17_after_a_cut_bytes_are_proportional_to_what_changed
 B18 | delta_crdt_ex 47, olric 209   | a slow peer costs its sender no memory, and others no time
     unit/core/test_outbox.py::test_a_slow_peer_costs_a_cursor_and_gets_the_current_state_once
-    system/chaos/test_stalls.py::test_a_peer_that_stands_still_costs_a_cursor
+    system/chaos/test_stalls.py::test_a_stalled_peer_costs_a_cursor
 B19 | keydb 367, akka 25529         | a value of 20 MB delays neither signs of life nor small keys
     protocol/test_large_values.py::test_small_writes_go_first
 B20 | nebulex 99, hazelcast         | joining under load blocks no writer, and who is ready has what its peers have

@@ -143,7 +143,7 @@ def test_what_one_session_is_to_offer_is_bounded_whatever_is_listed_and_wanted()
 
 
 @pytest.mark.parametrize("flood", ["pulls", "windows"])
-def test_who_asks_and_does_not_read_loses_the_link(flood: str) -> None:
+def test_a_node_that_asks_and_does_not_read_loses_the_link(flood: str) -> None:
     world = linked()
     asks: list[Message] = [Pull(99, 0)] * 5_000
     if flood == "windows":

@@ -383,7 +383,7 @@ class TestWaits:
         assert world.now_ms - began_ms > FAST.silent_ms - 2 * FAST.keepalive_ms
         assert process.held("session") is None
 
-    def test_old_frames_give_a_thawed_follower_nothing_to_show(self):
+    def test_old_frames_give_a_resumed_follower_nothing_to_show(self):
         world = cluster("a")
         process = world.follower("a")
         process.get("session")
@@ -447,7 +447,7 @@ class TestClears:
         for get in (writer.get, reader.get, lambda key: world.get("c", key)):
             assert [get(key) for key in ("s:k", "other", "s:hits", "s:after")] == expected
 
-    def test_an_answer_from_before_an_own_clear_is_not_held(self):
+    def test_an_answer_from_before_an_own_clear_is_not_cached(self):
         world = cluster("a")
         process = world.follower("a")
         world.put("a", "k", 1)
@@ -595,7 +595,7 @@ def test_the_writes_of_followers_reach_all_regions_without_a_pull(sizes, tuning)
     assert sum(replica.report.stats()["pulls"] for replica in world.nodes.values()) == before
 
 
-def test_a_leaving_replica_waits_for_the_follower_that_may_take_its_place():
+def test_a_leaving_replica_waits_for_the_follower_that_may_succeed_it():
     world = cluster("a")
     process = world.follower("a")
     process.attachment.may_succeed = True

@@ -96,7 +96,7 @@ def test_a_value_that_was_removed_before_others_had_it_leaves_nothing_behind() -
     assert len(world["a"].map.large._announced) < 300
 
 
-def test_who_is_still_fetching_it_has_not_acknowledged_it() -> None:
+def test_a_node_that_is_still_fetching_it_has_not_acknowledged_it() -> None:
     world = linked("abc")
     for value in (LARGE, OTHER):
         world.put("a", "page", value)
@@ -108,7 +108,7 @@ def test_who_is_still_fetching_it_has_not_acknowledged_it() -> None:
         assert len(has) == 2
 
 
-def test_who_gives_it_up_does_not_keep_a_caller_waiting() -> None:
+def test_a_node_that_gives_it_up_does_not_keep_a_caller_waiting() -> None:
     world = linked()
     world.put("a", "page", LARGE)
     world.run(100)
@@ -336,8 +336,8 @@ def test_bytes_that_were_not_announced_are_refused() -> None:
     version = world.put("a", "page", LARGE)
     world.pump("a", "b")
     world.deliver("a", "b")
-    held = world["a"].table.entries["page"]
-    world["a"].map.replace("page", (*held[:STATE], LIVE, OTHER), held, world.reading("a"), remote=False)
+    stored = world["a"].table.entries["page"]
+    world["a"].map.replace("page", (*stored[:STATE], LIVE, OTHER), stored, world.reading("a"), remote=False)
     world.run(500)
     assert world.held("b", "page")[:2] == version  # type: ignore[index]
     assert shown(world, "b") is None
@@ -550,7 +550,7 @@ def test_a_large_value_that_came_from_another_node_makes_way_for_a_later_one():
     assert shown(world, "c", "later") == 1
 
 
-def test_a_member_that_stands_still_is_not_asked_for_ever_more_values() -> None:
+def test_a_stalled_member_is_not_asked_for_ever_more_values() -> None:
     """When it went on, it had more than 1,024 requests, and closed the link. Others had given the values long ago."""
     world = World("abc", tuning=Tuning())
     world.link_all()

@@ -32,59 +32,59 @@ def live(stamp: int, origin: int = A, value: object = "v", *, expires_at: int = 
 # ---- O1: held -------------------------------------------------------------------------------------------------------
 
 
-def test_o1_the_version_that_is_held_is_merged_in_state_lease_and_value() -> None:
-    held = a_map()
+def test_o1_the_version_that_is_stored_is_merged_in_state_expiry_and_value() -> None:
+    stored = a_map()
     first = live(1)
-    offer(held, (*first[:STATE], GHOST, None))
-    assert offer(held, first) is Verdict.MERGED
-    assert held.table.entries["k"] == first
+    offer(stored, (*first[:STATE], GHOST, None))
+    assert offer(stored, first) is Verdict.MERGED
+    assert stored.table.entries["k"] == first
     touched = (*first[:2], AT + 9, B, 77, first[0], GHOST, None)
-    assert offer(held, touched) is Verdict.MERGED
-    assert held.table.entries["k"] == (*first[:2], AT + 9, B, 77, first[0], LIVE, "v")
-    assert held.clock.last == AT + 9
-    assert offer(held, dead_entry(AT + 1, A)) is Verdict.MERGED
-    assert held.table.entries["k"][STATE] == DEAD
-    assert offer(held, first) is Verdict.MERGED
-    assert held.table.entries["k"][STATE] == DEAD
-    held.check()
+    assert offer(stored, touched) is Verdict.MERGED
+    assert stored.table.entries["k"] == (*first[:2], AT + 9, B, 77, first[0], LIVE, "v")
+    assert stored.clock.last == AT + 9
+    assert offer(stored, dead_entry(AT + 1, A)) is Verdict.MERGED
+    assert stored.table.entries["k"][STATE] == DEAD
+    assert offer(stored, first) is Verdict.MERGED
+    assert stored.table.entries["k"][STATE] == DEAD
+    stored.check()
 
 
 def test_o1_a_removed_version_that_is_learned_later_is_covered() -> None:
     """First the delete came as what was absent elsewhere, then as its writer made it."""
-    held = a_map()
-    offer(held, dead_entry(AT + 5, B))
-    assert offer(held, dead_entry(AT + 5, B, (AT + 1, A))) is Verdict.MERGED
-    offer(held, live(9, B))
-    held.gone("k", (AT + 9, B), NOW)
-    assert offer(held, live(1)) is Verdict.GONE
+    stored = a_map()
+    offer(stored, dead_entry(AT + 5, B))
+    assert offer(stored, dead_entry(AT + 5, B, (AT + 1, A))) is Verdict.MERGED
+    offer(stored, live(9, B))
+    stored.gone("k", (AT + 9, B), NOW)
+    assert offer(stored, live(1)) is Verdict.GONE
 
 
 # ---- O2: beaten -----------------------------------------------------------------------------------------------------
 
 
-def test_o2_a_smaller_version_than_the_one_held_is_ignored_and_covered() -> None:
-    held = a_map()
-    offer(held, live(5, B, "new"))
-    assert offer(held, live(1)) is Verdict.BEATEN
-    assert held.table.entries["k"][VALUE] == "new"
-    assert held.context.covers(AT + 1, A)
-    held.check()
+def test_o2_a_smaller_version_than_the_one_stored_is_ignored_and_covered() -> None:
+    stored = a_map()
+    offer(stored, live(5, B, "new"))
+    assert offer(stored, live(1)) is Verdict.BEATEN
+    assert stored.table.entries["k"][VALUE] == "new"
+    assert stored.context.covers(AT + 1, A)
+    stored.check()
 
 
 def test_o2_a_delete_that_is_beaten_covers_what_it_removed_too() -> None:
-    held = a_map()
-    offer(held, live(9, B, "new"))
-    assert offer(held, dead_entry(AT + 5, B, (AT + 1, A))) is Verdict.BEATEN
-    assert held.context.covers(AT + 1, A)
+    stored = a_map()
+    offer(stored, live(9, B, "new"))
+    assert offer(stored, dead_entry(AT + 5, B, (AT + 1, A))) is Verdict.BEATEN
+    assert stored.context.covers(AT + 1, A)
 
 
 def test_o2_covers_what_a_beaten_delete_removed_even_where_the_delete_was_covered_before() -> None:
     """Its slice brought the newer entry instead of the delete, so nothing told of what it had removed."""
-    held = a_map()
-    held.context.advance(B, AT + 9)
-    offer(held, live(12, B, "new"))
-    offer(held, dead_entry(AT + 5, B, (AT + 1, A)))
-    assert held.context.covers(AT + 1, A)
+    stored = a_map()
+    stored.context.advance(B, AT + 9)
+    offer(stored, live(12, B, "new"))
+    offer(stored, dead_entry(AT + 5, B, (AT + 1, A)))
+    assert stored.context.covers(AT + 1, A)
 
 
 # ---- O3: gone -------------------------------------------------------------------------------------------------------
@@ -92,31 +92,33 @@ def test_o2_covers_what_a_beaten_delete_removed_even_where_the_delete_was_covere
 
 @pytest.mark.parametrize("state", [LIVE, GHOST, 9])
 @pytest.mark.parametrize("smaller", [False, True])
-def test_o3_a_live_one_that_is_covered_but_not_held_is_answered_gone(state: int, smaller: bool) -> None:
-    held = a_map()
+def test_o3_a_live_one_that_is_covered_but_not_stored_is_answered_gone(state: int, smaller: bool) -> None:
+    stored = a_map()
     if smaller:
-        offer(held, live(1, B, "held"))
-    held.context.advance(A, AT + 9)
+        offer(stored, live(1, B, "held"))
+    stored.context.advance(A, AT + 9)
     entry = (*live(5)[:STATE], state, None)
-    assert offer(held, entry) is Verdict.GONE
-    assert (held.table.entries["k"][VALUE] if smaller else held.table.entries.get("k")) == ("held" if smaller else None)
+    assert offer(stored, entry) is Verdict.GONE
+    assert (stored.table.entries["k"][VALUE] if smaller else stored.table.entries.get("k")) == (
+        "held" if smaller else None
+    )
 
 
-def test_o3_who_receives_gone_forgets_exactly_that_version() -> None:
-    held = a_map()
-    offer(held, live(5))
-    assert not held.gone("k", (AT + 4, A), NOW)
-    assert not held.gone("k", (AT + 5, B), NOW)
-    assert not held.gone("absent", (AT + 5, A), NOW)
-    assert held.gone("k", (AT + 5, A), NOW)
-    assert held.table.entries == {}
-    assert offer(held, live(5)) is Verdict.GONE
-    offer(held, dead_entry(AT + 7, A))
-    assert not held.gone("k", (AT + 7, A), NOW)  # a dead one is nothing to forget
-    held.check()
+def test_o3_a_node_that_receives_gone_forgets_exactly_that_version() -> None:
+    stored = a_map()
+    offer(stored, live(5))
+    assert not stored.gone("k", (AT + 4, A), NOW)
+    assert not stored.gone("k", (AT + 5, B), NOW)
+    assert not stored.gone("absent", (AT + 5, A), NOW)
+    assert stored.gone("k", (AT + 5, A), NOW)
+    assert stored.table.entries == {}
+    assert offer(stored, live(5)) is Verdict.GONE
+    offer(stored, dead_entry(AT + 7, A))
+    assert not stored.gone("k", (AT + 7, A), NOW)  # a dead one is nothing to forget
+    stored.check()
 
 
-def test_o3_gone_is_answered_with_what_is_held_for_the_key() -> None:
+def test_o3_gone_is_answered_with_what_is_stored_for_the_key() -> None:
     world = World("ab")
     world.link_all()
     world.carry()
@@ -138,98 +140,98 @@ def test_o3_gone_is_answered_with_what_is_held_for_the_key() -> None:
 
 def test_o4_anything_else_is_stored() -> None:
     for entry in (live(1), dead_entry(AT + 1, A), (*live(1)[:STATE], GHOST, None), (*live(1)[:STATE], 9, b"?")):
-        held = a_map()
-        assert offer(held, entry) is Verdict.TAKEN
-        assert held.table.entries["k"] == entry
-        held.check()
+        stored = a_map()
+        assert offer(stored, entry) is Verdict.TAKEN
+        assert stored.table.entries["k"] == entry
+        stored.check()
 
 
-def test_o4_a_dead_one_that_is_covered_is_stored_only_where_a_smaller_version_is_held() -> None:
-    held = a_map()
-    held.context.advance(A, AT + 9)
-    assert offer(held, dead_entry(AT + 5, A, (AT + 3, B))) is Verdict.IGNORED
-    assert held.table.entries == {}
-    assert held.context.covers(AT + 3, B)
-    offer(held, live(1, B))
-    assert offer(held, dead_entry(AT + 5, A)) is Verdict.TAKEN
-    assert held.table.entries["k"][STATE] == DEAD
-    held.check()
+def test_o4_a_dead_one_that_is_covered_is_stored_only_where_a_smaller_version_is_stored() -> None:
+    stored = a_map()
+    stored.context.advance(A, AT + 9)
+    assert offer(stored, dead_entry(AT + 5, A, (AT + 3, B))) is Verdict.IGNORED
+    assert stored.table.entries == {}
+    assert stored.context.covers(AT + 3, B)
+    offer(stored, live(1, B))
+    assert offer(stored, dead_entry(AT + 5, A)) is Verdict.TAKEN
+    assert stored.table.entries["k"][STATE] == DEAD
+    stored.check()
 
 
 def test_o4_a_live_one_whose_lease_has_passed_by_all_clocks_is_stored_dead() -> None:
     for slowest, state in ((WALL_MS, DEAD), (WALL_MS - 1, LIVE), (None, LIVE)):
-        held = a_map()
-        assert offer(held, live(1, expires_at=WALL_MS), slowest_ms=slowest) is Verdict.TAKEN
-        assert held.table.entries["k"][STATE] == state
-        assert held.visible("k", NOW) is None
-        held.check()
+        stored = a_map()
+        assert offer(stored, live(1, expires_at=WALL_MS), slowest_ms=slowest) is Verdict.TAKEN
+        assert stored.table.entries["k"][STATE] == state
+        assert stored.visible("k", NOW) is None
+        stored.check()
 
 
 # ---- O5: afterwards -------------------------------------------------------------------------------------------------
 
 
 def test_o5_what_was_replaced_stays_covered_also_after_its_replacement_is_gone() -> None:
-    held = a_map()
-    offer(held, live(1))
-    offer(held, live(5, B))
-    assert held.context.covers(AT + 1, A)
-    assert held.gone("k", (AT + 5, B), NOW)
-    assert offer(held, live(1)) is Verdict.GONE
-    assert offer(held, live(5, B)) is Verdict.GONE
+    stored = a_map()
+    offer(stored, live(1))
+    offer(stored, live(5, B))
+    assert stored.context.covers(AT + 1, A)
+    assert stored.gone("k", (AT + 5, B), NOW)
+    assert offer(stored, live(1)) is Verdict.GONE
+    assert offer(stored, live(5, B)) is Verdict.GONE
 
 
 def test_o5_what_an_own_write_replaces_stays_covered() -> None:
     for write in ("put", "delete"):
         world = World("a")
-        held = world["a"].map
-        held.offer("k", live(-9), world.reading("a"), None)
+        stored = world["a"].map
+        stored.offer("k", live(-9), world.reading("a"), None)
         world.delete("a", "k") if write == "delete" else world.put("a", "k", "own")
-        assert held.context.covers(AT - 9, A)
+        assert stored.context.covers(AT - 9, A)
         world.check()
 
 
 def test_o5_a_delete_covers_what_its_writer_could_see_where_it_arrives() -> None:
-    held = a_map()
-    assert offer(held, dead_entry(AT + 5, B, (AT + 1, A))) is Verdict.TAKEN
-    assert held.forget("k", held.table.entries["k"], NOW)
-    assert offer(held, live(1)) is Verdict.GONE
+    stored = a_map()
+    assert offer(stored, dead_entry(AT + 5, B, (AT + 1, A))) is Verdict.TAKEN
+    assert stored.forget("k", stored.table.entries["k"], NOW)
+    assert offer(stored, live(1)) is Verdict.GONE
 
 
 def test_o5_a_second_delete_still_answers_for_what_the_first_one_removed() -> None:
     world = World("a")
-    held = world["a"].map
-    held.offer("k", live(-9), world.reading("a"), None)
+    stored = world["a"].map
+    stored.offer("k", live(-9), world.reading("a"), None)
     world.delete("a", "k")
     world.delete("a", "k")
-    assert held.table.entries["k"][VALUE] == (AT - 9, A)
+    assert stored.table.entries["k"][VALUE] == (AT - 9, A)
 
 
 def test_o5_no_entry_is_forgotten_without_room_for_the_dots_that_it_needs() -> None:
-    held = a_map()
+    stored = a_map()
     for i in range(TUNING.dots_per_origin + 1):
-        held.offer(i, live(i + 1), NOW, None)
+        stored.offer(i, live(i + 1), NOW, None)
     for i in range(TUNING.dots_per_origin):
-        assert held.forget(i, held.table.entries[i], NOW)
+        assert stored.forget(i, stored.table.entries[i], NOW)
     last = TUNING.dots_per_origin
-    assert not held.forget(last, held.table.entries[last], NOW)
-    assert held.table.entries[last][STATE] == LIVE
-    assert held.gone(last, (AT + last + 1, A), NOW)  # but the value goes: the entry is kept dead instead
-    assert held.table.entries[last][STATE] == DEAD
-    assert held.offer(last, live(last + 1), NOW, None) is Verdict.MERGED
-    assert held.table.entries[last][STATE] == DEAD
-    held.check()
+    assert not stored.forget(last, stored.table.entries[last], NOW)
+    assert stored.table.entries[last][STATE] == LIVE
+    assert stored.gone(last, (AT + last + 1, A), NOW)  # but the value goes: the entry is kept dead instead
+    assert stored.table.entries[last][STATE] == DEAD
+    assert stored.offer(last, live(last + 1), NOW, None) is Verdict.MERGED
+    assert stored.table.entries[last][STATE] == DEAD
+    stored.check()
 
 
 def test_o5_an_offer_behind_a_gap_that_would_need_a_dot_beyond_the_cap_is_not_applied() -> None:
-    held = a_map()
-    held.context.leave_dot(AT + 100, A)
-    held.context.leave_dot(AT + 101, A)
-    offer(held, live(1))
-    assert offer(held, live(5, B), capped=True) is Verdict.FULL
-    assert held.table.entries["k"] == live(1)
-    assert offer(held, live(0), capped=True) is Verdict.FULL  # beaten, and to be covered as well
-    assert offer(held, live(5, B)) is Verdict.TAKEN
-    held.check()
+    stored = a_map()
+    stored.context.leave_dot(AT + 100, A)
+    stored.context.leave_dot(AT + 101, A)
+    offer(stored, live(1))
+    assert offer(stored, live(5, B), capped=True) is Verdict.FULL
+    assert stored.table.entries["k"] == live(1)
+    assert offer(stored, live(0), capped=True) is Verdict.FULL  # beaten, and to be covered as well
+    assert offer(stored, live(5, B)) is Verdict.TAKEN
+    stored.check()
 
 
 # ---- the guard, and the clock ---------------------------------------------------------------------------------------
@@ -239,11 +241,11 @@ def test_a_stamp_too_far_ahead_is_parked_or_rejected_and_leaves_no_trace() -> No
     for ahead, verdict in ((1_001, Verdict.PARKED), (60_000, Verdict.PARKED), (60_001, Verdict.REJECTED)):
         far = AT + (ahead << 16)
         for entry in (live_entry(far, A, 0, "v"), (AT, A, far, B, 0, AT, LIVE, "v"), dead_entry(far, A)):
-            held = a_map()
-            assert offer(held, entry) is verdict
-            assert held.table.entries == {}
-            assert held.clock.last == 0
-            assert not held.context.covers(*entry[:2])
+            stored = a_map()
+            assert offer(stored, entry) is verdict
+            assert stored.table.entries == {}
+            assert stored.clock.last == 0
+            assert not stored.context.covers(*entry[:2])
 
 
 def test_what_is_accepted_moves_the_clock_so_that_the_next_write_wins() -> None:
@@ -258,10 +260,10 @@ def test_what_is_accepted_moves_the_clock_so_that_the_next_write_wins() -> None:
 
 
 def test_an_offer_of_what_is_beaten_moves_the_clock_too() -> None:
-    held = a_map()
-    offer(held, live(5 << 16, B))
-    offer(held, (AT + 4, A, AT + (9 << 16), A, 0, AT + 4, LIVE, "v"))
-    assert held.clock.last == AT + (9 << 16)
+    stored = a_map()
+    offer(stored, live(5 << 16, B))
+    offer(stored, (AT + 4, A, AT + (9 << 16), A, 0, AT + 4, LIVE, "v"))
+    assert stored.clock.last == AT + (9 << 16)
 
 
 # ---- conflicts ------------------------------------------------------------------------------------------------------

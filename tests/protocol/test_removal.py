@@ -84,7 +84,7 @@ def test_d2_nothing_is_sent_for_an_expiry() -> None:
     assert [world[name].report.stats()["entries_sent"] for name in "ab"] == sent
 
 
-def test_d2_who_has_seeds_and_has_heard_nobody_lets_nothing_die() -> None:
+def test_d2_a_node_that_has_seeds_and_has_heard_nobody_lets_nothing_die() -> None:
     world = World("a", seeded=True)
     world.put("a", "k", 1, ttl_ms=50)
     world.run(500)
@@ -177,7 +177,7 @@ def test_what_has_expired_after_the_last_peer_has_left_gives_its_room_to_values(
     world.check()
 
 
-def test_d2_who_never_had_a_peer_goes_by_its_own_clock() -> None:
+def test_d2_a_node_that_never_had_a_peer_goes_by_its_own_clock() -> None:
     world = World("a")
     world.put("a", "k", 1, ttl_ms=50)
     world.run(100)
@@ -358,8 +358,8 @@ def test_e2_what_nobody_else_is_known_to_hold_is_evicted_last(policy: str) -> No
     world.link("a", "b")
     world.put("a", "only here", 1)
     for i in range(20):
-        held = live_entry((world.wall_ms("a") << 16) - 100 + i, 77, 0, i)
-        world["a"].map.offer(i, held, world.reading("a"), None)
+        stored = live_entry((world.wall_ms("a") << 16) - 100 + i, 77, 0, i)
+        world["a"].map.offer(i, stored, world.reading("a"), None)
     for _ in range(3):  # a few at a time
         world["a"].advance(world.reading("a"))
     assert world["a"].table.shown("only here") is not None
@@ -387,7 +387,7 @@ def test_e3_maxsize_counts_live_values_and_max_bytes_values_and_index() -> None:
     assert world.agree()
 
 
-def test_who_never_had_a_peer_keeps_no_ghosts() -> None:
+def test_a_node_that_never_had_a_peer_keeps_no_ghosts() -> None:
     world = World("a", maxsize=10)
     for i in range(30):
         world.put("a", i, i)

@@ -195,8 +195,8 @@ def test_a_node_without_a_limit_that_has_forgotten_keys_still_takes_those_from_b
     world.cut_off("c")
     world.write("c", OTHERS, "c")
     world.stream("a", 400)
-    held = world["a"].map
-    forget_unnamed(held, list(held.table.entries), (0, held.clock.last), {}, 0, world.reading("a"))
+    stored = world["a"].map
+    forget_unnamed(stored, list(stored.table.entries), (0, stored.clock.last), {}, 0, world.reading("a"))
     world.heal()
     assert world.values("c", OTHERS) >= 8
 

@@ -73,8 +73,8 @@ def stale_keys(seed):
                 newest[key] = max(version, newest.get(key, version))
             world.stream(busy, 4)
         world.heal()
-        held = {key: world.held("a", key) for key in newest}
-        stale += [key for key, entry in held.items() if entry and entry[STATE] < DEAD and entry[:2] < newest[key]]
+        stored = {key: world.held("a", key) for key in newest}
+        stale += [key for key, entry in stored.items() if entry and entry[STATE] < DEAD and entry[:2] < newest[key]]
     return stale
 
 

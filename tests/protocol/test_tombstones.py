@@ -122,13 +122,13 @@ def test_of_the_tombstones_for_a_member_out_of_use_those_beyond_their_share_go_i
 
 def test_the_dead_without_room_for_their_dots_are_kept_and_do_not_stop_the_others() -> None:
     world = World("a", tuning=replace(FAST, dots_per_origin=1))
-    held, now = world["a"].map, world.reading("a")
+    stored, now = world["a"].map, world.reading("a")
     stamp = now.wall_ms << 16
     for i in range(4):  # of an origin that nobody can tell more of
-        held.offer(i, (stamp + i, 77, stamp + i, 77, 0, stamp + i, DEAD, None), now, None)
-    held.offer("other", (stamp + 9, 88, stamp + 9, 88, 0, stamp + 9, DEAD, None), now, None)
+        stored.offer(i, (stamp + i, 77, stamp + i, 77, 0, stamp + i, DEAD, None), now, None)
+    stored.offer("other", (stamp + 9, 88, stamp + 9, 88, 0, stamp + 9, DEAD, None), now, None)
     world.run(1_500)
-    assert sorted(held.tombstones.aged, key=str) == [1, 2, 3]
+    assert sorted(stored.tombstones.aged, key=str) == [1, 2, 3]
     world.check()
 
 
@@ -138,7 +138,7 @@ def test_processes_that_live_hardly_longer_than_the_dead_collect_them_all_the_sa
     """One of three is restarted each second, and the dead are held for two; each newcomer takes them over."""
     tuning = replace(FAST, log_records=log_records, min_dead_age_ms=2_000, max_frame_age_ms=1_000, step_entries=64)
     world = World("abc", tuning=replace(tuning, gc_hold_ms=60_000))
-    each, held = 20, []
+    each, stored = 20, []
     for second in range(14):
         world.add("abc"[second % 3])
         for number in range(each):
@@ -146,10 +146,10 @@ def test_processes_that_live_hardly_longer_than_the_dead_collect_them_all_the_sa
             world.put("b", (second, number), 1)
             world.run(50)
             world.delete("a", (second, number))
-        held.append(max(world[name].report.stats()["dead"] for name in "abc"))
+        stored.append(max(world[name].report.stats()["dead"] for name in "abc"))
     # Held for two seconds where they were made, once more by who came in between, and then it ends.
-    assert max(held) <= 5 * each, held
-    assert max(held[-3:]) <= max(held[5:8]) + each // 2, held
+    assert max(stored) <= 5 * each, stored
+    assert max(stored[-3:]) <= max(stored[5:8]) + each // 2, stored
     assert sum(world[name].report.stats()["unsafe_gc"] for name in "abc") == 0
     for second in range(6):
         world.add("abc"[second % 3])

@@ -11,7 +11,7 @@ from sim.engine.manual import FAST, World
 _MINUTE_MS = 60_000
 
 
-def test_sessions_that_cannot_be_complete_are_held_less_and_less() -> None:
+def test_sessions_that_cannot_be_complete_run_less_and_less_often() -> None:
     world = World("ab", offsets={"b": 2 * _MINUTE_MS})
     for i in range(FAST.log_records + 8):
         world.put("a", f"a{i}", i)

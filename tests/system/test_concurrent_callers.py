@@ -167,8 +167,8 @@ def eager_threads():
 def test_every_key_ends_as_its_greatest_version_and_every_byte_is_accounted_for(caplog, eager_threads):
     with Node(listen="127.0.0.1:0", maxsize=ROOM) as node, Node([node.status()["address"]], maxsize=ROOM) as peer:
         assert peer.wait_ready()
-        told, seen = set(), 0
-        works = put_to_work(node, peer, told)
+        reported, seen = set(), 0
+        works = put_to_work(node, peer, reported)
         assert min(work.steps for work in works) > 20  # none was starved
         time.sleep(0.3)  # what expires has expired
         deadline = time.monotonic() + 20
@@ -188,6 +188,6 @@ def test_every_key_ends_as_its_greatest_version_and_every_byte_is_accounted_for(
             with where._parts.state.lock:
                 where._parts.roles.replica.check()  # sums against entries, among much else
         assert seen > 100
-        assert {"evicted", "expired", "overwritten"} <= told
+        assert {"evicted", "expired", "overwritten"} <= reported
         assert [record for record in caplog.records if record.levelname in ("ERROR", "CRITICAL")] == []
         print({key: node.stats()[key] for key in ("writes", "hits", "misses", "evicted", "expired")})

@@ -129,7 +129,7 @@ def test_6_what_a_node_keeps_is_bounded_also_while_nobody_takes_its_writes():
 
 
 @pytest.mark.slow
-def test_7_who_has_little_memory_makes_nobody_forget():
+def test_7_a_node_that_has_little_memory_makes_nobody_forget():
     with LocalCluster(2) as cluster:
         large, _ = cluster
         address = large.status()["address"]

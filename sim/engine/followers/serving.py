@@ -228,8 +228,8 @@ class UpstreamProcess:
         if request[0] == messages.WRITE and self.replica.relay.limit(reading) >= request[3]:
             made = self.crowd.arrives(self, Version(request[3], request[1]))
             self._write(served, request, reading)
-            held = self.replica.table.entries.get(request[4])
-            dead = held is not None and held[:2] == made.version and held[STATE] == DEAD and not held[EXPIRES]
+            stored = self.replica.table.entries.get(request[4])
+            dead = stored is not None and stored[:2] == made.version and stored[STATE] == DEAD and not stored[EXPIRES]
             self.crowd.applied(self, made, buried=made.is_value and (dead or request[5][STATE] == DEAD))
             return
         self._write(served, request, reading)

@@ -43,18 +43,18 @@ before = st.tuples(many, st.sampled_from([0, 0, 25, 45]), st.booleans(), st.bool
 
 def a_map(policy: str, earlier: list[tuple[Key, Entry]], frontier: int, clear: bool, cleared: bool) -> LWWMap:
     """A map that holds something, has accounted for more, and may know of a clear."""
-    held = LWWMap(OWN, Tuning(), 7, policy=policy)
-    held.journal.listening = True
+    stored = LWWMap(OWN, Tuning(), 7, policy=policy)
+    stored.journal.listening = True
     for key, entry in earlier:
-        held.offer(key, entry, NOW, None)
+        stored.offer(key, entry, NOW, None)
     if frontier:
-        held.context.know(1)
-        held.context.advance(1, AT + frontier)
+        stored.context.know(1)
+        stored.context.advance(1, AT + frontier)
     if clear:
-        held.raise_clear_mark((AT + 25, 1))
+        stored.raise_clear_mark((AT + 25, 1))
     if cleared:
-        held.offer(space_key("room"), (AT + 39, 1, AT + 39, 1, 0, AT + 39, DEAD, None), NOW, None)
-    return held
+        stored.offer(space_key("room"), (AT + 39, 1, AT + 39, 1, 0, AT + 39, DEAD, None), NOW, None)
+    return stored
 
 
 def contents(held: LWWMap) -> tuple[object, ...]:
@@ -80,9 +80,9 @@ def test_many_offers_at_once_do_the_same_as_each_by_itself(
 
 
 def test_plain_values_of_new_keys_are_taken_at_once() -> None:
-    held = a_map("lru", [("old", (AT, 1, AT, 1, 0, AT, LIVE, "v"))], 0, clear=False, cleared=False)
+    stored = a_map("lru", [("old", (AT, 1, AT, 1, 0, AT, LIVE, "v"))], 0, clear=False, cleared=False)
     plain = (AT + 1, 1, AT + 1, 1, WALL_MS + 9, AT + 1, LIVE, "v")
-    assert take_new(held, [("new", plain), ("old", plain)], NOW) == (["new"], [("old", plain)])
+    assert take_new(stored, [("new", plain), ("old", plain)], NOW) == (["new"], [("old", plain)])
 
 
 @given(st.sampled_from(list(POLICIES)), many, st.integers(0, 60), st.integers(0, 60), st.data())
@@ -96,8 +96,8 @@ def test_a_plain_slice_does_the_same_by_the_short_path(policy, earlier, frontier
     hi, lo = items.entries[-1][0], AT + data.draw(st.sampled_from([0, frontier, frontier + 1]))
     part = Slice(1, lo, hi, hi, (0, 0), (), items)
     short, general = (a_map(policy, earlier, frontier, clear=mark > 50, cleared=mark == 1) for _ in range(2))
-    for held in (short, general):
-        held.context.advance(2, AT + mark)
+    for stored in (short, general):
+        stored.context.advance(2, AT + mark)
     taken = take_slice(short, part, NOW)
     if taken is not None:
         assert apply_slice(general, part, NOW, None) == (True, True, taken, [], [], 0, 0)
@@ -106,8 +106,8 @@ def test_a_plain_slice_does_the_same_by_the_short_path(policy, earlier, frontier
 
 
 def test_new_keys_and_overwrites_of_covered_entries_take_the_short_path() -> None:
-    held = a_map("lru", [("old", (AT, 1, AT, 1, 0, AT, LIVE, "v"))], 5, clear=False, cleared=False)
+    stored = a_map("lru", [("old", (AT, 1, AT, 1, 0, AT, LIVE, "v"))], 5, clear=False, cleared=False)
     entries = [(stamp, 1, stamp, 1, 0, stamp, LIVE, "w") for stamp in (AT + 8, AT + 9)]
     part = Slice(1, AT, AT + 9, AT + 9, (0, 0), (), ItemColumns(["old", "new"], entries, {}))
-    assert take_slice(held, part, NOW) == ["new", "old"]
-    assert dict(held.table.entries) == {"old": entries[0], "new": entries[1]}
+    assert take_slice(stored, part, NOW) == ["new", "old"]
+    assert dict(stored.table.entries) == {"old": entries[0], "new": entries[1]}

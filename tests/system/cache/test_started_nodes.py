@@ -44,10 +44,10 @@ def test_a_handler_may_fork_and_the_child_has_handlers_too(node):
         if event.key == "fork":
             children.append(os.fork())
             if not children[-1]:
-                told = []
-                node.on("set", prefix="child", call=lambda event: told.append(event.key))
+                reported = []
+                node.on("set", prefix="child", call=lambda event: reported.append(event.key))
                 node["child"] = 1
-                os._exit(0 if node.wait_handled() and told == ["child"] else 1)
+                os._exit(0 if node.wait_handled() and reported == ["child"] else 1)
 
     node.on("set", call=fork)
     node["fork"] = 1

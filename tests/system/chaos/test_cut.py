@@ -105,9 +105,9 @@ async def test_a_delete_that_was_forgotten_during_the_cut_still_counts(
     await trio.sleep(0.2)
     network.heal("b")
     took = await agreed(a, b, within=3)
-    told = (await a.ask("state"))["stats"]
-    assert bool(told["sessions"]) == (log_records < _SPREAD), "this tested the other way"
-    repaired = "by offering all" if told["sessions"] else "from the logs"
+    reported = (await a.ask("state"))["stats"]
+    assert bool(reported["sessions"]) == (log_records < _SPREAD), "this tested the other way"
+    repaired = "by offering all" if reported["sessions"] else "from the logs"
     figure(
         f"{len(gone)} deletes forgotten during the cut: equal {took:.2f} s after the heal {repaired}, none came back"
     )

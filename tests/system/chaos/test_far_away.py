@@ -26,7 +26,7 @@ async def shows(node, prefix):
 
 
 @pytest.mark.parametrize("log_records", sized([100], [131_072, 100]))
-async def test_who_was_away_for_long_brings_nothing_back_and_loses_nothing(
+async def test_a_node_that_was_away_for_long_brings_nothing_back_and_loses_nothing(
     remote_crew, network, nursery, log_records, figure
 ):
     """All the while keys are written and deleted, and one of the two that stay is killed and replaced."""

@@ -59,14 +59,22 @@ async def test_keys_that_come_and_go_leave_nothing_behind(crew, figure):
         states = [await node.ask("state") for node in (a, b)]
         sizes.append([(state["blocks"], state["rss"]) for state in states])
         for state in states:
-            told = state["stats"]
-            assert (told["visible"], told["dead"], told["bytes"], told["dots"], told["unsafe_gc"]) == (0, 0, 0, 0, 0)
-            assert 0.9 * full <= told["log_records"] <= full, "the log was not full: memory may grow yet"
+            reported = state["stats"]
+            assert (
+                reported["visible"],
+                reported["dead"],
+                reported["bytes"],
+                reported["dots"],
+                reported["unsafe_gc"],
+            ) == (0, 0, 0, 0, 0)
+            assert 0.9 * full <= reported["log_records"] <= full, "the log was not full: memory may grow yet"
     writers, readers = ([blocks for blocks, _ in nodes] for nodes in zip(*sizes, strict=True))
     assert writers[-1] <= 1.05 * writers[0], f"blocks and RSS after each round: {sizes}"
     assert max(readers) <= empty[1] + 4 * full, f"blocks and RSS after each round: {sizes}, {empty} before"
-    told = [" ".join(f"{blocks:,} ({rss / 1e6:.0f} MB)" for blocks, rss in nodes) for nodes in zip(*sizes, strict=True)]
+    reported = [
+        " ".join(f"{blocks:,} ({rss / 1e6:.0f} MB)" for blocks, rss in nodes) for nodes in zip(*sizes, strict=True)
+    ]
     figure(
         f"{_ROUNDS * each:,} keys written and deleted in {took:.1f} s, no entry left, unsafe_gc 0; blocks allocated "
-        f"(and RSS) after each round: writer {told[0]}, reader {told[1]}"
+        f"(and RSS) after each round: writer {reported[0]}, reader {reported[1]}"
     )

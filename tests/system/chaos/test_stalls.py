@@ -18,7 +18,7 @@ def p50_ms(nanoseconds):
 
 
 @pytest.mark.parametrize("given_up", [False, True])
-async def test_a_peer_that_stands_still_costs_a_cursor(crew, given_up, figure):
+async def test_a_stalled_peer_costs_a_cursor(crew, given_up, figure):
     """4 KB values over 500 keys: far more is written than any buffer may keep for the one that does not read.
 
     Given up or not: a link is closed when it was silent for 3 s (`Tuning.silent_ms`). If it is never closed, a writer

@@ -132,10 +132,10 @@ def test_a_stranger_at_a_former_address_is_left_alone(site, caplog, staging):
     production = site.node(first, secret="hush", tuning=replace(QUICK, silent_ms=600_000))
     with Node([first], listen=reused, secret="hush", control=False, tuning=QUICK) as leaving:
         assert leaving.wait_ready(20)
-    heir = site.node(reused, **{"secret": "hush", **staging})
-    heir["flag"] = "test"
+    successor = site.node(reused, **{"secret": "hush", **staging})
+    successor["flag"] = "test"
     eventually(lambda: reused not in production._parts.roles.replica.links.directory.book.addresses)
-    assert ("flag" in production, heir.peers, heir.status()["conditions"]) == (False, [], [])
+    assert ("flag" in production, successor.peers, successor.status()["conditions"]) == (False, [], [])
     assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []
 
 

@@ -34,7 +34,7 @@ READS = [
 
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(signal, "SIGSTOP"), reason="no process can be stopped here")
-def test_a_thawed_process_catches_up_before_it_reads():
+def test_a_resumed_process_catches_up_before_it_reads():
     with Node(listen="127.0.0.1:0") as service:
         service["token"] = "valid"
         command = [sys.executable, "-c", HANDLER, service.status()["address"]]

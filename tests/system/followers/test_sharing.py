@@ -394,7 +394,7 @@ def test_a_process_that_has_never_asked_takes_over_as_well(host):
         assert found(second, 100) == 100
 
 
-def test_a_full_node_that_stands_still_is_not_waited_for_at_each_lookup(host):
+def test_a_stalled_replica_is_not_waited_for_at_each_lookup(host):
     with Worker(host) as first, Worker(host, first.address) as second:
         assert second("cache.wait_ready()")  # a follower that was not welcomed within a second asks nothing
         first.freeze()
@@ -422,7 +422,7 @@ def test_a_full_node_without_free_file_descriptors_does_not_spin(host):
             assert first("time.process_time()") - before < 0.2
 
 
-def test_a_process_that_cannot_answer_leaves_the_place_to_another(host):
+def test_a_process_that_cannot_answer_leaves_the_host_lock_to_another(host):
     """It had the lock and no socket, so the others found only the keys that they held."""
     with Worker(host) as first, Worker(host, first.address) as second:
         no_more_files = "lambda: os.open('/none', 0)"

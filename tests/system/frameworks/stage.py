@@ -87,9 +87,9 @@ class Host:
 
         def all_have() -> bool:
             with ThreadPoolExecutor(2 * workers) as pool:
-                for told in pool.map(lambda _: self.ask(path, **query), range(2 * workers)):
-                    if told["value"] == expected:
-                        found[told["pid"]] = told["origin"]
+                for reported in pool.map(lambda _: self.ask(path, **query), range(2 * workers)):
+                    if reported["value"] == expected:
+                        found[reported["pid"]] = reported["origin"]
             return len(found) == workers
 
         eventually(all_have)

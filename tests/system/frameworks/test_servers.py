@@ -44,7 +44,11 @@ def test_a_write_in_one_worker_is_seen_in_all(command, workers, tmp_path):
         origins = host.ask_all(workers, "1", "get", key="a")
         assert len(set(origins.values())) == workers
         # Another one has the last word, and the first one hears it.
-        wrote |= {eventually(lambda: (told := host.ask("put", key="a", value="2"))["pid"] not in wrote and told["pid"])}
+        wrote |= {
+            eventually(
+                lambda: (reported := host.ask("put", key="a", value="2"))["pid"] not in wrote and reported["pid"]
+            )
+        }
         assert host.ask_all(workers, "2", "get", key="a") == origins
         host.stop()
 

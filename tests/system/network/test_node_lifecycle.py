@@ -198,7 +198,7 @@ def test_a_node_that_comes_back_hears_what_it_missed():
             assert len(stays) == 51
 
 
-def test_who_joins_late_has_everything_once_ready():
+def test_a_node_that_joins_late_has_everything_once_ready():
     with make() as first:
         first.update({f"key {i}": i for i in range(5_000)})
         with make([address(first)]) as late:
@@ -367,7 +367,7 @@ def test_without_peers_the_second_of_a_host_says_that_it_calls_nobody(monkeypatc
         assert "peers=['localhost']" in caplog.text
 
 
-def test_an_async_loader_is_told_by_its_argument():
+def test_an_async_loader_is_recognized_by_its_argument():
     async def load(key):
         return key
 
@@ -397,7 +397,7 @@ def test_a_probe_takes_no_node_out_of_service_because_a_write_is_on_its_way(monk
         assert second.status()["ready"] is True
 
 
-def test_who_was_ready_stays_so_when_the_last_peer_leaves():
+def test_a_node_that_was_ready_stays_so_when_the_last_peer_leaves():
     with make(listen=f"127.0.0.1:{free_port()}") as first:
         first["a"] = 1
         second = make([address(first)])
@@ -525,7 +525,7 @@ def test_beyond_loopback_a_secret_is_asked_for():
     ],
     ids=["cluster", "wrong secret", "no secret"],
 )
-def test_those_who_do_not_belong_together_stay_apart(here, there):
+def test_nodes_that_do_not_belong_together_stay_apart(here, there):
     with make(**here) as one, make([address(one)], **there) as two:
         one["a"] = 1
         began = time.monotonic()
@@ -538,7 +538,7 @@ def test_those_who_do_not_belong_together_stay_apart(here, there):
         assert one.wait_ready(0.1, min_peers=1) is False  # it was called, and did not call
 
 
-def test_who_is_refused_by_one_and_taken_in_by_another_is_ready():
+def test_a_node_that_is_refused_by_one_and_taken_in_by_another_is_ready():
     with make(cluster="a") as one, make(cluster="b") as other, make([address(other), address(one)], cluster="a") as two:
         assert two.wait_ready()
         eventually(lambda: two.status()["conditions"] != [])
@@ -1036,14 +1036,14 @@ def test_events_of_peers_are_reported_in_the_thread_of_the_handlers():
     assert all(thread is not threading.main_thread() for *_, thread in seen)
 
 
-def test_who_comes_and_goes_is_logged_once(caplog):
+def test_a_node_that_comes_and_goes_is_logged_once(caplog):
     with caplog.at_level(logging.INFO, "crdtcache"), make(name="one") as one:
         for _ in range(2):
             with make([address(one)], name="two") as two:
                 assert two.wait_ready()
             eventually(lambda: not one.peers[-1].connected)
-    told = [record.message for record in caplog.records if record.message.startswith("two (default)")]
-    assert [line.split(":")[0] for line in told] == [
+    reported = [record.message for record in caplog.records if record.message.startswith("two (default)")]
+    assert [line.split(":")[0] for line in reported] == [
         "two (default) is connected",
         "two (default) is not connected any more",
     ] * 2

@@ -118,7 +118,7 @@ def test_what_is_no_address_is_named_with_the_argument(text):
 
 
 @pytest.mark.parametrize("text", ["0.0.0.0", "[::]:2738", "*"])
-def test_a_place_to_listen_is_not_one_to_call(text):
+def test_a_listen_address_is_not_one_to_dial(text):
     with pytest.raises(ConfigError, match="a place to listen"):
         Seeds([text])
 

@@ -87,7 +87,7 @@ def test_the_first_fork_of_a_node_that_has_not_started_prints_no_error():
 
 
 def test_children_of_a_running_node_are_members_of_their_own():
-    told = run("""
+    reported = run("""
         node = Node(listen="127.0.0.1:0", name="web")
         node.start()
         node["warm"] = [1]
@@ -111,14 +111,14 @@ def test_children_of_a_running_node_are_members_of_their_own():
         check(node)
         node.close()
     """)
-    assert len(told) == 3
-    assert len({each["origin"] for each in told}) == len({each["name"] for each in told}) == 3
-    assert all(each["name"].startswith("web") and each["warm"] == [1] and each["alive"] for each in told)
+    assert len(reported) == 3
+    assert len({each["origin"] for each in reported}) == len({each["name"] for each in reported}) == 3
+    assert all(each["name"].startswith("web") and each["warm"] == [1] and each["alive"] for each in reported)
 
 
 def test_a_node_that_was_not_started_before_the_fork_is_started_after_it():
     """As `gunicorn --preload` and Celery do it: the application is imported once, the workers serve."""
-    told = run("""
+    reported = run("""
         node = Node(listen="127.0.0.1:0")
         node["preloaded"] = 1
         origin = node.status()["origin"]
@@ -134,13 +134,13 @@ def test_a_node_that_was_not_started_before_the_fork_is_started_after_it():
         assert joined(fork(serve)) == 0
         say(keys=sorted(node), own=False, version=int(origin, 16))
     """)
-    assert [each["keys"] for each in told] == [["preloaded", "worker"], ["preloaded"]]
-    assert [each["own"] for each in told] == [True, False]
-    assert told[0]["version"] != told[1]["version"]
+    assert [each["keys"] for each in reported] == [["preloaded", "worker"], ["preloaded"]]
+    assert [each["own"] for each in reported] == [True, False]
+    assert reported[0]["version"] != reported[1]["version"]
 
 
 def test_a_node_that_is_made_in_a_child_is_no_copy_of_one_in_its_parent():
-    told = run("""
+    reported = run("""
         def serve():
             node = Node(name="web-1")
             node["a"] = 1
@@ -148,11 +148,11 @@ def test_a_node_that_is_made_in_a_child_is_no_copy_of_one_in_its_parent():
 
         assert joined(fork(serve)) == 0
     """)
-    assert told == [{"name": "web-1"}]
+    assert reported == [{"name": "web-1"}]
 
 
 def test_a_child_that_does_not_use_the_node_opens_nothing_and_holds_no_socket_open():
-    told = run("""
+    reported = run("""
         from tests.ports import free_port
         node, peer = Node(listen=f"127.0.0.1:{free_port()}"), None
         node.start()
@@ -179,12 +179,12 @@ def test_a_child_that_does_not_use_the_node_opens_nothing_and_holds_no_socket_op
         say(reason=reasons[0])
         peer.close()
     """)
-    assert told == [{"threads": 1, "running": False}, {"reason": "it has left"}]
+    assert reported == [{"threads": 1, "running": False}, {"reason": "it has left"}]
 
 
 def test_a_child_that_is_only_asked_how_it_is_starts_and_one_that_was_closed_does_not():
     """As a probe of a worker that gets no other request before it is ready."""
-    told = run("""
+    reported = run("""
         node = Node(listen="127.0.0.1:0").start()
 
         def probed():
@@ -206,7 +206,7 @@ def test_a_child_that_is_only_asked_how_it_is_starts_and_one_that_was_closed_doe
         assert [joined(fork(work)) for work in (probed, asked, closed)] == [0, 0, 0]
         node.close()
     """)
-    assert [(each["before"], each["running"]) for each in told] == [(True, True), (True, True), (True, False)]
+    assert [(each["before"], each["running"]) for each in reported] == [(True, True), (True, True), (True, False)]
 
 
 @pytest.mark.parametrize(
@@ -223,7 +223,7 @@ def test_a_child_that_is_only_asked_how_it_is_starts_and_one_that_was_closed_doe
 )
 @pytest.mark.slow
 def test_every_call_that_needs_the_others_starts_the_node_of_a_child(first_use):
-    told = run(f"""
+    reported = run(f"""
         node = Node(listen="127.0.0.1:0").start()
         node["text"] = "a"
         watch = node.watch("set")
@@ -240,12 +240,12 @@ def test_every_call_that_needs_the_others_starts_the_node_of_a_child(first_use):
         say(exit=joined(child))
         node.close()
     """)
-    assert told == [{"exit": 0}]
+    assert reported == [{"exit": 0}]
 
 
 def test_a_child_of_a_child_that_has_not_used_the_node_is_a_member_too():
     """As where a service forks once to be a daemon, and again for its workers."""
-    told = run("""
+    reported = run("""
         node = Node(listen="127.0.0.1:0").start()
         node["warm"] = 1
 
@@ -263,12 +263,12 @@ def test_a_child_of_a_child_that_has_not_used_the_node_is_a_member_too():
         assert joined(fork(daemon)) == 0
         node.close()
     """)
-    assert {each["who"]: each["running"] for each in told} == {"worker": True, "daemon": False, "late": False}
+    assert {each["who"]: each["running"] for each in reported} == {"worker": True, "daemon": False, "late": False}
 
 
 @pytest.mark.slow
 def test_a_fork_beside_busy_threads_leaves_no_lock_held():
-    told = run("""
+    reported = run("""
         node = Node(listen="127.0.0.1:0", maxsize=500)
         node.start()
         stop, forking, busy = threading.Event(), threading.Event(), threading.Event()
@@ -308,7 +308,7 @@ def test_a_fork_beside_busy_threads_leaves_no_lock_held():
         say(exits=exits)
         node.close()
     """)
-    assert told == [{"exits": [0] * 12}]
+    assert reported == [{"exits": [0] * 12}]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="epoll is Linux's")
@@ -333,7 +333,7 @@ def test_a_child_that_cannot_run_its_node_says_why_in_its_status():
 
 
 def test_a_fork_beside_a_thread_that_serves_postponed_calls_serves_its_own():
-    told = run("""
+    reported = run("""
         node, busy, forked = Node(), threading.Event(), threading.Event()
         node["of the parent"] = node["of the child"] = 1
 
@@ -363,11 +363,11 @@ def test_a_fork_beside_a_thread_that_serves_postponed_calls_serves_its_own():
         assert joined(child) == 0
         say(keys=sorted(node))
     """)
-    assert sorted(each["keys"] for each in told) == [["of the child", "other"], ["other"]]
+    assert sorted(each["keys"] for each in reported) == [["of the child", "other"], ["other"]]
 
 
 def test_what_a_parent_evicts_before_its_child_calls_it_is_no_delete_at_the_child():
-    told = run("""
+    reported = run("""
         node = Node(listen="127.0.0.1:0", max_bytes=40_000)
         node.start()
         for i in range(20):
@@ -392,11 +392,11 @@ def test_what_a_parent_evicts_before_its_child_calls_it_is_no_delete_at_the_chil
         assert joined(child) == 0
         node.close()
     """)
-    assert told == [{"warm": 0, "gone": 0}, {"warm": 20, "gone": 0}]
+    assert reported == [{"warm": 0, "gone": 0}, {"warm": 20, "gone": 0}]
 
 
 def test_a_port_that_the_parent_holds_is_no_reason_not_to_serve():
-    told = run("""
+    reported = run("""
         from tests.ports import free_port
         port = free_port()
         node = Node(listen=f"127.0.0.1:{port}")
@@ -409,12 +409,12 @@ def test_a_port_that_the_parent_holds_is_no_reason_not_to_serve():
         assert joined(fork(serve)) == 0
         node.close()
     """)
-    assert told == [{"other": True, "peers": 1}]
+    assert reported == [{"other": True, "peers": 1}]
 
 
 def test_the_network_thread_imports_nothing_once_it_runs():
     """In a child that was forked in the middle of an import that module would be missing for good."""
-    told = run("""
+    reported = run("""
         node = Node(["localhost:1", "127.0.0.1:1"], listen="127.0.0.1:0", secret="s").start()
         loaded = set(sys.modules)
         with Node([node.status()["address"]], listen="127.0.0.1:0", secret="s", name="peer") as peer:
@@ -425,12 +425,12 @@ def test_the_network_thread_imports_nothing_once_it_runs():
         say(late=sorted(name for name in set(sys.modules) - loaded))
         node.close()
     """)
-    assert told == [{"late": []}]
+    assert reported == [{"late": []}]
 
 
 def test_a_parent_does_not_wait_to_send_what_its_children_have_from_the_fork():
     """They have it though it was never sent to them, and nobody else can be reached."""
-    told = run("""
+    reported = run("""
         node = Node(["127.0.0.1:1"], listen="127.0.0.1:0").start()
         node["preloaded"] = 1
 
@@ -447,12 +447,12 @@ def test_a_parent_does_not_wait_to_send_what_its_children_have_from_the_fork():
         node.close(timeout=20)
         say(quick=time.monotonic() - began < 3)             # it may wait for six
     """)
-    assert told == [{"quick": True}]
+    assert reported == [{"quick": True}]
 
 
 def test_workers_forked_without_hooks_lose_no_write():
     """Otherwise both would stamp their writes as one origin, and their peers would take half of them for known."""
-    told = run("""
+    reported = run("""
         hub = Node(listen="127.0.0.1:0").start()
         node = Node([hub.status()["address"]], listen="127.0.0.1:0")
 
@@ -470,7 +470,7 @@ def test_workers_forked_without_hooks_lose_no_write():
         assert [joined(pid) for pid in children] == [0, 0]
         say(keys=len(hub))
     """)
-    assert told == [{"keys": 100}]
+    assert reported == [{"keys": 100}]
 
 
 @pytest.mark.parametrize(
@@ -489,7 +489,7 @@ def test_workers_forked_without_hooks_lose_no_write():
 )
 @pytest.mark.slow
 def test_a_node_that_ran_before_a_fork_without_hooks_runs_again_at_the_first_use(first_use):
-    told = run(f"""
+    reported = run(f"""
         node = Node(listen="127.0.0.1:0").start()
         node["text"], node["list"] = "a", [1]
         node.set("lasting", "a", ttl=60)
@@ -506,11 +506,11 @@ def test_a_node_that_ran_before_a_fork_without_hooks_runs_again_at_the_first_use
         assert joined(fork(serve, fork_in_c)) == 0
         node.close()
     """)
-    assert told == [{"running": True, "another": True}]
+    assert reported == [{"running": True, "another": True}]
 
 
 def test_a_lock_held_by_a_thread_that_a_fork_without_hooks_has_lost_is_free_again():
-    told = run("""
+    reported = run("""
         node = Node(listen="127.0.0.1:0").start()
         node["warm"] = [1]
         held, go_on = threading.Event(), threading.Event()
@@ -535,7 +535,7 @@ def test_a_lock_held_by_a_thread_that_a_fork_without_hooks_has_lost_is_free_agai
         thread.join()
         node.close()
     """)
-    assert told == [{"keys": ["new", "warm"], "running": True}]
+    assert reported == [{"keys": ["new", "warm"], "running": True}]
 
 
 @pytest.mark.parametrize("twin", [copy.copy, copy.deepcopy, pickle.dumps], ids=["copy", "deepcopy", "pickle"])
@@ -547,7 +547,7 @@ def test_a_node_has_no_twin(twin):
 @pytest.mark.slow
 def test_a_child_can_encrypt_although_its_parent_was_doing_so_when_it_forked():
     """OpenSSL has locks of its own, and a thread that is not in the child would hold them for ever."""
-    [told] = run("""
+    [reported] = run("""
         from crdtcache.network.certificates import from_secrets
         from crdtcache.network.tls import family_session
 
@@ -563,12 +563,12 @@ def test_a_child_can_encrypt_although_its_parent_was_doing_so_when_it_forked():
         say(ended=[joined(fork(lambda: encrypt(1))) for _ in range(20)])
         os._exit(0)
     """)
-    assert told["ended"] == [0] * 20
+    assert reported["ended"] == [0] * 20
 
 
 def test_a_child_that_is_forked_inside_a_with_hands_over_the_writes_of_its_own_with():
     """Its `with` counted as one inside that of its parent, which ends in the parent: all its writes were lost."""
-    told = run("""
+    reported = run("""
         with Node(listen="127.0.0.1:0") as node:
             def work():
                 with node:
@@ -580,12 +580,12 @@ def test_a_child_that_is_forked_inside_a_with_hands_over_the_writes_of_its_own_w
             say(child=node.get("child"), running=node.running)
         say(running=node.running)
     """)
-    assert told == [{"child": 1, "running": True}, {"running": False}]
+    assert reported == [{"child": 1, "running": True}, {"running": False}]
 
 
 def test_a_child_of_multiprocessing_hands_over_its_last_writes():
     """It ends by `os._exit`, without the functions of `atexit`."""
-    told = run("""
+    reported = run("""
         import multiprocessing
 
         with Node(listen="127.0.0.1:0") as node:
@@ -600,11 +600,11 @@ def test_a_child_of_multiprocessing_hands_over_its_last_writes():
             until(lambda: len(node) == 3)  # some were lost if the child ended before it had looked for its parent
             say(ended=[child.exitcode for child in children])
     """)
-    assert told == [{"ended": [0, 0, 0]}]
+    assert reported == [{"ended": [0, 0, 0]}]
 
 
 def test_a_child_collects_no_changes_for_the_redis_clients_of_its_parent():
-    told = run("""
+    reported = run("""
         import socket
         node = Node(listen=None, resp="127.0.0.1:0").start()
         with socket.create_connection(node.status()["resp"].split(":")) as client:
@@ -612,7 +612,7 @@ def test_a_child_collects_no_changes_for_the_redis_clients_of_its_parent():
             until(lambda: node._parts.roles.replica.operations.listening)
             assert joined(fork(lambda: say(listens=node._parts.roles.replica.operations.listening))) == 0
         """)
-    assert told == [{"listens": False}]
+    assert reported == [{"listens": False}]
 
 
 def test_a_child_that_starts_its_node_while_it_imports_the_main_module_hands_over_its_last_writes(tmp_path):
@@ -888,7 +888,7 @@ def test_tasks_are_woken_in_a_forked_child():
 
 @pytest.mark.parametrize("way", ["os.fork", "fork_in_c"])
 def test_a_hook_of_the_registry_runs_once_in_each_child(way):
-    told = run(f"""
+    reported = run(f"""
         from crdtcache.process.forks import in_children
         node, calls = Node(), []
         in_children(lambda: calls.append(os.getpid()))
@@ -900,4 +900,4 @@ def test_a_hook_of_the_registry_runs_once_in_each_child(way):
         assert joined(fork(use, {way})) == 0
         say(calls=calls)
     """)
-    assert told == [{"calls": True}, {"calls": []}]
+    assert reported == [{"calls": True}, {"calls": []}]

@@ -105,7 +105,7 @@ def test_a_near_cache_is_sent_the_name_in_its_database(name):
         assert hearer.read() == [b"invalidate", [name] if len(name) < 1_000 else None]
 
 
-def test_the_sizes_of_a_large_cache_need_no_look_at_database_0(monkeypatch):
+def test_the_sizes_of_a_large_cache_need_no_scan_of_database_0(monkeypatch):
     with door() as (cache, port), redis.Redis(port=port) as client:
         cache.update({f"page:{number}": 1 for number in range(6_000)} | {("redis-db1", "text"): 1})
         one = cache.namespace("redis-db1")

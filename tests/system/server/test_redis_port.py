@@ -405,10 +405,10 @@ class TestTracking:
             reader.ask("CLIENT", "TRACKING", "ON", "BCAST")
             cache.on("set", call=lambda event: cache.set(str(event.value + 1), event.value + 1))
             cache["0"] = 0
-            told = []
-            while len(told) < 102:
-                told += reader.read()[1]
-            assert told == [b"%d" % number for number in range(102)]
+            reported = []
+            while len(reported) < 102:
+                reported += reader.read()[1]
+            assert reported == [b"%d" % number for number in range(102)]
             assert len(cache) == 102
 
     def test_a_client_is_sent_the_name_that_it_used_for_a_very_long_key(self):

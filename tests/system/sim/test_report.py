@@ -110,18 +110,18 @@ def tips(drawing):
 
 class TestPictures:
     def test_faults_have_their_time_and_place(self, small):
-        told = tips(plots.timeline(small))
-        assert "cut, n0 n1 | n2: 3.000 s to 9.000 s" in told
-        assert "crash, n1: 1.000 s to 2.000 s" in told
+        reported = tips(plots.timeline(small))
+        assert "cut, n0 n1 | n2: 3.000 s to 9.000 s" in reported
+        assert "crash, n1: 1.000 s to 2.000 s" in reported
 
     def test_keys_behind_are_reported_from_when_to_when(self, small):
-        told = tips(plots.staleness(small))
-        assert any(re.fullmatch(r"n2, 6\.\d+ s to 9\.\d+ s: behind on 1 key", tip) for tip in told)
-        assert any(re.fullmatch(r"n1, 5\.\d+ s to 9\.\d+ s: behind on 1 key", tip) for tip in told)
-        assert any(re.fullmatch(r"n1, 1\.\d+ s to 2\.\d+ s: no process runs", tip) for tip in told)
-        assert "heal, 9.000 s" in told
+        reported = tips(plots.staleness(small))
+        assert any(re.fullmatch(r"n2, 6\.\d+ s to 9\.\d+ s: behind on 1 key", tip) for tip in reported)
+        assert any(re.fullmatch(r"n1, 5\.\d+ s to 9\.\d+ s: behind on 1 key", tip) for tip in reported)
+        assert any(re.fullmatch(r"n1, 1\.\d+ s to 2\.\d+ s: no process runs", tip) for tip in reported)
+        assert "heal, 9.000 s" in reported
 
-    def test_who_beat_whom(self, small):
+    def test_the_winners_of_concurrent_writes(self, small):
         assert "v1 of n2 at 5.000 s beat v0 of n0 at 4.000 s" in tips(plots.conflicts(small))
 
     def test_frames_that_carry_a_key(self, small):

@@ -115,7 +115,7 @@ def test_what_is_no_executor(named, complaint, capsys):
     assert complaint in capsys.readouterr().err
 
 
-def test_who_has_heard_enough_is_not_waited_for():
+def test_a_sweep_that_is_closed_cancels_its_other_runs():
     handed_out = []
 
     class Noting(ThreadPoolExecutor):

@@ -188,7 +188,7 @@ async def test_a_service_that_is_gone_refuses(world):
     ],
     ids=["too long", "no greeting", "unknown region", "http"],
 )
-async def test_who_sends_no_handshake_is_reset(world, bytes_sent):
+async def test_a_node_that_sends_no_handshake_is_reset(world, bytes_sent):
     _, ports, echoes, _ = world
     stream = await connect(ports["eu-1"])
     await stream.send_all(bytes_sent)

@@ -47,8 +47,8 @@ def test_a_handler_that_blocks_delays_no_write_and_no_watch_and_is_a_condition(n
 
 def test_a_handler_that_is_too_slow_is_notified_once_how_many_events_it_lost(node, blocked, monkeypatch):
     monkeypatch.setattr(subscriptions, "_MOST_WAITING", 10)
-    told = []
-    node.on("set", prefix="k", call=lambda event: told.append((event.kind, event.key or event.count)))
+    reported = []
+    node.on("set", prefix="k", call=lambda event: reported.append((event.kind, event.key or event.count)))
     node["block"] = 1
     for number in range(25):
         node[f"k{number}"] = number
@@ -56,14 +56,14 @@ def test_a_handler_that_is_too_slow_is_notified_once_how_many_events_it_lost(nod
     assert node.wait_handled()
     node["k25"] = 25
     assert node.wait_handled()
-    assert told[0] == ("lost", 15)
-    assert [key for kind, key in told if kind == "set"] == [f"k{number}" for number in range(15, 26)]
+    assert reported[0] == ("lost", 15)
+    assert [key for kind, key in reported if kind == "set"] == [f"k{number}" for number in range(15, 26)]
 
 
 def test_events_with_large_values_take_bounded_memory_and_lost_ones_are_a_condition(node, blocked, monkeypatch):
     monkeypatch.setattr(subscriptions, "_MOST_BYTES", 100_000)
-    told = []
-    node.on("set", prefix="k", call=lambda event: told.append((event.kind, event.key or event.count)))
+    reported = []
+    node.on("set", prefix="k", call=lambda event: reported.append((event.kind, event.key or event.count)))
     node["block"] = 1
     for turn in range(3):
         node["k large"] = "x" * 30_000
@@ -75,12 +75,12 @@ def test_events_with_large_values_take_bounded_memory_and_lost_ones_are_a_condit
     [*_, condition] = [line for line in node.status()["conditions"] if "dropped" in line]
     blocked.set()
     assert node.wait_handled()
-    kinds = [kind for kind, _ in told]
-    assert kinds == ["lost"] + ["set"] * (len(told) - 1)
-    assert 15 < len(told) < 25
-    assert told[0][1] + len(told) - 1 == 63
-    assert told[-1] == ("set", "k2.19")
-    assert condition.endswith(f"is too slow: {told[0][1]} events were dropped so far")
+    kinds = [kind for kind, _ in reported]
+    assert kinds == ["lost"] + ["set"] * (len(reported) - 1)
+    assert 15 < len(reported) < 25
+    assert reported[0][1] + len(reported) - 1 == 63
+    assert reported[-1] == ("set", "k2.19")
+    assert condition.endswith(f"is too slow: {reported[0][1]} events were dropped so far")
 
 
 def test_events_come_in_the_order_of_the_changes_whoever_made_them(node):
@@ -108,26 +108,26 @@ def test_events_come_in_the_order_of_the_changes_whoever_made_them(node):
 
 @pytest.mark.parametrize("error", [SystemExit, KeyboardInterrupt, MemoryError, RecursionError, GeneratorExit])
 def test_a_handler_may_raise_anything(node, error):
-    told = []
+    reported = []
 
     def fail(event):
-        told.append(event.key)
+        reported.append(event.key)
         raise error
 
     node.on("set", call=fail)
     node["a"] = 1
     node["b"] = 1
     assert node.wait_handled()
-    assert told == ["a", "b"]
+    assert reported == ["a", "b"]
     assert node.stats()["handlers_failed"] == 2
 
 
 def test_a_handler_that_causes_its_own_events_is_stopped_and_is_a_condition(node):
-    told = []
+    reported = []
 
     def again(event):
-        told.append(event.key)
-        node["a"] = len(told)
+        reported.append(event.key)
+        node["a"] = len(reported)
 
     node.on("set", call=again)
     node["a"] = 0
@@ -136,29 +136,29 @@ def test_a_handler_that_causes_its_own_events_is_stopped_and_is_a_condition(node
     while not node.status()["conditions"] and time.monotonic() < until:
         node.wait_handled()
     assert "causes its own events: stopped after 100 in a row" in node.status()["conditions"][0]
-    assert len(told) == 101
+    assert len(reported) == 101
     node["b"] = 0  # a new change begins a new row
     assert node.wait_handled()
-    assert len(told) > 101
+    assert len(reported) > 101
 
 
 def test_a_handler_cannot_wait_for_itself(node):
-    told = []
+    reported = []
 
     def wait(event):
         with pytest.raises(WouldBlock, match="itself"):
             node.wait_handled()
-        told.append(1)
+        reported.append(1)
 
     node.on("set", call=wait)
     node["a"] = 1
     assert node.wait_handled()
-    assert told == [1]
+    assert reported == [1]
 
 
 def test_without_a_thread_events_wait_and_the_next_one_tries_again(node, monkeypatch):
-    told = []
-    node.on("set", call=lambda event: told.append(event.key))
+    reported = []
+    node.on("set", call=lambda event: reported.append(event.key))
 
     def fails(thread):
         raise RuntimeError("can't start new thread")
@@ -169,7 +169,7 @@ def test_without_a_thread_events_wait_and_the_next_one_tries_again(node, monkeyp
         assert "can't start new thread" in node.status()["conditions"][0]
     node["b"] = 1
     assert node.wait_handled()
-    assert told == ["a", "b"]
+    assert reported == ["a", "b"]
     assert node.status()["conditions"] == []
 
 
@@ -179,8 +179,8 @@ def test_the_thread_ends_when_it_is_idle_and_when_the_node_is_closed(node, monke
     def alive():
         return [thread for thread in threading.enumerate() if thread is node._parts.state.subscriptions.thread._thread]
 
-    told = []
-    node.on("set", call=lambda event: told.append(event.key))
+    reported = []
+    node.on("set", call=lambda event: reported.append(event.key))
     node["a"] = 1
     eventually(lambda: not alive())
     monkeypatch.setattr(handlers, "_IDLE_S", 60)
@@ -189,21 +189,21 @@ def test_the_thread_ends_when_it_is_idle_and_when_the_node_is_closed(node, monke
     assert not alive()
     node["c"] = 1
     node.close()  # it ends after the events that wait
-    assert told == ["a", "b", "c"]
+    assert reported == ["a", "b", "c"]
 
 
 @pytest.mark.parametrize("prefix", [lambda n: f"user:{n:05}:", lambda n: ("user", n), lambda n: b"%05d" % n])
 def test_a_write_looks_at_no_subscription_that_does_not_concern_it(node, prefix, monkeypatch):
     """20,000 subscriptions made each `set` take 19 ms. Counted: how often a subscription is asked anything."""
-    told = []
-    made = [node.on("set", prefix=prefix(n), call=lambda event: told.append(event.key)) for n in range(2_000)]
+    reported = []
+    made = [node.on("set", prefix=prefix(n), call=lambda event: reported.append(event.key)) for n in range(2_000)]
     table = node._parts.state.subscriptions._tables["set"]
     key = (*prefix(77), 1) if isinstance(prefix(77), tuple) else prefix(77) + prefix(1)
     assert table.find(key) == [made[77]]
     assert [len(same) for lengths in table.by_prefix.values() for same in lengths.values()] == [2_000]
     node[key] = 1
     assert node.wait_handled()
-    assert told == [key]
+    assert reported == [key]
     for subscription in made:
         subscription.close()
     assert not table.to_all

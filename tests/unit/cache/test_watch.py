@@ -40,7 +40,7 @@ def test_a_thread_takes_what_comes_until_the_watch_is_closed(node):
     assert seen == [("set", "user:1"), ("deleted", "user:1"), ("set", "user:2")]
 
 
-def test_what_happened_before_the_first_look_is_there(node):
+def test_what_happened_before_the_first_poll_is_there(node):
     with node.watch() as watch:
         node["a"] = 1
         assert next(watch).key == "a"

@@ -147,11 +147,11 @@ def test_a_key_that_expired_and_was_written_again_reports_its_deletion() -> None
     """Until a peer's clock was heard an expired key stayed marked as told; its next delete said nothing."""
     clock = FakeClock()
     node = Node(peers=["127.0.0.1:1"], listen=None, clock=clock)
-    told: list[tuple[str, object]] = []
+    reported: list[tuple[str, object]] = []
 
     @node.on()
     def tell(event: Event) -> None:
-        told.append((event.kind, event.key))
+        reported.append((event.kind, event.key))
 
     node.set("k", 1, ttl=1)
     clock.tick(2)
@@ -159,10 +159,10 @@ def test_a_key_that_expired_and_was_written_again_reports_its_deletion() -> None
     node["k"] = 2
     node.delete("k")
     assert node.wait_handled()
-    assert told == [("set", "k"), ("expired", "k"), ("set", "k"), ("deleted", "k")]
+    assert reported == [("set", "k"), ("expired", "k"), ("set", "k"), ("deleted", "k")]
 
 
-def test_a_clock_set_back_shows_the_same_to_every_look() -> None:
+def test_a_clock_set_back_shows_the_same_to_every_lookup() -> None:
     """`in` and `peek` said yes where `get`, `len` and iteration said no; and it never came due again."""
     clock = FakeClock()
     node = Node(peers=["127.0.0.1:1"], listen=None, clock=clock)

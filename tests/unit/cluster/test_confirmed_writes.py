@@ -44,7 +44,7 @@ def test_a_wait_that_is_woken_without_end_times_out():
     assert not waiters.wakes
 
 
-def test_a_held_write_is_sent_although_the_call_fails():
+def test_a_deferred_write_is_sent_although_the_call_fails():
     with MemoryCluster(2) as (writer, peer):
 
         def write():

@@ -49,7 +49,7 @@ def test_one_has_it_within_three_round_trips() -> None:
         assert 0.15 < done.elapsed <= 0.6
 
 
-def test_who_has_a_large_write_has_its_value_too() -> None:
+def test_a_node_that_has_a_large_write_has_its_value_too() -> None:
     """Otherwise it would be lost if the writer is killed then."""
     with MemoryCluster(2) as cluster:
         cluster.latency(0.02)
@@ -87,7 +87,7 @@ def test_the_twins_wait_in_a_loop_and_the_plain_ones_refuse_to() -> None:
         asyncio.run(use(cluster[0], cluster[1]))
 
 
-def test_who_is_alone_has_sent_all_and_who_has_met_nobody_of_its_peers_has_not() -> None:
+def test_a_node_that_is_alone_has_sent_all_unlike_one_that_has_met_none_of_its_peers() -> None:
     alone = Node()
     alone["k"] = 1
     assert alone.wait_replicated(to="all", timeout=0).ok

@@ -77,7 +77,7 @@ def test_control_goes_before_slices_and_slices_before_sessions() -> None:
     assert kinds[:3] == [Pull, Slice, Offer]
 
 
-def test_a_slice_is_encoded_once_for_all_peers_at_the_same_place() -> None:
+def test_a_slice_is_encoded_once_for_all_peers_at_the_same_cursor() -> None:
     world = World("abcd", tuning=LONG)
     world.link_all()
     for value in "uv":  # from the first write on, all cursors are at one place
@@ -111,7 +111,7 @@ DEFAULT = Tuning()
 @pytest.mark.parametrize("kind", ["short", "texts", "packed", "touched by many", "clears", "dead", "deep keys"])
 def test_no_frame_is_larger_than_what_every_peer_accepts(kind: str) -> None:
     """The size of a slice is estimated while it is made; this is how wrong the estimate may be."""
-    held, rng = LWWMap(A, DEFAULT, 7), random.Random(1)
+    stored, rng = LWWMap(A, DEFAULT, 7), random.Random(1)
     at = WALL_MS << 16
     for i in range(30_000 if kind != "packed" else 300):
         key: object = i
@@ -132,13 +132,13 @@ def test_no_frame_is_larger_than_what_every_peer_accepts(kind: str) -> None:
         elif kind == "deep keys":
             key = (((i, b""), 1, ""), -5)
         if kind == "clears":
-            held.log.append(A, stamp, None)
+            stored.log.append(A, stamp, None)
             continue
-        held.table.replace(key, entry, None)  # type: ignore[arg-type]
-        held.log.append(A, stamp + 1, key, base)  # type: ignore[arg-type]
-    held.context.advance(A, at + 100_000)
+        stored.table.replace(key, entry, None)  # type: ignore[arg-type]
+        stored.log.append(A, stamp + 1, key, base)  # type: ignore[arg-type]
+    stored.context.advance(A, at + 100_000)
     budget = DEFAULT.frame_bytes - 80
-    part = make_slice(held, A, 0, budget)
+    part = make_slice(stored, A, 0, budget)
     assert part is not None
     assert part.items or part.clears
     data = frame(1 << 50, [encode(part)])

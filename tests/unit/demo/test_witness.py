@@ -46,8 +46,8 @@ def test_a_deleted_key_that_shows_an_older_write_again_is_a_resurrection(witness
     witness(event("set", "review:ast", 1_001))
     assert witness.take()["resurrections"] == []
     witness(event("set", "review:ast", 999))
-    (told,) = witness.take()["resurrections"]
-    assert "review:ast" in told
+    (reported,) = witness.take()["resurrections"]
+    assert "review:ast" in reported
 
 
 def test_losers_are_counted_and_are_no_operation(witness):

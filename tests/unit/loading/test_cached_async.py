@@ -292,7 +292,7 @@ def test_trio_asyncio_and_threads_wait_for_one_run(node, runs):
     assert runs == ["plain"]
 
 
-def test_a_loop_never_stands_still_for_another_thread(node, runs):
+def test_a_loop_never_blocks_for_another_thread(node, runs):
     """A plain function in a loop whose leader is elsewhere: it runs itself, the leader may need the loop."""
 
     @node.cached

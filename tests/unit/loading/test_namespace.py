@@ -191,7 +191,7 @@ def test_a_name_is_short_enough_for_its_keys_and_its_clear(node):
     assert not node
 
 
-def test_a_time_to_live_that_is_none_is_told_at_once(node):
+def test_a_time_to_live_that_is_none_is_refused_at_once(node):
     for times in ({"ttl": 0}, {"negative_ttl": -1}):
         with pytest.raises(ConfigError, match="must be positive"):
             node.namespace("user", **times)

@@ -286,7 +286,7 @@ class TestWritesGetEverywhere:
             node[key] = iter([1, 2])
             assert node[key] == [1, 2]
 
-    def test_an_exception_at_any_line_of_settling_loses_nothing(self):
+    def test_an_exception_at_any_line_of_a_flush_loses_nothing(self):
         for line in itertools.count():
             node, lines = Node("127.0.0.1:1", maxsize=3), itertools.count()
             node["dead"] = 1

@@ -118,19 +118,21 @@ class Twin:
 
     def knowledge(self):
         assert self.node.wait_handled(30)
-        held, stats = self.map, self.node.stats()
+        stored, stats = self.map, self.node.stats()
         with self.state.lock:
-            held.check()
-            floor = held.log.floor(OWN)
+            stored.check()
+            floor = stored.log.floor(OWN)
             return {
-                "entries": dict(held.table.entries),
-                "order": held.table.recent(),
-                "clock": held.clock.last,
-                "context": (held.context.rows(), sorted(held.context.dots())),
-                "log": list(held.log.after(OWN, floor)) if held.log.cap > 64 else None,  # else it is trimmed in steps
-                "tombstones": [dict(queue) for queue in held.tombstones.queues],
-                "changes": [held.loads.changed(key) for key in KEYS[:45]],
-                "journal": (held.journal.replaced, held.journal.unsaved, self.spilled, self.events, self.runs),
+                "entries": dict(stored.table.entries),
+                "order": stored.table.recent(),
+                "clock": stored.clock.last,
+                "context": (stored.context.rows(), sorted(stored.context.dots())),
+                "log": list(stored.log.after(OWN, floor))
+                if stored.log.cap > 64
+                else None,  # else it is trimmed in steps
+                "tombstones": [dict(queue) for queue in stored.tombstones.queues],
+                "changes": [stored.loads.changed(key) for key in KEYS[:45]],
+                "journal": (stored.journal.replaced, stored.journal.unsaved, self.spilled, self.events, self.runs),
                 "stats": {name: count for name, count in stats.items() if name != "log_records"},
             }
 

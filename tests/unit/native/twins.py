@@ -104,8 +104,8 @@ class Twins:
         self.same(lambda table: table.add(entries))
 
     def drop(self, rng):
-        held = self.reference
-        ghosts = [key for key, entry in held.entries.items() if entry[STATE] == GHOST and key not in held.former]
+        stored = self.reference
+        ghosts = [key for key, entry in stored.entries.items() if entry[STATE] == GHOST and key not in stored.former]
         ghosts = [key for key in ghosts if rng.random() < 0.7]
         if self.has_digest:
             self.same(lambda table: table.drop(ghosts))
@@ -133,9 +133,9 @@ class Twins:
 
     def show(self, rng):
         key, former = self.key(rng), self.entry(rng)
-        held = self.reference.entries.get(key)
-        if held is not None and held[STATE] in (LIVE, GHOST) and key not in self.reference.sums:
-            self.same(lambda table: table.show(key, held if held[STATE] == LIVE else former))
+        stored = self.reference.entries.get(key)
+        if stored is not None and stored[STATE] in (LIVE, GHOST) and key not in self.reference.sums:
+            self.same(lambda table: table.show(key, stored if stored[STATE] == LIVE else former))
 
     def hide(self, rng):
         key, total = self.key(rng), rng.choice([None, None, self.entry(rng)])

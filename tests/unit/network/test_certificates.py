@@ -207,7 +207,7 @@ async def test_a_weak_secret_stays_on_this_machine(arguments):
         pytest.param(new_secret().encode(), True, id="a new one"),
     ],
 )
-def test_weak_secrets_are_told_by_a_simple_estimate(secret, enough):
+def test_weak_secrets_are_recognized_by_a_simple_estimate(secret, enough):
     assert (bits(secret) >= 80) is enough
     assert (exposed((secret,), insecure=False) == "") is enough
     assert (exposed((new_secret().encode(), secret), insecure=False) == "") is enough

@@ -249,7 +249,9 @@ async def test_expiry_needs_no_traffic_to_be_noticed(in_memory):
         ({"cluster": "shop"}, {"cluster": "bank"}, "another cluster"),
     ],
 )
-async def test_who_does_not_belong_here_is_refused_and_each_log_says_so_once(in_memory, ours, theirs, reason, caplog):
+async def test_a_node_that_does_not_belong_here_is_refused_and_each_log_says_so_once(
+    in_memory, ours, theirs, reason, caplog
+):
     caplog.set_level(logging.DEBUG, "crdtcache")
     first = Party("a", **ours)
     async with running(first.driver):
@@ -562,7 +564,7 @@ async def test_a_stop_hands_over_while_a_web_request_still_waits_for_a_thread(in
 
 
 @pytest.mark.parametrize("turns", range(8))
-async def test_a_call_that_is_wanted_while_the_doors_close_is_a_failed_call(in_memory, turns):
+async def test_a_call_that_is_wanted_while_the_listener_closes_is_a_failed_call(in_memory, turns):
     party = Party("a", listen=None)
     async with running(party.driver):
         await trio.testing.wait_all_tasks_blocked()

@@ -87,7 +87,7 @@ async def test_a_tag_that_was_overheard_does_not_help_without_the_secret():
     assert "does not accept this node's certificate" in str(listener)
 
 
-async def test_who_accepts_anybody_is_not_accepted():
+async def test_a_node_that_accepts_anybody_is_not_accepted():
     """An attacker at the address of a former member, who does not look at certificates."""
     evil = from_secrets((b"other",), "shop")._replace(tags=ONE.tags)
     evil.server.verify_mode = ssl.CERT_NONE
@@ -256,7 +256,7 @@ async def test_a_caller_says_what_else_listens_there(answer, reason):
         await shake_hands(ours, lambda: HELLO, NONE, caller=True)
 
 
-async def test_somebody_who_says_nothing_is_waited_for_only_as_long_as_the_caller_wants():
+async def test_a_caller_that_says_nothing_is_waited_for_only_as_long_as_the_caller_wants():
     ours, _theirs = trio.testing.memory_stream_pair()
     with trio.move_on_after(0.05) as scope:
         await check_opening(ours, NONE)

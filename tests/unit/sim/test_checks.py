@@ -72,8 +72,8 @@ def expect(name: str, call, *arguments) -> None:
 
 def forge(world: PlannedWorld, node: int, key: str, entry) -> None:
     replica = world.nodes[node].replica
-    held = replica.table.entries.get(key)
-    replica.map.replace(key, entry, held, world.nodes[node].reading(), remote=True)
+    stored = replica.table.entries.get(key)
+    replica.map.replace(key, entry, stored, world.nodes[node].reading(), remote=True)
 
 
 def check(world: PlannedWorld, kind: type[Check]) -> Check:
@@ -98,10 +98,10 @@ def test_an_older_write_in_the_place_of_a_forgotten_one():
     world = PlannedWorld(make("test", 0, nodes=2, calm_ms=4_000, count=0, ops=ops))
     world.prepare()
     world.engine.run(3_000 * MS)
-    held = world.nodes[1].replica.map
-    old = held.table.entries["k"]
+    stored = world.nodes[1].replica.map
+    old = stored.table.entries["k"]
     world.engine.run(3_500 * MS)
-    held.horizon.note([0], [held.table.entries["k"]])
+    stored.horizon.note([0], [stored.table.entries["k"]])
     check(world, NoOlderWrite).sample()
     forge(world, 1, "k", old)
     expect("I22", check(world, NoOlderWrite).sample)
@@ -181,8 +181,8 @@ def test_resurrection(world):
 
 
 def test_what_nobody_wrote(world):
-    held = world.nodes[0].replica.table.entries["k"]
-    forge(world, 0, "k", (*held[:VALUE], "w"))
+    stored = world.nodes[0].replica.table.entries["k"]
+    forge(world, 0, "k", (*stored[:VALUE], "w"))
     expect("I4", check(world, NoThinAir).sample)
     forge(world, 0, "k", live_entry(1, 2, 0, "v"))
     expect("I4", check(world, NoThinAir).sample)
@@ -204,15 +204,15 @@ def test_accounted(world):
     expect("I6", check(world, Covered).sample)
 
 
-def test_an_old_write_that_was_told_to_be_dead_is_not_kept(world):
+def test_an_old_write_that_was_reported_as_dead_is_not_kept(world):
     """The delete was stamped by a fast clock, and looked younger than it was."""
     put = world.oracle.winner("k")
     delete = replace(put, version=(put.version[0] + (60_000 << 16), 1), kind="delete", seen=put.version)
     world.oracle.wrote(delete)
-    held = world.nodes[1].replica.table.entries["k"]
+    stored = world.nodes[1].replica.table.entries["k"]
     forge(world, 1, "k", None)
     expect("I6", check(world, Covered).sample)
-    forge(world, 1, "k", held)
+    forge(world, 1, "k", stored)
     world.engine.run(world.now + world.tuning.min_dead_age_ms * MS)
     forge(world, 1, "k", None)
     check(world, Covered).sample()
@@ -247,14 +247,14 @@ def test_a_frontier_beyond_the_drift(world):
 
 
 def test_dead_before_its_time(world):
-    held = world.nodes[0].replica.table.entries["brief"]
-    forge(world, 0, "brief", (*held[:STATE], DEAD, None))
+    stored = world.nodes[0].replica.table.entries["brief"]
+    forge(world, 0, "brief", (*stored[:STATE], DEAD, None))
     expect("I10", check(world, Expiry).sample)
 
 
 def test_dead_without_a_reason(world):
-    held = world.nodes[1].replica.table.entries["k"]
-    forge(world, 1, "k", (*held[:STATE], DEAD, None))
+    stored = world.nodes[1].replica.table.entries["k"]
+    forge(world, 1, "k", (*stored[:STATE], DEAD, None))
     expect("I10", check(world, Expiry).sample)
 
 
@@ -264,8 +264,8 @@ def test_dead_by_a_lease_that_everybody_knows_to_be_replaced():
         world = PlannedWorld(make("test", 0, nodes=2, calm_ms=20_000, count=0, ops=ops))
         world.prepare()
         world.engine.run(seconds * 1_000 * MS)
-        held = world.nodes[0].replica.table.entries["k"]
-        forge(world, 0, "k", (*held[:STATE], DEAD, None))
+        stored = world.nodes[0].replica.table.entries["k"]
+        forge(world, 0, "k", (*stored[:STATE], DEAD, None))
         if what is None:  # a frame that does not know of the touch may still have been on its way
             check(world, Expiry).sample()
         else:
@@ -283,8 +283,8 @@ def test_reads_that_go_back(world):
     watch.changed(node, Change("set", "k", live_entry(9, 1, 0, "new"), None, remote=True))
     old = live_entry(8, 1, 0, "old")
     expect("I13", watch.read, node, "k", old, node.reading())
-    lapsed = replace(world.oracle.winner("k"), version=(10, 2), leases=[(10, 2, world.unix_ms - 1)])
-    world.oracle.wrote(lapsed)
+    expired = replace(world.oracle.winner("k"), version=(10, 2), leases=[(10, 2, world.unix_ms - 1)])
+    world.oracle.wrote(expired)
     watch.read(node, "k", old, node.reading())  # what was shown before had been beaten by what has lapsed since
 
 
@@ -323,7 +323,7 @@ def test_an_older_value_does_not_come_back_after_a_newer_one_that_expired_unhear
 
 
 @pytest.mark.parametrize("held", [False, True])
-def test_a_write_that_a_fast_clock_had_beaten_is_lost_only_where_somebody_still_held_it(world, held):
+def test_a_write_that_a_fast_clock_had_beaten_is_lost_only_where_a_node_still_stored_it(world, held):
     world.engine.run(7_000 * MS)
     oracle, put = world.oracle, world.oracle.winner("k")
     stamp, origin = put.version
@@ -386,11 +386,11 @@ def test_a_write_below_the_mark_of_another_node_may_be_lost(world):
 
 def test_the_dead_that_stay(world):
     for queue in ("ttl_expired", "deleted"):
-        held = world.nodes[0].replica.map
-        getattr(held.tombstones, queue).update(dict.fromkeys(held.table.entries, -(10**12)))
+        stored = world.nodes[0].replica.map
+        getattr(stored.tombstones, queue).update(dict.fromkeys(stored.table.entries, -(10**12)))
         with_a_share = queue == "deleted"
         if with_a_share:
-            held.tombstones.ttl_expired.clear()
+            stored.tombstones.ttl_expired.clear()
             check(world, Bounded).sample()
             check(world, Bounded)._tuning = replace(world.tuning, dead_share=0.001)
         check(world, Bounded).sample()  # there may have been no room for their dots until now
@@ -447,14 +447,14 @@ def test_a_counter_that_misses_an_increment(world):
 
 def test_a_register_that_loses_the_lease_of_a_touch(world):
     kept, node = check(world, KeptLease), world.nodes[0]
-    held, reading = node.replica.map, node.reading()
-    held.counters.add("hits", 1, 0, reading)
-    register = held.counters.counting["hits"]
-    untouched = held.table.entries[register]
+    stored, reading = node.replica.map, node.reading()
+    stored.counters.add("hits", 1, 0, reading)
+    register = stored.counters.counting["hits"]
+    untouched = stored.table.entries[register]
     kept.sample()
-    held.touch("hits", reading.wall_ms + 60_000, reading)
+    stored.touch("hits", reading.wall_ms + 60_000, reading)
     kept.sample()
-    held.replace(register, untouched, held.table.entries[register], reading, remote=True)
+    stored.replace(register, untouched, stored.table.entries[register], reading, remote=True)
     expect("I18", kept.sample)
 
 
@@ -467,20 +467,20 @@ def test_an_increment_may_miss_if_its_process_was_forgotten_before_any_node_had_
 
 def test_a_large_value_that_is_on_its_way_for_ever(world):
     replica = world.nodes[0].replica
-    held = replica.table.entries["k"]
-    forge(world, 0, "k", (*held[:STATE], GHOST, (100_000, 1)))
+    stored = replica.table.entries["k"]
+    forge(world, 0, "k", (*stored[:STATE], GHOST, (100_000, 1)))
     check(world, Arrived).final()
-    replica.map.large.awaited["k"] = held[:2]
+    replica.map.large.awaited["k"] = stored[:2]
     expect("L3", check(world, Arrived).final)
 
 
 def test_a_value_that_came_without_its_write_and_is_never_fetched(world):
-    held = world.nodes[0].replica.table.entries["k"]
-    forge(world, 0, "k", (*held[:STATE], GHOST, None))
+    stored = world.nodes[0].replica.table.entries["k"]
+    forge(world, 0, "k", (*stored[:STATE], GHOST, None))
     refilled = check(world, Refilled)
     world.nodes[0].machine = replace(world.nodes[0].machine, listening=True)
     expect("E9", refilled.final)
-    refilled.changed(world.nodes[0], Change("evicted", "k", held, held, remote=False))
+    refilled.changed(world.nodes[0], Change("evicted", "k", stored, stored, remote=False))
     refilled.final()
 
 
@@ -539,7 +539,7 @@ class TestOracle:
         assert not delete.had_seen((6, 2))
         assert not delete.had_seen((10, 3))
 
-    def test_who_is_set_back_takes_back_what_nobody_has_believed(self):
+    def test_a_node_that_is_set_back_takes_back_what_nobody_has_believed(self):
         """Its clear was on its way still, and stood with all the others in the end."""
         for believed, winner in ((False, (5, 1)), (True, (7, 1))):
             oracle = Oracle()
@@ -583,7 +583,7 @@ class TestOracle:
         assert not write.may_expire_by(999)
 
 
-def test_i12_somebody_well_held_to_be_gone(world):
+def test_i12_a_healthy_member_declared_down(world):
     verdicts = check(world, Verdicts)
     here, there = world.nodes
     expect("I12", verdicts.judged, here, there.replica.origin, "down", 0)
@@ -594,7 +594,7 @@ def test_i12_somebody_well_held_to_be_gone(world):
     expect("I12", verdicts.final)
 
 
-def test_i12_somebody_gone_held_to_be_alive(world):
+def test_i12_a_dead_member_declared_alive(world):
     verdicts = check(world, Verdicts)
     there = world.nodes[1]
     verdicts.sample()

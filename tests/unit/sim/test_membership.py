@@ -48,7 +48,7 @@ def held_to_be_gone(world: PlannedWorld) -> list[tuple[int, int]]:
 
 
 @pytest.mark.parametrize("kind", ["power", "crash"])
-def test_who_has_stopped_is_down_everywhere_within_fifteen_seconds(kind):
+def test_a_node_that_has_stopped_is_down_everywhere_within_fifteen_seconds(kind):
     count = 50 if FULL else 15
     dies = Fault(kind, 8_000, FOR_EVER, nodes=(7,))
     world = world_of(make("stopped", 1, nodes=count, calm_ms=60_000, count=0, regions=5, wan_ms=80.0, faults=[dies]))

@@ -28,9 +28,9 @@ def test_restarts_without_end():
     plan = find("restarts-without-end").draw(1, None).but(quiet_ms=5_000)
     world = PlannedWorld(plan, (*SAFETY, *ENDING, Held))
     world.play()
-    held = world.checks[-1].by_second
+    stored = world.checks[-1].by_second
     removed = {op.key for op in plan.ops if op.kind == "delete"}
-    assert max(held.values()) <= len(removed) // 2, "everything that was ever deleted is held"
-    assert max(held[s] for s in range(18, 25)) <= 1.5 * max(held[s] for s in range(8, 15)), "it grows"
+    assert max(stored.values()) <= len(removed) // 2, "everything that was ever deleted is held"
+    assert max(stored[s] for s in range(18, 25)) <= 1.5 * max(stored[s] for s in range(8, 15)), "it grows"
     assert not any(node.replica.map.tombstones.deleted or node.replica.map.tombstones.aged for node in world.nodes)
     assert all(map(world.is_intact, removed)), "nothing was forced out"

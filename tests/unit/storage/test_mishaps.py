@@ -124,9 +124,9 @@ def test_a_safe_change_in_a_forked_child_waits_whatever_its_parent_waited_for(tm
 
 def test_no_process_forks_while_sqlite_opens_a_file(tmp_path, monkeypatch):
     """A child had a locked mutex of SQLite, and waited for ever when it used SQLite."""
-    still, held, connect = threading.RLock(), [], sqlite3.connect
+    still, stored, connect = threading.RLock(), [], sqlite3.connect
     monkeypatch.setattr(
-        sqlite3, "connect", lambda *args, **more: held.append(still._is_owned()) or connect(*args, **more)
+        sqlite3, "connect", lambda *args, **more: stored.append(still._is_owned()) or connect(*args, **more)
     )
     SqliteFile(tmp_path / "cache.db", still).close()
-    assert held == [True]
+    assert stored == [True]

@@ -57,7 +57,7 @@ def test_a_reader_changes_only_its_own_copy():
     assert cache["a"].tolist() == [0, 1, 2]
 
 
-def test_an_array_as_an_argument_is_told_by_its_items():
+def test_an_array_as_an_argument_is_recognized_by_its_items():
     total = Node().cached(lambda array: float(array.sum()))
     assert [total(np.ones(2)), total(np.ones(3)), total(np.ones(2))] == [2, 3, 2]
     assert total.cache_info().hits == 1

@@ -222,7 +222,7 @@ def test_a_large_value_that_only_its_disk_has_is_fetched_when_the_writer_is_back
     assert entry[VALUE] == large
 
 
-def test_entries_of_a_disk_are_held_as_if_a_peer_had_offered_them():
+def test_entries_of_a_disk_are_stored_as_if_a_peer_had_offered_them():
     world = World("ab", maxsize=20)
     world.link_all()
     for number in range(30):  # the first ones are evicted
@@ -279,7 +279,7 @@ def test_the_disk_is_asked_for_large_values_that_the_process_before_had_evicted(
     assert world["a"].report.has_seen(version), "no peer sends it"
 
 
-def test_a_value_that_is_nowhere_does_not_delay_the_refill_of_the_next():
+def test_a_value_that_is_nowhere_does_not_delay_the_refetch_of_the_next():
     world, asked = World("a"), []
     for key in ("first", "second"):
         world.put("a", key, bytes(50_000))

@@ -129,7 +129,7 @@ def exchange(world: World) -> None:
         world.deliver(*direction)
 
 
-def test_all_clears_of_one_frame_cost_one_look_at_all_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_clears_of_one_frame_cost_one_scan_of_all_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """A joiner with 10,000 keys held its lock for three seconds when it heard of 1,000 clears."""
     world, looks = World("ab"), []
     world.put("b", "user:7:cart", "old")

@@ -196,7 +196,7 @@ def test_a_rejected_item_that_a_relay_brings_does_not_cost_the_relay_its_link() 
     assert world.get("b", "good") == 1
 
 
-def test_a_write_reaches_who_is_not_connected_to_its_writer() -> None:
+def test_a_write_reaches_a_node_that_is_not_connected_to_its_writer() -> None:
     world = World("abc")
     world.link("a", "b")
     world.link("b", "c")
@@ -325,7 +325,7 @@ def test_rows_of_the_own_origin_and_those_too_far_ahead_are_not_taken_over() -> 
     assert context.frontier[B] == world["b"].map.clock.limit(world.wall_ms("b"))
 
 
-def test_who_is_behind_is_notified_at_once_and_not_again_and_again() -> None:
+def test_a_node_that_is_behind_is_notified_at_once_and_not_again_and_again() -> None:
     world = World("ab", tuning=replace(LONG, context_ms=10_000))
     world.link_all()
     world.run(100)
@@ -333,12 +333,12 @@ def test_who_is_behind_is_notified_at_once_and_not_again_and_again() -> None:
     for link in world["a"]._state.links.values():
         link.feed.cursors[world["a"].origin] = world["a"].map.context.frontier[world["a"].origin]  # as if it was pushed
     row = Row(world["b"].origin, 0, world["b"].map.context.frontier[world["b"].origin])
-    told = world["a"].report.stats()["contexts_sent"]
+    reported = world["a"].report.stats()["contexts_sent"]
     members = world["b"].members.rows(0, world["b"].members.known.values())
     message = ContextMessage([row, Row(A, 0, 1)], world.wall_ms("b"), (0, 0), members, 5)
     for _ in range(3):
         world.inject("b", "a", message)
-    assert world["a"].report.stats()["contexts_sent"] == told + 1
+    assert world["a"].report.stats()["contexts_sent"] == reported + 1
     world.run(100)
     assert world.get("b", "k") == 1
 
@@ -363,11 +363,11 @@ def test_a_link_remembers_nothing_of_members_that_never_wrote() -> None:
 
 @given(st.lists(st.tuples(st.sampled_from(["dot", "advance", "last"]), st.integers(1, 12)), max_size=30))
 def test_a_context_covers_what_it_received_and_keeps_no_dot_within_its_frontier(steps: list[tuple[str, int]]) -> None:
-    context, told, frontier = Context(100), set(), 0
+    context, reported, frontier = Context(100), set(), 0
     for kind, stamp in steps:
         if kind == "dot":
             context.leave_dot(stamp, A)
-            told.add(stamp)
+            reported.add(stamp)
         elif kind == "advance":
             context.advance(A, stamp)
             frontier = max(frontier, stamp)
@@ -375,8 +375,8 @@ def test_a_context_covers_what_it_received_and_keeps_no_dot_within_its_frontier(
             context.note_last(A, stamp)
         context.check(B)
         for stamp in range(1, 14):
-            assert context.covers(stamp, A) == (stamp <= frontier or stamp in told)
-        assert context.dot_count() == len({stamp for stamp in told if stamp > frontier})
+            assert context.covers(stamp, A) == (stamp <= frontier or stamp in reported)
+        assert context.dot_count() == len({stamp for stamp in reported if stamp > frontier})
         assert context.last.get(A, 0) <= frontier
 
 
@@ -439,14 +439,14 @@ def test_of_processes_that_are_gone_nothing_more_is_said() -> None:
         world.put("b", "k", 1)
         world.run(60)
     world.calm()
-    told: list[int] = []
+    reported: list[int] = []
 
     def watch(_: str, __: str, frame: bytes) -> None:
-        told.extend(len(m.rows) for m in decode(frame, Limits(64, 1_024))[1] if isinstance(m, ContextMessage))
+        reported.extend(len(m.rows) for m in decode(frame, Limits(64, 1_024))[1] if isinstance(m, ContextMessage))
 
     world.watch = watch
     world.run(1_000)
     assert len(world["a"].map.context.rows()) == len(world["b"].map.context.rows()) == 51
-    assert told
-    assert max(told) <= 2
+    assert reported
+    assert max(reported) <= 2
     world.check()

@@ -84,14 +84,14 @@ def test_the_cached_sum_is_the_function_in_all_orders_of_three_registers_a_delet
     ]
     tuning = Tuning()
     for order in permutations(steps):
-        held, now = LWWMap(7, tuning, 0), Reading(60, 0)
+        stored, now = LWWMap(7, tuning, 0), Reading(60, 0)
         for step in order:
             if step is EXPIRY:
                 now = Reading(100, 0)
             else:
-                held.offer(*step, now, None)
-            expiry.expire(held, now, None, 100)
-            forgetting.clear_step(held, now)
-            assert held.table.shown("hits") == held.counters.tally("hits").value(now.wall_ms), order
-        shown = held.table.shown("hits")
+                stored.offer(*step, now, None)
+            expiry.expire(stored, now, None, 100)
+            forgetting.clear_step(stored, now)
+            assert stored.table.shown("hits") == stored.counters.tally("hits").value(now.wall_ms), order
+        shown = stored.table.shown("hits")
         assert (shown and shown[VALUE]) == expected, order

@@ -325,11 +325,11 @@ def test_a_touch_that_comes_after_the_expiry_moves_no_clock() -> None:
 def test_a_part_that_expired_by_a_wrong_clock_moves_no_other_clock() -> None:
     world = World("a")
     add(world, "a", ttl_ms=3_600_000)
-    held, [(register, part)] = world["a"].map, world["a"].table.entries.items()
-    held.offer(register, (*part[:STATE], DEAD, None), world.reading("a"), None)
+    stored, [(register, part)] = world["a"].map, world["a"].table.entries.items()
+    stored.offer(register, (*part[:STATE], DEAD, None), world.reading("a"), None)
     assert add(world, "a") == 1
     assert sums(world) == [1]
-    assert held.clock.last >> 16 <= world.wall_ms("a") + FAST.max_drift_ms
+    assert stored.clock.last >> 16 <= world.wall_ms("a") + FAST.max_drift_ms
 
 
 def test_a_touch_prolongs_all_parts() -> None:
@@ -458,10 +458,10 @@ def test_subscribers_hear_of_the_sum_and_of_no_register() -> None:
     world.delete("b", "hits")
     world.run(100)
     for name in "ab":
-        told = [(change.kind, change.key, change.entry[-1]) for change in world.changes(name)]
-        assert told[-2][:2] == ("set", "hits")
-        assert told[-2][2] == 2
-        assert told[-1][:2] == ("deleted", "hits")
+        reported = [(change.kind, change.key, change.entry[-1]) for change in world.changes(name)]
+        assert reported[-2][:2] == ("set", "hits")
+        assert reported[-2][2] == 2
+        assert reported[-1][:2] == ("deleted", "hits")
 
 
 def test_a_counter_that_survives_a_clear_is_reported_again_with_its_sum() -> None:
@@ -475,8 +475,8 @@ def test_a_counter_that_survives_a_clear_is_reported_again_with_its_sum() -> Non
     world["b"].map.raise_clear_mark(mark)
     assert world["b"].table.shown("hits") is None
     world.run(100)
-    told = [(change.kind, change.key, change.entry[-1]) for change in world.changes("b")]
-    assert told == [("set", "hits", 5), *[("set", "hits", 6), ("set", "others", 1)] * 2]
+    reported = [(change.kind, change.key, change.entry[-1]) for change in world.changes("b")]
+    assert reported == [("set", "hits", 5), *[("set", "hits", 6), ("set", "others", 1)] * 2]
 
 
 def test_a_touch_of_a_counter_is_reported_to_nobody() -> None:
@@ -518,8 +518,8 @@ def test_a_counter_that_is_begun_anew_after_a_clear_is_not_reported_as_deleted()
     world["a"].operations.clear(world.reading("a"))
     add(world, "a")
     world.run(500)
-    told = [(change.kind, change.entry[-1]) for change in world.changes("b")]
-    assert told[-1] == ("set", world.get("b", "hits")) == ("set", 1)
+    reported = [(change.kind, change.entry[-1]) for change in world.changes("b")]
+    assert reported[-1] == ("set", world.get("b", "hits")) == ("set", 1)
 
 
 def test_a_number_that_is_due_when_it_comes_ends_a_counter_once() -> None:
@@ -653,7 +653,7 @@ def test_after_a_touch_an_increment_leaves_no_difference() -> None:
     assert world["a"].report.digest() == world["b"].report.digest()
 
 
-def test_who_missed_that_a_counter_would_end_does_not_begin_it_again() -> None:
+def test_a_node_that_missed_that_a_counter_would_end_does_not_begin_it_again() -> None:
     """With `INCR` after `EXPIRE`, the others forgot the expiry early. Then the counter was there for ever."""
     world = World("abc")
     world.link_all()

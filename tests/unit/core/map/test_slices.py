@@ -35,23 +35,23 @@ PARKED = AT + ((FAST.max_drift_ms + 50) << 16)
 
 
 def test_a_slice_is_applied_up_to_its_first_parked_item() -> None:
-    held = a_map()
+    stored = a_map()
     part = a_slice(0, AT + 30, item("x", AT + 10), item("y", AT + 20, version=PARKED, origin=B), item("z", AT + 30))
-    applied = apply_slice(held, part, NOW, None)
-    assert held.context.frontier[A] == AT + 19
+    applied = apply_slice(stored, part, NOW, None)
+    assert stored.context.frontier[A] == AT + 19
     assert not applied.whole
     assert applied.parked_until_ms == WALL_MS + 50
-    assert sorted(held.table.entries) == ["x", "z"]  # what lies behind the cut is an offer
-    assert [r[:2] for r in held.log.after(A, 0)] == [(AT + 10, "x")]
+    assert sorted(stored.table.entries) == ["x", "z"]  # what lies behind the cut is an offer
+    assert [r[:2] for r in stored.log.after(A, 0)] == [(AT + 10, "x")]
 
 
 def test_a_cut_does_not_pass_a_write_whose_key_was_written_again_beyond_it() -> None:
     """The relay would log x at its first stamp and keep silent about the write in between."""
-    held = a_map()
+    stored = a_map()
     part = a_slice(0, AT + 40, item("x", AT + 10, AT + 40), item("y", AT + 30, version=PARKED, origin=B))
-    apply_slice(held, part, NOW, None)
-    assert held.context.frontier[A] < AT + 10
-    assert "x" in held.table.entries  # taken as an offer
+    apply_slice(stored, part, NOW, None)
+    assert stored.context.frontier[A] < AT + 10
+    assert "x" in stored.table.entries  # taken as an offer
 
 
 def test_a_relay_reports_since_when_a_record_stands_for_its_key() -> None:
@@ -93,14 +93,16 @@ def test_what_has_grown_beyond_a_frame_and_may_not_be_parted_is_left_to_a_sessio
 
 def test_the_dot_cap_binds_what_lies_behind_a_gap_and_not_what_a_contiguous_slice_replaces() -> None:
     for lo, verdicts in ((0, 5), (AT + 1, 2)):
-        held = LWWMap(C, Tuning(dots_per_origin=2), 7)
+        stored = LWWMap(C, Tuning(dots_per_origin=2), 7)
         for i in range(5):  # versions of B beyond its frontier, to be replaced
-            held.offer(f"b{i}", live_entry(AT + i + 1, B, 0, "old"), NOW, None)
-        applied = apply_slice(held, a_slice(lo, AT + 900, *(item(f"b{i}", AT + 600 + i) for i in range(5))), NOW, None)
+            stored.offer(f"b{i}", live_entry(AT + i + 1, B, 0, "old"), NOW, None)
+        applied = apply_slice(
+            stored, a_slice(lo, AT + 900, *(item(f"b{i}", AT + 600 + i) for i in range(5))), NOW, None
+        )
         assert applied.contiguous is (lo == 0)
         assert applied.whole is (lo == 0)
-        assert sum(entry[1] == A for entry in held.table.entries.values()) == verdicts
-        held.check()
+        assert sum(entry[1] == A for entry in stored.table.entries.values()) == verdicts
+        stored.check()
 
 
 def test_nothing_is_missing_where_the_slice_only_reaches_further_than_the_own_clock_allows() -> None:

@@ -65,7 +65,7 @@ def test_a_clock_ten_minutes_fast_then_slow_kills_nothing_and_loses_nothing(name
 
 @pytest.mark.parametrize("off", BAD)
 @pytest.mark.parametrize("names", CLUSTERS[1:])
-def test_who_starts_with_a_wrong_clock_takes_the_time_of_the_others(names: str, off: int) -> None:
+def test_a_node_that_starts_with_a_wrong_clock_takes_the_time_of_the_others(names: str, off: int) -> None:
     world = World(names, corrected=True, tuning=LONG, offsets={names[-1]: off})
     *good, bad = names
     for name in good:
@@ -140,7 +140,7 @@ def test_a_jump_that_all_clocks_make_is_confirmed(names: str) -> None:
 
 
 @pytest.mark.parametrize("leaves", [True, False])
-def test_who_has_ended_does_not_contradict_a_jump_that_all_clocks_make(leaves: bool) -> None:
+def test_a_node_that_has_ended_does_not_contradict_a_jump_that_all_clocks_make(leaves: bool) -> None:
     """A laptop had slept. One node stayed in the past, and refused all that the others wrote."""
     world = met("abcde")
     for name in "cde":
@@ -155,7 +155,7 @@ def test_who_has_ended_does_not_contradict_a_jump_that_all_clocks_make(leaves: b
     assert [error_ms(world, name) for name in "ab"] == [3_600_000] * 2
 
 
-def test_who_has_left_does_not_confirm_the_clock_of_a_machine_that_stood_still() -> None:
+def test_a_node_that_has_left_does_not_confirm_the_clock_of_a_machine_that_stood_still() -> None:
     """Its wall clock and its monotonic clock are both behind. So the clocks that it remembers look right."""
     world = met("abcdef")
     for name in "def":
@@ -183,7 +183,7 @@ def test_a_plain_write_does_not_believe_a_jump_either() -> None:
     assert world["a"].report.stats()["begun_anew"] == 0
 
 
-def test_who_has_no_peers_believes_its_clock() -> None:
+def test_a_node_that_has_no_peers_believes_its_clock() -> None:
     world = World("a", corrected=True, seeded=True)
     world.offset_ms["a"] += MINUTES_MS
     world.run(100)
@@ -219,7 +219,7 @@ def test_a_message_that_was_late_is_no_slow_clock() -> None:
     assert [world[name].correction.ms for name in "abc"] == [0, 0, 0]
 
 
-def test_the_better_look_stays_until_it_is_too_old_or_the_clock_has_moved() -> None:
+def test_the_better_measurement_stays_until_it_is_too_old_or_the_clock_has_moved() -> None:
     good = ClockOffset(100, 100, 2, 0)
     assert good.followed_by(ClockOffset(60, 60, 50, 1_000_000)) is good
     later = ClockOffset(60, 60, 50, 60_000_000_000)
@@ -359,26 +359,26 @@ def test_what_a_fast_clock_did_before_it_met_anybody_counts_at_its_true_time() -
 def test_a_delete_that_is_taken_back_stays_above_what_it_removed() -> None:
     """The delete went below a value that its deleter had seen."""
     world = World("a")
-    held, now = world["a"].map, world.reading("a")
+    stored, now = world["a"].map, world.reading("a")
     value = ((now.wall_ms - 2_900) << 16, 77)
-    assert held.offer("k", live_entry(*value, 0, "v"), now, None) is Verdict.TAKEN
+    assert stored.offer("k", live_entry(*value, 0, "v"), now, None) is Verdict.TAKEN
     world.delete("a", "k")
-    rewind(held, 5, 3_000, Reading(now.wall_ms - 3_000, now.mono_ns))
-    dead = held.table.entries["k"]
+    rewind(stored, 5, 3_000, Reading(now.wall_ms - 3_000, now.mono_ns))
+    dead = stored.table.entries["k"]
     assert (dead[STATE], dead[VALUE]) == (DEAD, value)
     assert dead[:2] == (value[0] + 1, 5)
-    assert held.offer("k", live_entry(*value, 0, "v"), now, None) is Verdict.BEATEN
+    assert stored.offer("k", live_entry(*value, 0, "v"), now, None) is Verdict.BEATEN
 
 
 def test_what_expired_by_a_wrong_clock_is_forgotten_so_that_others_can_give_it_back() -> None:
     world = World("a")
-    held, now = world["a"].map, world.reading("a")
+    stored, now = world["a"].map, world.reading("a")
     late = Reading(now.wall_ms + 60_000, now.mono_ns)
     value = live_entry(now.wall_ms << 16, 77, now.wall_ms + 10_000, "v")
-    assert held.offer("k", value, late, late.wall_ms) is Verdict.TAKEN
-    assert held.table.entries["k"][STATE] == DEAD
-    rewind(held, 5, 60_000, now)
-    assert held.offer("k", value, now, now.wall_ms) is Verdict.TAKEN
+    assert stored.offer("k", value, late, late.wall_ms) is Verdict.TAKEN
+    assert stored.table.entries["k"][STATE] == DEAD
+    rewind(stored, 5, 60_000, now)
+    assert stored.offer("k", value, now, now.wall_ms) is Verdict.TAKEN
     assert world.get("a", "k") == "v"
 
 
@@ -463,10 +463,10 @@ def test_of_one_write_that_two_take_back_the_writers_stands_and_a_value_before_n
     world["a"].operations.evict("evicted", world.reading("a"))
     moved = {}
     for name, back_ms in (("a", 3_000), ("b", 2_900)):  # no two corrections are equal
-        held, now = world[name].map, world.reading(name)
+        stored, now = world[name].map, world.reading(name)
         if name == "a":
             world.put("a", "newer", 2)
-        moved[name] = rewind(held, ord(name), back_ms, Reading(now.wall_ms - back_ms, now.mono_ns))
+        moved[name] = rewind(stored, ord(name), back_ms, Reading(now.wall_ms - back_ms, now.mono_ns))
     stamps = {(name, each.key): each.entry for name in moved for each in moved[name]}
     assert stamps["a", "newer"] > stamps["b", "newer"]
     assert stamps["b", "evicted"] > stamps["a", "evicted"]
@@ -501,7 +501,7 @@ def test_a_clock_that_is_set_right_after_a_handshake_is_measured_by_it() -> None
     assert stamp_ms(world["a"].map.clock.last) <= WALL_MS + world.now_ms
 
 
-def test_who_ran_with_a_fast_clock_long_ago_does_not_count_as_replaced_by_that_process() -> None:
+def test_a_node_that_ran_with_a_fast_clock_long_ago_does_not_count_as_replaced_by_that_process() -> None:
     """The new process has an earlier generation. So its peers tell it of the former process, which ended long ago."""
     world = World("ab", corrected=True, tuning=replace(LONG, gc_hold_ms=1_000))
     world.run(100)

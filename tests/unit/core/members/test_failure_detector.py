@@ -91,7 +91,7 @@ def asked(bench: Bench, about: int) -> list[int]:
     return [origin for origin in bench.links if Probe(about) in bench.said(origin)]
 
 
-def test_who_is_heard_costs_no_message() -> None:
+def test_a_node_that_is_heard_costs_no_message() -> None:
     bench = Bench(9)
     bench.run(60_000, *bench.links)
     assert [bench.said(origin) for origin in bench.links] == [[]] * 9
@@ -113,7 +113,7 @@ def test_the_silent_one_and_three_others_are_asked_before_anybody_is_suspected()
     assert statement(5, SUSPECT, witness=True) in bench.said(5)[0].statements, "the accused is told so"
 
 
-def test_who_is_slow_by_nature_is_given_three_round_trips() -> None:
+def test_a_node_that_is_slow_by_nature_is_given_three_round_trips() -> None:
     bench = Bench(3)
     bench[2].round_trip_ms = 400
     bench.run(2_150, 1, 3)
@@ -133,7 +133,7 @@ def test_a_member_of_another_region_is_probed_each_five_seconds_and_its_neighbou
     assert asked(bench, 7) == [7, 8, 9, 10]
 
 
-def test_one_who_hears_it_vouches_for_it_as_of_when_it_did() -> None:
+def test_a_member_that_hears_it_vouches_for_it_as_of_when_it_did() -> None:
     bench = Bench(4)
     bench.run(1_300, 1, 2, 3)
     assert sorted(asked(bench, 4)) == [1, 2, 3, 4]
@@ -183,7 +183,7 @@ def test_a_suspect_that_more_do_not_hear_is_down_the_sooner(members: int, witnes
     assert bench.detector.judged[-1] is bench[1]
 
 
-def test_who_only_repeats_a_suspicion_does_not_confirm_it() -> None:
+def test_a_node_that_only_repeats_a_suspicion_does_not_confirm_it() -> None:
     bench = Bench(49)
     bench.merge_claims(2, statement(1, SUSPECT))
     for origin in range(3, 40):
@@ -222,7 +222,7 @@ def test_an_accusation_that_was_refuted_long_ago_is_answered_to_whoever_still_ma
     assert [bench.said(origin) for origin in bench.links] == [[], [], [own]]
 
 
-def test_a_refutation_ends_the_suspicion_and_brings_back_who_was_down() -> None:
+def test_a_refutation_ends_the_suspicion_and_brings_back_a_member_that_was_down() -> None:
     bench = Bench(3)
     bench.merge_claims(2, statement(1, SUSPECT))
     bench.merge_claims(3, statement(1, ALIVE, 1))
@@ -237,7 +237,7 @@ def test_a_refutation_ends_the_suspicion_and_brings_back_who_was_down() -> None:
     assert down_after(bench, 1, 2, 3, incarnation=2) < 10, "and it is watched again"
 
 
-def test_who_was_away_is_sent_what_is_said_of_it_and_of_others() -> None:
+def test_a_node_that_was_away_is_sent_what_is_said_of_it_and_of_others() -> None:
     bench = Bench(3)
     bench.lose(1)
     bench.merge_claims(2, statement(1, DOWN), statement(3, ALIVE, 2))
@@ -263,7 +263,7 @@ def test_after_a_stall_of_this_process_nobody_is_suspected_for_what_it_did_not_h
     assert bench.detector.judged == [bench[1]], "only when it was suspected"
 
 
-def test_who_leaves_says_so_and_is_not_waited_for() -> None:
+def test_a_node_that_leaves_says_so_and_is_not_waited_for() -> None:
     bench = Bench(3)
     bench.detector.leave()
     goodbye = Claims([Statement(ME, GENERATION, 0, LEFT, False)])
@@ -293,7 +293,7 @@ def test_a_peer_that_names_a_member_as_in_use_is_notified_that_it_has_left() -> 
     assert [bench.said(origin) for origin in bench.links] == [[], [Claims([statement(1, LEFT)])], []]
 
 
-def test_who_has_left_and_goes_on_is_alive_in_a_higher_incarnation() -> None:
+def test_a_node_that_has_left_and_goes_on_is_alive_in_a_higher_incarnation() -> None:
     bench = Bench(0)
     bench.detector.back()
     assert bench.detector.own == Claim(GENERATION, 0, ALIVE)
@@ -369,7 +369,7 @@ def test_a_suspicion_is_left_to_those_who_watch_the_suspect() -> None:
     assert not asked(bench, 1)
 
 
-def test_who_is_gone_for_ninety_days_is_forgotten_with_its_addresses() -> None:
+def test_a_node_that_is_gone_for_ninety_days_is_forgotten_with_its_addresses() -> None:
     bench = Bench(
         3, replace(TUNING, forget_ms=60_000, gc_hold_ms=30_000, min_dead_age_ms=15_000, max_frame_age_ms=5_000)
     )

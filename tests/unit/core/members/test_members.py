@@ -66,7 +66,7 @@ def test_a_call_that_the_driver_forgot_is_made_again() -> None:
     world["a"].links.dial_failed("never heard of:1", world.reading("a"))
 
 
-def test_who_answers_as_oneself_is_rarely_called_again() -> None:
+def test_a_node_that_answers_as_oneself_is_rarely_called_again() -> None:
     """Behind the address of a load balancer, another node may answer later."""
     world = World("a", tuning=QUICK)
     world["a"].links.learn_seeds(["a:2738"], world.reading("a"))
@@ -327,7 +327,7 @@ def test_a_member_that_only_somebody_else_is_connected_to_is_in_use() -> None:
     assert in_use == ["a"]
 
 
-def test_who_is_away_is_waited_for_also_by_a_process_that_never_met_it() -> None:
+def test_a_node_that_is_away_is_waited_for_also_by_a_process_that_never_met_it() -> None:
     """Found by a random schedule: a joiner forgot a delete while the writer of an older value was away."""
     world = World("axb", tuning=replace(FAST, gc_hold_ms=5_000))
     world.link_all()
@@ -342,7 +342,7 @@ def test_who_is_away_is_waited_for_also_by_a_process_that_never_met_it() -> None
     assert joiner.map.context.frontier.keys() >= {world["x"].origin}, "so that the low watermark waits for it"
 
 
-def test_those_who_notify_each_other_of_one_that_is_away_let_go_of_it() -> None:
+def test_nodes_that_notify_each_other_of_one_that_is_away_let_go_of_it() -> None:
     """However often it is told on, and however long each frame travels."""
     world = World("abcx", tuning=replace(FAST, gc_hold_ms=5_000))
     world.link_all()
@@ -360,7 +360,7 @@ def test_those_who_notify_each_other_of_one_that_is_away_let_go_of_it() -> None:
         assert sorted([*names, name]) == ["a", "b", "c"]
 
 
-def test_who_is_connected_is_in_use_even_if_another_has_taken_its_name() -> None:
+def test_a_node_that_is_connected_is_in_use_even_if_another_has_taken_its_name() -> None:
     members = Members(1, FAST)
     directory = Directory(members, random.Random(0))
     world = World("a")
@@ -413,8 +413,8 @@ def test_of_those_that_left_long_ago_only_the_last_ones_stay_known() -> None:
     world = World("a")
     members, now_ns = world["a"].members, 9 * HOUR_MS * MS
     for origin in range(1, 201):
-        told = MemberRow(origin, 1, f"worker {origin}", "node", "", f"h:{origin}", 2 * HOUR_MS + origin)
-        member = world["a"].links.directory.learn(told, now_ns)
+        reported = MemberRow(origin, 1, f"worker {origin}", "node", "", f"h:{origin}", 2 * HOUR_MS + origin)
+        member = world["a"].links.directory.learn(reported, now_ns)
         assert member is not None
         if origin != 200:  # this one was cut off
             member.claim = member.claim._replace(standing=Standing.LEFT)
@@ -427,12 +427,12 @@ def test_a_process_knows_that_the_one_before_it_has_ended() -> None:
     world = World("a")
     members = world["a"].members
     former = MemberRow(7, world["a"].profile.generation - 1, "a", "node", "", "h:1", 0)
-    told = world["a"].links.directory.learn(former, 0)
-    assert told is not None
-    assert members.succeeded(told)
+    reported = world["a"].links.directory.learn(former, 0)
+    assert reported is not None
+    assert members.succeeded(reported)
 
 
-def test_who_leaves_is_not_waited_for_and_is_back_when_it_starts_again() -> None:
+def test_a_node_that_leaves_is_not_waited_for_and_is_back_when_it_starts_again() -> None:
     world = World("ab", tuning=replace(FAST, gc_hold_ms=HOUR_MS))
     world.link_all()
     world.run(200)

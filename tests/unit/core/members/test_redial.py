@@ -72,7 +72,7 @@ def test_a_new_process_at_an_address_owes_nothing_for_the_old_one():
     assert due - 20 * _S <= Tuning().redial_ms * _MS / 16
 
 
-def test_who_was_cut_off_does_not_wait_for_its_turn_behind_those_that_have_left() -> None:
+def test_a_node_that_was_cut_off_does_not_wait_for_its_turn_behind_those_that_have_left() -> None:
     """Each worker that left had put off all later calls by a minute. After a day, these were hours."""
     directory, now = Directory(Members(99, Tuning()), random.Random(1)), _S
     for origin in range(100, 600):

@@ -68,7 +68,7 @@ def test_tombstones_that_the_peer_lacks_do_not_keep_a_limited_session_from_its_d
     assert [key for key, _ in session.next_message(4_096).entries] == ["z", "y"]
 
 
-def test_who_was_away_beyond_the_log_gets_everything_by_a_session() -> None:
+def test_a_node_that_was_away_beyond_the_log_gets_everything_by_a_session() -> None:
     world = away_beyond_the_log()
     world.run(300)
     assert world.agree()
@@ -180,7 +180,7 @@ def test_rows_of_the_first_message_are_adopted_and_not_later_ones() -> None:
     assert world.agree()
 
 
-def test_an_incomplete_session_adopts_nothing_and_is_held_again() -> None:
+def test_an_incomplete_session_adopts_nothing_and_runs_again() -> None:
     """An entry of a clock that is too far ahead is parked: the peer must not adopt rows that cover it."""
     world = World("abc", offsets={"c": 195, "b": -100})
     world.link("a", "b")
@@ -253,7 +253,7 @@ def test_what_a_phase_does_not_expect_is_ignored() -> None:
     world.calm()
 
 
-def test_of_two_sessions_asked_for_at_once_one_is_held() -> None:
+def test_of_two_sessions_asked_for_at_once_one_runs() -> None:
     world = World("ab")
     world.link_all()
     world.run(60)
@@ -266,7 +266,7 @@ def test_of_two_sessions_asked_for_at_once_one_is_held() -> None:
     assert world["a"].report.stats()["sessions"] == world["b"].report.stats()["sessions"]
 
 
-def test_who_is_busy_when_both_ask_at_once_gives_up_its_own_as_well() -> None:
+def test_a_node_that_is_busy_when_both_ask_at_once_gives_up_its_own_as_well() -> None:
     """The smaller origin does not answer it: it waits for an answer to its own."""
     world = World("ab")
     world.link_all()
@@ -290,7 +290,7 @@ def test_the_answer_to_a_question_that_was_given_up_leaves_no_session_behind() -
 
 
 @pytest.mark.parametrize(("size", "most"), [(40, 1), (0, 2)])
-def test_who_is_busy_with_a_session_says_so_but_fills_two_joiners_at_once(size: int, most: int) -> None:
+def test_a_node_that_is_busy_with_a_session_says_so_but_fills_two_joiners_at_once(size: int, most: int) -> None:
     world = World("abcd")
     for i in range(40):
         world.put("a", i, i)
@@ -302,7 +302,7 @@ def test_who_is_busy_with_a_session_says_so_but_fills_two_joiners_at_once(size: 
     world.calm()
 
 
-def test_one_who_clears_is_busy() -> None:
+def test_a_replica_that_clears_is_busy() -> None:
     world = World("ab")
     world.link_all()
     world.run(60)
@@ -357,8 +357,8 @@ def test_a_session_is_made_of_windows_that_wait_for_answers() -> None:
     world = World("a")
     for i in range(40):
         world.put("a", i, i)
-    held = world["a"].map
-    session = offering(held)
+    stored = world["a"].map
+    session = offering(stored)
     windows = []
     while (message := session.next_message(4_000)) is not None:
         assert isinstance(message, Offer)

@@ -124,15 +124,15 @@ def test_a_death_travels_without_a_value_and_a_live_entry_does_not_come_back() -
 
 
 @pytest.mark.parametrize("ttl_ms", [0, 60_000])
-def test_an_entry_that_was_deleted_before_its_expiry_is_told_to_be_dead(ttl_ms: int) -> None:
+def test_an_entry_that_was_deleted_before_its_expiry_is_reported_as_dead(ttl_ms: int) -> None:
     """The peer was believed to let it die by itself, a minute later."""
     world = equal_pair(20)
     world.touch("b", 7, ttl_ms)
     world.run(50)
-    held = world.held("a", 7)
-    assert held is not None
-    assert held[EXPIRES] > 0 or not ttl_ms
-    behind(world, "a", 7, (*held[:STATE], DEAD, None))
+    stored = world.held("a", 7)
+    assert stored is not None
+    assert stored[EXPIRES] > 0 or not ttl_ms
+    behind(world, "a", 7, (*stored[:STATE], DEAD, None))
     compare(world, "b")
     assert world.get("b", 7) is None
 
@@ -165,9 +165,9 @@ def test_an_evicted_value_is_no_difference_and_a_listed_ghost_is_wanted_as_what_
     unsent(world, "a", 2, "newer")
     world["a"].operations.evict(2, world.reading("a"))
     compare(world)
-    held = world.held("b", 2)
-    assert held is not None
-    assert held[STATE] == GHOST
+    stored = world.held("b", 2)
+    assert stored is not None
+    assert stored[STATE] == GHOST
 
 
 def test_a_listed_entry_of_a_clock_too_far_ahead_makes_the_session_incomplete() -> None:
@@ -179,7 +179,7 @@ def test_a_listed_entry_of_a_clock_too_far_ahead_makes_the_session_incomplete() 
     assert world["b"].report.stats()["sessions_incomplete"] == 1
 
 
-def test_a_listed_entry_that_cannot_be_judged_makes_it_incomplete_for_who_has_listed_it() -> None:
+def test_a_listed_entry_that_cannot_be_judged_makes_it_incomplete_for_the_node_that_has_listed_it() -> None:
     """What is held in its place was not told: rows that cover that may not be adopted."""
     world = equal_pair(3)
     unsent(world, "b", 1, "newer")

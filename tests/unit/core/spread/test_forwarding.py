@@ -76,7 +76,7 @@ def test_where_the_gateway_is_silent_the_second_notices_pulls_and_acts() -> None
     assert not sum(world[name].report.stats()["pulls"] for name in others)
 
 
-def test_who_has_lost_its_link_to_the_gateway_gives_the_copy_to_the_next() -> None:
+def test_a_node_that_has_lost_its_link_to_the_gateway_gives_the_copy_to_the_next() -> None:
     world = regions(1, 5)
     first, second, *others = order(world, "r1", "r0n0")
     world.cut("r0n0", first)
@@ -123,7 +123,7 @@ def test_what_lies_behind_a_long_gap_is_offered_and_moves_no_frontier() -> None:
     assert not any(world.covers(name, lost, "lost") for name in (first, *others))
 
 
-def test_who_becomes_the_gateway_begins_at_the_head() -> None:
+def test_a_node_that_becomes_the_gateway_begins_at_the_head() -> None:
     """What it lacks of the time before it pulls; what comes after is pushed, and nothing twice."""
     world = regions(1, 5)
     first, second, *_ = order(world, "r1", "r0n0")
@@ -142,7 +142,7 @@ def test_who_becomes_the_gateway_begins_at_the_head() -> None:
     assert copies(world) - before == 1
 
 
-def test_who_waits_hears_from_all_at_once_through_the_tree_and_from_those_that_had_it_already() -> None:
+def test_a_waiter_hears_from_all_at_once_through_the_tree_and_from_those_that_had_it_already() -> None:
     world = regions(9, 4, 1)
     for number, writer in enumerate(("r0n3", "r1n0", "r2n0")):
         version = world.put(writer, "k", number)
@@ -157,7 +157,7 @@ def test_who_waits_hears_from_all_at_once_through_the_tree_and_from_those_that_h
         assert sent <= 2 * 13 + 3, "a question and an answer for each, and a row for the second in each region"
 
 
-def test_who_waits_hears_from_a_member_that_it_cannot_reach() -> None:
+def test_a_waiter_hears_from_a_member_that_it_cannot_reach() -> None:
     """It has pulled the write from a third one. `wait_replicated(to="all")` went on until its timeout."""
     world = World("abc")
     world.link_all()
@@ -169,7 +169,7 @@ def test_who_waits_hears_from_a_member_that_it_cannot_reach() -> None:
     assert sorted(world["a"].acks.acknowledged(version)) == sorted(world[name].origin for name in "bc")
 
 
-def test_who_waits_hears_from_a_member_although_their_link_is_lost() -> None:
+def test_a_waiter_hears_from_a_member_although_their_link_is_lost() -> None:
     """Its row was on the link. So `wait_replicated(to="all")` went on until its timeout, until the next write."""
     world = World("abc")
     world.link_all()
@@ -181,7 +181,7 @@ def test_who_waits_hears_from_a_member_although_their_link_is_lost() -> None:
     assert sorted(world["a"].acks.acknowledged(version)) == sorted(world[name].origin for name in "bc")
 
 
-def test_who_loses_the_link_while_it_fetches_a_value_is_not_counted() -> None:
+def test_a_node_that_loses_the_link_while_it_fetches_a_value_is_not_counted() -> None:
     """`wait_replicated(to=1)` reported success, although only the writer had the value."""
     world = World("abc")
     world.link_all()
@@ -221,7 +221,7 @@ def test_a_member_without_a_link_confirms_a_pulled_large_value_only_when_it_has_
     assert world["c"].origin in world["a"].acks.acknowledged(version)
 
 
-def test_who_has_not_the_write_is_not_counted() -> None:
+def test_a_node_that_has_not_the_write_is_not_counted() -> None:
     world = regions(1, 5)
     first, second, *others = order(world, "r1", "r0n0")
     version = world.put("r0n0", "k", 1)

@@ -87,7 +87,7 @@ def test_whoever_had_to_pull_notifies_all_that_the_one_before_it_should_have_not
         assert asked.keys() - {second} <= instead.keys()
 
 
-def test_who_cannot_be_reached_from_here_is_passed_over() -> None:
+def test_a_node_that_cannot_be_reached_from_here_is_passed_over() -> None:
     """The next in the order gets the copy, and is told what it is for."""
     spreads = cluster(3, 5)
     writer = next(iter(spreads))

@@ -46,5 +46,5 @@ def test_what_a_node_evicts_itself_is_not_brought_back() -> None:
     world.run(1_000)
     world["new"].operations.evict("key 3", world.reading("new"))
     world.run(1_000)
-    held = world["new"].table.entries["key 3"]
-    assert held[STATE] == GHOST
+    stored = world["new"].table.entries["key 3"]
+    assert stored[STATE] == GHOST

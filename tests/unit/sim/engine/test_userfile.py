@@ -156,9 +156,9 @@ def mistake(write, old: str, new: str) -> str:
 def test_a_mistake_is_reported_with_its_line_its_field_and_what_is_allowed(write, tmp_path, old, new, line, said):
     (tmp_path / "bad.csv").write_text("from,eu\neu,fast\n")
     (tmp_path / "moon.csv").write_text("from,earth,moon\nearth,1,2560\nmoon,2560,1\n")
-    told = mistake(write, old, new)
-    assert told.startswith(f"{tmp_path / 'mine.toml'}, {line}: ")
-    assert said in told
+    reported = mistake(write, old, new)
+    assert reported.startswith(f"{tmp_path / 'mine.toml'}, {line}: ")
+    assert said in reported
 
 
 def test_what_is_not_toml(write, tmp_path):

@@ -26,7 +26,7 @@ def test_recording_changes_nothing(name, seed):
     assert record(plan).result.trace == run(plan).trace
 
 
-def test_who_is_cut_off_is_behind_until_it_heals():
+def test_a_node_that_is_cut_off_is_behind_until_it_heals():
     recording = record(small([Op(4_000_000, 0, "put", "a", "v0"), Op(5_000_000, 1, "put", "b", "v1")]))
     behind = {s.at // 1_000_000: s for s in recording.samples}
     assert behind[3_900].behind == (0, 0, 0)

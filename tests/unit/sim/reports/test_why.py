@@ -14,13 +14,13 @@ def test_a_cut_is_named(tmp_path, capsys):
     plan = make(
         "test", 0, nodes=3, calm_ms=10_000, count=0, ops=ops, faults=[faults.cut(((0, 2), (1, 2)), 3_000, 7_000, "one")]
     )
-    told = "\n".join(why(plan, "k", 2, 5.0))
-    assert "n2 at 5.000 s holds nothing" in told
-    assert "put v (" in told
-    assert "by n0 at 4.000 s" in told
-    assert "It was on n0 from 4.000 s, n1 from 4.00" in told
-    assert "Meanwhile: one on n0-n2, n1-n2, 3.000 s to 7.000 s." in told
-    assert "after it was written" in told
+    reported = "\n".join(why(plan, "k", 2, 5.0))
+    assert "n2 at 5.000 s holds nothing" in reported
+    assert "put v (" in reported
+    assert "by n0 at 4.000 s" in reported
+    assert "It was on n0 from 4.000 s, n1 from 4.00" in reported
+    assert "Meanwhile: one on n0-n2, n1-n2, 3.000 s to 7.000 s." in reported
+    assert "after it was written" in reported
     assert why(plan, "other", 2, 5.0)[-1] == "No node had written 'other' by then."
     assert "holds a dead entry, delete" in why(plan, "k", 2, 9.5)[0]
     path = tmp_path / "plan.json"

@@ -52,7 +52,7 @@ def test_the_table_names_everything_and_what_never_was():
 
 def test_a_sweep_prints_it(capsys):
     assert main(["sweep", "calm-sea", "--seeds", "2", "--nodes", "2"]) == 0
-    told = capsys.readouterr().out
-    assert "2 runs from seed 0, 0 violations, 2 too mild to count" in told
-    assert "events in all runs" in told
-    assert "rule C3 rows adopted" in told
+    reported = capsys.readouterr().out
+    assert "2 runs from seed 0, 0 violations, 2 too mild to count" in reported
+    assert "events in all runs" in reported
+    assert "rule C3 rows adopted" in reported

@@ -16,14 +16,14 @@ def history():
 
 
 def test_crdtcache_forgets_the_delete_and_still_refuses_the_old_value(history):
-    assert [held.kind for held in history.at(7)] == ["tombstone", "tombstone", "tombstone", "value"]
-    assert [held.kind for held in history.at(13)] == ["nothing", "nothing", "nothing", "value"]
-    assert {held.kind for held in history.at(20)} == {"nothing"}
+    assert [stored.kind for stored in history.at(7)] == ["tombstone", "tombstone", "tombstone", "value"]
+    assert [stored.kind for stored in history.at(13)] == ["nothing", "nothing", "nothing", "value"]
+    assert {stored.kind for stored in history.at(20)} == {"nothing"}
 
 
 @pytest.mark.parametrize(("grace_ms", "at_the_end"), [(4_000, "value"), (7_900, "value"), (9_000, "nothing")])
 def test_with_a_grace_period_the_key_returns_if_a_node_was_away_for_longer(history, grace_ms, at_the_end):
-    assert {held.kind for held in grace_period(history, grace_ms=grace_ms).at(20)} == {at_the_end}
+    assert {stored.kind for stored in grace_period(history, grace_ms=grace_ms).at(20)} == {at_the_end}
 
 
 def test_a_plan_with_other_faults_than_cuts_is_refused():
@@ -36,5 +36,5 @@ def test_with_plain_wall_time_an_old_write_by_a_fast_clock_wins():
     recording = record(find("written-by-wrong-clocks").draw(seed=1, nodes=5))
     for key, old, new in (("price", "10", "12"), ("stock", "3", "2")):
         history = recording.history(key)
-        assert {held.value for held in history.at(15)} == {new}
-        assert {held.value for held in wall_time(history).at(15)} == {old}
+        assert {stored.value for stored in history.at(15)} == {new}
+        assert {stored.value for stored in wall_time(history).at(15)} == {old}
