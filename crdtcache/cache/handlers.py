@@ -18,7 +18,7 @@ from math import inf
 from queue import Empty, SimpleQueue
 
 from crdtcache.errors import WouldBlock
-from crdtcache.process.exits import at_exit, not_at_exit
+from crdtcache.process.exit_hooks import at_exit, not_at_exit
 from crdtcache.process.wait import Waiters
 
 _IDLE_S = 1.0

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 
 from crdtcache.cache.backend import Backend
 from crdtcache.cache.hot_keys import NEVER_SAMPLED, Countdown
-from crdtcache.cache.lock import Postponed, new_lock
+from crdtcache.cache.node_lock import Postponed, new_lock
 from crdtcache.cache.subscriptions import Subscriptions
 from crdtcache.cache.upstream_lookups import AtUpstream, Remote
 from crdtcache.core.batched_writes import Batches
@@ -38,7 +38,7 @@ _BEGIN_S: Final = 5.0  # the longest wait for another thread that starts the nod
 
 
 class OverflowLookup(Protocol):
-    """The evicted values on disk (`crdtcache.storage.overflow`)."""
+    """The evicted values on disk (`crdtcache.storage.overflow_thread`)."""
 
     def fetch_value(self, key: Key, within_ms: int) -> bool:
         """Request the value of `key`. Returns whether it is being read from the disk."""

@@ -46,7 +46,7 @@ from crdtcache.network.control_socket import is_answering
 from crdtcache.network.run_phase import Phase, Run, Running
 from crdtcache.process.app_servers import check_host, is_green
 from crdtcache.process.event_loops import aside, event_loop
-from crdtcache.process.exits import needed_at_exit
+from crdtcache.process.exit_hooks import needed_at_exit
 from crdtcache.process.forks import free, notice, rng, watch_forks
 from crdtcache.process.wait import StartOnUse, await_until, wait_until
 from crdtcache.runtime.backends import credentials_of

@@ -18,7 +18,7 @@ import trio
 
 from crdtcache.errors import ConfigError
 from crdtcache.network.shutdown import GOODBYE_S, STOP_S
-from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
+from crdtcache.process.exit_hooks import at_exit, await_end, despite_signals, not_at_exit
 
 _log = logging.getLogger("crdtcache")
 

@@ -31,7 +31,7 @@ from crdtcache.core.value_bytes import wire_size
 from crdtcache.errors import NotSaved
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource
-from crdtcache.process.exits import at_exit, await_end, despite_signals, not_at_exit
+from crdtcache.process.exit_hooks import at_exit, await_end, despite_signals, not_at_exit
 from crdtcache.process.platforms import lock_for_file
 from crdtcache.storage.database import Database, Removed, Staged, Unreadable, set_aside, staging_for
 from crdtcache.storage.disk_format import (
@@ -43,7 +43,7 @@ from crdtcache.storage.disk_format import (
     encode_used,
     portions,
 )
-from crdtcache.storage.overflow import Overflow
+from crdtcache.storage.overflow_thread import Overflow
 from crdtcache.storage.sqlite_file import is_damage
 
 _LONGEST_COMMIT_S = 10.0

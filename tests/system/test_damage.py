@@ -11,7 +11,7 @@ import threading
 import pytest
 
 from crdtcache import Node
-from crdtcache.storage import overflow, saver
+from crdtcache.storage import overflow_thread, saver
 from crdtcache.storage.database import Database
 from crdtcache.storage.sqlite_file import is_damage
 from tests.waiting import eventually
@@ -25,8 +25,8 @@ _SCHEMA = range(4_096 - 90, 4_096, 6)  # the text that defines the table
 @pytest.fixture(autouse=True)
 def _quick_retries(monkeypatch):
     monkeypatch.setattr(saver, "_SAVE_S", 0.01)
-    monkeypatch.setattr(overflow, "_SAVE_S", 0.01)
-    for module in saver, overflow:  # damage is repaired at once, not by the retry for a failing disk
+    monkeypatch.setattr(overflow_thread, "_SAVE_S", 0.01)
+    for module in saver, overflow_thread:  # damage is repaired at once, not by the retry for a failing disk
         monkeypatch.setattr(module, "_RETRY_S", 600)
 
 

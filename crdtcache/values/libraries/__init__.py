@@ -26,7 +26,7 @@ _MODULES: Final = {
     "pyarrow": "arrow_frames",
     "pydantic": "pydantic_fields",
     "pydantic_core": "pydantic_fields",
-    "sqlalchemy": "rows",
+    "sqlalchemy": "sqlalchemy_rows",
     "starlette": "responses",
 }
 """Package -> the module of this folder that has its `ENCODINGS`. Their names begin with the package."""

@@ -89,7 +89,7 @@ ENDINGS = {
         assert fork(lambda: [work(make()), signal.raise_signal(signal.SIGTERM)]) == 7
     """,
     "interrupted by a signal": """
-        from crdtcache.process.exits import at_exit
+        from crdtcache.process.exit_hooks import at_exit
         def child():
             work(make())
             signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
@@ -124,16 +124,16 @@ def test_a_fork_that_ends_by_os_exit_delivers_its_writes_and_leaves(ending):
 
 STUCK = """
 from crdtcache import Node
-from crdtcache.process import exits
+from crdtcache.process import exit_hooks
 cache = Node(listen=None).start()
-exits.at_exit(threading.Event().wait)
-exits._EXIT_S = 3600
+exit_hooks.at_exit(threading.Event().wait)
+exit_hooks._EXIT_S = 3600
 """
 AT_ONCE = {
     "in the middle of a change": "with cache._parts.state.lock:\n    os._exit(7)",
     "in a watchdog": "threading.Thread(target=os._exit, args=(7,)).start()\ntime.sleep(3600)",
     "in a child that used no node": "status = fork(lambda: os._exit(7))\nexits._calls.clear()\nsys.exit(status)",
-    "after its time limit": "exits._EXIT_S = 0.05\nos._exit(7)",
+    "after its time limit": "exit_hooks._EXIT_S = 0.05\nos._exit(7)",
 }
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.core.entry import live_entry
-from crdtcache.storage import overflow, saver, value_file
+from crdtcache.storage import overflow_file, overflow_thread, saver
 from tests.waiting import eventually
 
 
@@ -39,7 +39,7 @@ def fill(path: Path) -> None:
 
 def test_a_full_disk_is_one_warning_and_one_condition_until_there_is_room(small_disk, monkeypatch, caplog):
     monkeypatch.setattr(saver, "_RETRY_S", 0.05)
-    monkeypatch.setattr(overflow, "_RETRY_S", 0.05)
+    monkeypatch.setattr(overflow_thread, "_RETRY_S", 0.05)
     caplog.set_level(logging.INFO, "crdtcache")
     with Node(listen=None, path=small_disk / "cache", maxsize=300) as node:
         node["before"] = 1
@@ -81,9 +81,9 @@ def test_evicted_values_leave_room_for_the_entries(small_disk):
         assert node.fetch("page 190") is not None
 
 
-def values_in(folder: Path) -> value_file.ValueFile:
+def values_in(folder: Path) -> overflow_file.ValueFile:
     folder.mkdir(exist_ok=True)
-    return value_file.ValueFile(folder, threading.RLock(), 1 << 30)
+    return overflow_file.ValueFile(folder, threading.RLock(), 1 << 30)
 
 
 def fill_with_evicted_values(folder: Path, size: int) -> list[tuple]:
@@ -100,7 +100,7 @@ def test_evicted_values_give_their_room_back_when_the_entries_grow(small_disk, c
     folder = small_disk / "cache"
     with monkeypatch.context() as before:
         if case == "a file that cannot shrink":
-            before.setattr(value_file, "_NEW_FILE", ())
+            before.setattr(overflow_file, "_NEW_FILE", ())
         fill_with_evicted_values(folder, 100_000 if case == "files" else 8_000)
     settings = {"max_disk_bytes": 0} if case == "max_disk_bytes=0" else {}
     new = {f"new {number}": bytes(250_000) for number in range(20)}
@@ -127,7 +127,7 @@ def test_only_the_oldest_evicted_values_give_way(small_disk):
 
 def test_evicted_values_that_still_wait_do_not_crowd_the_entries_out_of_their_own_file(small_disk, monkeypatch):
     """They filled the journal, which could then never be copied into the file."""
-    monkeypatch.setattr(overflow, "_SAVE_S", 60.0)
+    monkeypatch.setattr(overflow_thread, "_SAVE_S", 60.0)
     with Node(listen=None, path=small_disk / "cache", maxsize=100, durability="safe") as node:
         for turn in range(2):
             node.update({f"page {turn} {number}": bytes(3_000) for number in range(600)})

@@ -6,8 +6,8 @@ import os
 import time
 
 from crdtcache import Node, Tuning
-from crdtcache.storage import overflow
-from crdtcache.storage.value_file import ValueFile
+from crdtcache.storage import overflow_thread
+from crdtcache.storage.overflow_file import ValueFile
 from tests.unit.storage.test_overflow import (
     _COUNT,
     _SMALL,
@@ -19,7 +19,7 @@ from tests.waiting import eventually
 
 def test_a_node_of_another_cluster_deletes_no_evicted_values(tmp_path, monkeypatch):
     """It found none of their keys in its own map, so it took all of them for outdated."""
-    monkeypatch.setattr(overflow, "_SWEEPS", 1)
+    monkeypatch.setattr(overflow_thread, "_SWEEPS", 1)
     filled(tmp_path).close()
     with Node(path=tmp_path, cluster="admin", **_SMALL) as other:
         assert other.status()["disk"] == "failing"

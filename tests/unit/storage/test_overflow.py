@@ -13,8 +13,8 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.core.entry import live_entry
-from crdtcache.storage import overflow
-from crdtcache.storage.value_file import ValueFile
+from crdtcache.storage import overflow_thread
+from crdtcache.storage.overflow_file import ValueFile
 from tests.node_clock import FakeClock
 from tests.waiting import eventually
 
@@ -24,7 +24,7 @@ _SMALL: dict[str, Any] = {"listen": None, "control": False, "maxsize": 50}
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overflow, "_SAVE_S", 0.01)
+    monkeypatch.setattr(overflow_thread, "_SAVE_S", 0.01)
 
 
 def filled(path: Path, **more: Any) -> Node[str, Any]:
@@ -54,7 +54,7 @@ def test_evicted_values_are_there_after_a_restart(tmp_path):
 
 def test_a_value_is_on_disk_also_in_the_moment_after_its_eviction(tmp_path, monkeypatch):
     """The file of the entries forgot it before the file of the evicted values had it. Then the process was killed."""
-    monkeypatch.setattr(overflow, "_SAVE_S", 60)
+    monkeypatch.setattr(overflow_thread, "_SAVE_S", 60)
     with Node(path=tmp_path / "first", durability="safe", **_SMALL) as node:
         node["first"] = 0  # the file of the evicted values is written now, and then in a minute
         node.update({f"key {number}": number for number in range(100)})

@@ -27,8 +27,8 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import wait_until
 from crdtcache.storage.database import ENTRIES
 from crdtcache.storage.disk_format import portions
+from crdtcache.storage.overflow_file import ValueFile, remove_values
 from crdtcache.storage.sqlite_file import is_damage
-from crdtcache.storage.value_file import ValueFile, remove_values
 
 _SAVE_S = 0.5
 _RETRY_S = 5.0
