@@ -78,7 +78,9 @@ class Refetch:
                 continue
             stamp, origin = version = table.entries[key][:2]
             if self._map.context.reach(origin) < stamp <= target(origin):
-                self._map.large.early.setdefault(key, Early(version, None, now_ns))
+                early = self._map.large.early
+                if key not in early or early[key].version != version:
+                    early[key] = Early(version, None, now_ns)
                 continue
             self._asked.append(key)
             if self._disk_reads.ask is None:

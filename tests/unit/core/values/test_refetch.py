@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from crdtcache.core.entry import GHOST, STATE
+from crdtcache.core.map.slices import without_value
 from sim.engine.manual import World
 
 KEYS = [f"key {number}" for number in range(10)]
@@ -48,3 +49,15 @@ def test_what_a_node_evicts_itself_is_not_brought_back() -> None:
     world.run(1_000)
     stored = world["new"].table.entries["key 3"]
     assert stored[STATE] == GHOST
+
+
+def test_a_value_is_fetched_although_two_of_its_versions_have_waited_for_slices_in_vain() -> None:
+    world = World("ab")
+    lwwmap, refetch = world["b"].map, world["b"]._state.refetch
+    for value in ("first", "second"):
+        stamp, _ = world.put("a", "k", value)
+        lwwmap.offer("k", without_value(world.held("a", "k")), world.reading("b"), None)
+        refetch.advance(world.reading("b").mono_ns, lambda _, stamp=stamp: stamp)
+    assert not lwwmap.journal.lacking
+    world.step(1_000)
+    assert list(lwwmap.journal.lacking) == ["k"]
