@@ -82,16 +82,16 @@ class ReplicaReadiness:
             joined = replica.joining.ready if driver is not None else not self._has_seeds
             rows = replica.report.frontier  # a peer has no row here until a session has transferred its entries
             whole = all(peer.origin in rows or peer.indirect for peer in up)
-            settled = (
-                not up or self._has_seeds or (whole and replica.report.caught_up())
-            )  # without seeds it joins at once
+            # Without seeds it joins at once.
+            settled = not up or self._has_seeds or (whole and replica.report.caught_up())
             self._was_ready = self._was_ready or (joined and settled)
             enough = joined or min_peers == 0 or (coverage < 1.0 and replica.joining.has_source())
             siblings = self.upstream.siblings() if self.upstream is not None else ()
             enough, connected = enough and not behind, len(up) + len(siblings)
-            return (
-                enough and connected >= (min_peers or 0) and (not up or (whole and replica.report.caught_up(coverage)))
-            )
+            # A backlog may last for minutes, and a node that was ready stays so meanwhile.
+            lags = self._was_ready and min_peers is None and replica.report.has_backlog(self._clock.reading().mono_ns)
+            has_entries = not up or lags or (whole and replica.report.caught_up(coverage))
+            return enough and connected >= (min_peers or 0) and has_entries
 
     def can_serve(self) -> bool:
         """Whether lookups find what the peers store. Once the node was ready, this is so as long as it runs.

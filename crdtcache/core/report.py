@@ -177,6 +177,12 @@ class Report:
             return len(self._map.table.entries) >= coverage * max(filling)
         return self._backlog.caught_up()
 
+    def has_backlog(self, now_ns: int) -> bool:
+        """Whether writes are missing that will not be here soon: they were overtaken (X4), or are late already."""
+        gaps = self._state.gaps
+        is_late = not gaps.fills and any(age_ms > gaps.turn_ms for age_ms in gaps.ages_ms(now_ns).values())
+        return (gaps.values_follow or is_late) and not self._state.filling
+
     def expected(self, origin: int) -> int:
         """The stamp of the last write of `origin` that this replica has heard of and not received; 0 for none."""
         return self._state.gaps.target(origin)

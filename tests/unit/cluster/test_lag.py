@@ -63,6 +63,15 @@ def test_inspect_says_that_an_overtaken_value_is_on_its_way(cluster):
     assert ap.inspect("price").startswith("'price' is here")
 
 
+def test_a_ready_node_does_not_wait_for_a_backlog(cluster):
+    eu, ap = cluster
+    eu.update({number: os.urandom(3_000) for number in range(200)})
+    cluster.advance("1s")
+    assert ap.wait_ready(timeout=0)
+    assert not ap.wait_ready(timeout=0, min_peers=1)
+    assert len(ap) < 200
+
+
 def test_a_batch_leaves_in_one_slice():
     with MemoryCluster(2) as cluster:
         node, items = cluster[0], {str(number): number for number in range(300)}
