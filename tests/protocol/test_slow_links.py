@@ -39,14 +39,14 @@ class Changes(Check):
 class Ocean:
     """Nodes with even numbers are in one region, those with odd numbers in the other. All have node 0 as their seed."""
 
-    def __init__(self, count=2, *, mbit=2, starts=None, machine=None, regions=2, joins=True, **tuning):
+    def __init__(self, count=2, *, mbit=2, starts=None, machine=None, regions=2, joins=True, seed=1, **tuning):
         machines = [
             Machine(index=i, region=at, region_name=f"r{at}", seeds=(0,), start_ms=(starts or {}).get(i, 0))
             for i, at in zip(range(count), cycle(range(regions)))
         ]
         machines = [machine(each) for each in machines] if machine else machines
         matrix = tuple(tuple(1.0 if a == b else 160.0 for b in range(regions)) for a in range(regions))
-        plan = Plan(scenario="", seed=1, machines=tuple(machines), tuning=tuning, matrix_ms=matrix, jitter_percent=1)
+        plan = Plan(scenario="", seed=seed, machines=tuple(machines), tuning=tuning, matrix_ms=matrix, jitter_percent=1)
         self.world = PlannedWorld(plan, [Changes])
         self.changes = self.world.checks[0].of
         self.world.schedule_faults()
@@ -476,6 +476,34 @@ def test_a_backlog_is_not_pulled_from_a_restarted_writer_that_has_no_log(killed,
     ocean.world.nodes[killed].start()
     ocean.until(ocean.has(700, 1, 3))
     assert ocean.crossed() < 1.25 * 400 * 3_000
+
+
+@pytest.mark.parametrize("seed", [2, 5])
+def test_a_deploy_of_the_receivers_repeats_neither_a_backlog_nor_its_events(seed):
+    """The second one hands its overtaken versions to the first, which has no link to the writer yet."""
+    ocean = Ocean(
+        4,
+        seed=seed,
+        machine=lambda each: dataclasses.replace(each, listening=True, seeds=tuple({0, 1, 2, 3} - {each.index})),
+    )
+    ocean.burst(0, 600, 3_000)
+    ocean.run(1_000)
+    for node in ocean.world.nodes[1::2]:
+        for _ in range(100):
+            if node.replica.handover.step(node.reading()):
+                break
+            node.served(node.replica)
+            ocean.run(20)
+        node.stop(leave=True)
+        ocean.run(300)
+        ocean.changes[node.index].clear()
+        node.left = False
+        node.start()
+        node.replica.joining.begin()
+        ocean.run(120)
+    ocean.until(ocean.has(600, 1, 3))
+    assert ocean.crossed() < 1.2 * 600 * 3_000
+    assert [change.entry[STATE] for change in ocean.changes[1] if change.kind == "set"] == [LIVE] * 600
 
 
 def test_writes_behind_a_full_window_are_a_backlog():

@@ -292,6 +292,8 @@ class Sessions:
             session.agree(tuple(link.too_old))
             self._swept(reading, message.slowest_ms)
         session.begin(message)
+        for origin, upto in self._gaps.overtaken_stamps() if not self._remote(link) else ():
+            link.send(encode(wire.Ahead(origin, upto, [])))  # X4: the ghosts of this backlog are not evicted values
         if message.adopts:
             session.horizon = self._horizon(reading)
         reach, limit = self._map.context.reach, self._map.clock.limit(reading.wall_ms)
@@ -337,9 +339,11 @@ class Sessions:
         better: dict[Key, None] = {}  # a set number, or the clear of a namespace, may beat several
         died: list[tuple[Key, int, int]] = []
         taken, others = take_new(lwwmap, entries, reading)
+        backlogs = self._backlogs(session)
         for key, entry in others:
             before = lwwmap.table.entries.get(key) if entry[STATE] == DEAD else None
-            verdict = lwwmap.offer(key, entry, reading, slowest)
+            is_overtaken = entry[STAMP] in backlogs.get(entry[ORIGIN], ())
+            verdict = lwwmap.offer(key, entry, reading, slowest, upto=(entry[ORIGIN] if is_overtaken else 0, 0))
             if verdict is Verdict.MERGED:
                 if before is not None and before[STATE] != DEAD:
                     died.append((key, entry[STAMP], entry[ORIGIN]))
@@ -361,6 +365,14 @@ class Sessions:
             found, reach = map(lwwmap.table.entries.get, taken), lwwmap.context.reach
             self._state.compat.not_logged([new[:2] for new in found if new and new[STAMP] > reach(new[ORIGIN])])
         return gone, list(better)
+
+    def _backlogs(self, session: Session | None) -> dict[int, range]:
+        """X4: by origin, the stamps of the writes whose values are still on their way to the peer of `session`."""
+        overtaken = self._gaps.overtaken_stamps()
+        if not overtaken or session is None:
+            return {}
+        theirs = {row.origin: row.now for row in session.rows or ()}
+        return {origin: range(theirs.get(origin, 0) + 1, upto + 1) for origin, upto in overtaken}
 
     def brought(self, keys: list[Key], by: Session | None = None) -> None:
         """Notify all running sessions except `by` of new entries of these keys, which their peers have not seen."""

@@ -93,6 +93,10 @@ class Gaps:
         gap = self._wanted.get(origin)
         return gap.ahead if gap is not None else 0
 
+    def overtaken_stamps(self) -> list[tuple[int, int]]:
+        """Each origin with a backlog, and the stamp up to which its versions have overtaken their slices."""
+        return [(origin, gap.ahead) for origin, gap in self._wanted.items() if gap.ahead]
+
     @property
     def values_follow(self) -> bool:
         """Whether slices are expected to deliver the values of some ghosts."""
