@@ -9,6 +9,7 @@ from itertools import product
 import pytest
 
 from crdtcache.core.entry import DEAD, STATE
+from crdtcache.core.map import forgetting
 from tests.protocol.test_rounds import FLAGS, OTHERS, SMALL, TUNING, Cluster
 
 
@@ -86,3 +87,17 @@ def test_no_key_ends_with_an_older_write_after_random_partitions(seed):
 def test_random_partitions_leave_older_writes_without_f5(monkeypatch):
     monkeypatch.setattr("crdtcache.core.map.gc_watermark.Horizon.refuses", lambda *_: False)
     assert any(map(stale_keys, range(3)))
+
+
+def test_rounds_that_can_free_nothing_do_not_follow_each_other_without_end(monkeypatch):
+    """A member is away for longer than `gc_hold`, and the ghosts cannot go, as when their dots have no room."""
+    world = Cluster("ab", replace(TUNING, gc_hold_ms=1_000))
+    monkeypatch.setattr(forgetting, "_plain_ghosts", lambda _, keys: ([], keys))
+    monkeypatch.setattr(forgetting, "forget_early", lambda *_: False)
+    world.stream("a", 800)
+    world.cut_off("b")
+    world.stream("a", 400)
+    world.run(5_000)
+    before = world["a"].report.stats()["rounds"]
+    world.run(5_000)
+    assert world["a"].report.stats()["rounds"] == before

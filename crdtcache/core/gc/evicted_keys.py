@@ -91,6 +91,7 @@ class _Round:
     waiting: Iterator[Key] = field(default_factory=lambda: iter(()))  # the keys that forgetting has not come to
     passed: int = 0  # how many keys it has come to
     listed: int = 0  # how many keys there were
+    shed: int = 0  # how many keys all earlier rounds had forgotten
     group: int = 0  # the next group of the digest to be tidied, after the forgetting
     kept: int = 0  # the bytes of the ghosts that it has passed over
 
@@ -341,7 +342,7 @@ class Rounds:
         self._unanswered = unanswered
         if not waits and not current.blocked:
             current.waiting, lwwmap.horizon.forgetting = lwwmap.table.snapshot(), True
-            current.listed = len(lwwmap.table.entries)
+            current.listed, current.shed = len(lwwmap.table.entries), lwwmap.journal.shed
 
     def _forget(self, current: _Round, reading: Reading) -> None:
         """Check the next keys, in the order of their arrival.
@@ -363,7 +364,11 @@ class Rounds:
             self._kept = current.low, current.kept
         else:  # members that lost an absent one at different times would otherwise answer each other's rounds for ever
             self._kept = self._kept[0], min(self._kept[1], lwwmap.table.budget.sizes[GHOST])
-        if current.low <= _UNSPARED:
+        # A round frees nothing while the dots have no room. The next one then waits, and keeps the low end of `_kept`.
+        has_freed = lwwmap.journal.shed > current.shed
+        if not current.low or (current.low == _UNSPARED and has_freed):
             self._spared = 0
-        self._round, lwwmap.horizon.forgetting, self._check_ns = None, False, 0
+        if has_freed:
+            self._check_ns = 0
+        self._round, lwwmap.horizon.forgetting = None, False
         self._state.counts["rounds"] += 1
