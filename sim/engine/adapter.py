@@ -47,6 +47,7 @@ vars(core)["decode"] = lru_cache(256)(decode)
 _TURN = 50_000  # ns until the writers look for frames
 LONGEST_LOAD_MS = 1_500  # a node that loads a key announces it for so long
 _RECEIVE, _ADVANCE, _POLL, _LOCAL, _LINK = range(5)
+_MOST_BUSY = 10_000  # steps in a row; each takes a virtual microsecond, so a livelock would last for hours
 
 
 class Observer(Protocol):
@@ -174,6 +175,7 @@ class SimNode:
         self._inbox: deque[tuple[Callable[..., None], tuple[Any, ...], int]] = deque()  # call, arguments, time
         self._busy_until = 0
         self._alarm = 0
+        self._busy = 0  # how often in a row the timer was due again at once
         self._pump_due = False
         self._disk = SimDisk(machine.disk, self.index, luck) if machine.disk else None
         network.listen(address_of(self.index), self)
@@ -546,6 +548,9 @@ class SimNode:
             self.engine.note(Code.ADVANCE, self.index)
             replica.advance(reading)
             self._after(replica, judging=True)
+            self._busy = self._busy + 1 if 0 < self._alarm <= self.engine.now + 1_000 else 0
+            if self._busy > _MOST_BUSY:
+                raise RuntimeError(f"n{self.index} spins: its timer was due at once {_MOST_BUSY} times in a row")
         else:
             self._set_alarm(replica)
 
