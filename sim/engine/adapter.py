@@ -228,6 +228,8 @@ class SimNode:
             self.engine.at(self.engine.now + SAVE_NS, Rank.TIMER, self._save, self.process)
         replica.operations.listening = machine.listening
         replica.links.learn_seeds([address_of(i) for i in machine.seeds], reading)
+        if self.paused and isinstance(replica, Replica):  # a process has run before it accepts connections
+            replica.joining.pauses.advance(reading)
         self.engine.note(Code.STARTED, self.index, replica.origin >> 1)
         if self.followers is not None:
             self.followers.started(self)

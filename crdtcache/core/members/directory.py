@@ -66,8 +66,8 @@ class Directory:
                 self.book.note_due(entry)
         return member
 
-    def up(self, hello: Hello, link: int, now_ns: int, dialed: str | None) -> Member:
-        """A link to this member is up."""
+    def up(self, hello: Hello, link: int, now_ns: int, dialed: str | None, paused_ms: int = 0) -> Member:
+        """A link to this member is up. `paused_ms`: for so long its handshake may have waited for this process."""
         row = _row_of(hello)
         member = self.members.known.get(hello.origin) or self.members.meet(row)
         if member.link != link:
@@ -81,7 +81,7 @@ class Directory:
         # there must be another clock to compare it with.
         entry = self.book.addresses.get(dialed or "")
         since_ns = entry.calling_ns if entry is not None else 0
-        error_ms = (now_ns - since_ns) // MS + 1 if since_ns else self._tuning.reject_ms // 2
+        error_ms = (now_ns - since_ns) // MS + 1 if since_ns else self._tuning.reject_ms // 2 + paused_ms
         at = offset_of(hello.clock_ms, now_ns)
         first = ClockOffset(at, at, error_ms, now_ns) if member.offset is None else None
         self.members.heard(member, hello.clock_ms, now_ns, first)

@@ -50,6 +50,10 @@ class Pauses:
         """Whether the entries may be those of before a pause. Any thread may ask, without the lock."""
         return now_ns - self._ran_ns >= PAUSE_NS or self._behind  # `advance` writes them in the opposite order
 
+    def paused_ms(self, now_ns: int) -> int:
+        """How long ago the pause began after which the replica is behind; 0 if it is not."""
+        return (now_ns - (self._paused_ns if self._behind else self._ran_ns)) // MS if self.is_behind(now_ns) else 0
+
     def reset(self) -> None:
         """The driver starts. The time in which none ran is no pause."""
         self._behind, self._ran_ns, self.due_ns = False, NEVER, NEVER

@@ -527,3 +527,17 @@ def test_a_distant_peer_confirms_a_jump_that_is_far_greater_than_its_error():
     peer = ClockOffset(wall_ms + hour_ms, wall_ms + hour_ms, error_ms=700, since_ns=0)
     assert correction.judge([(True, peer)], 0) == hour_ms
     assert (correction.ms, correction.reason) == (0, "")
+
+
+@pytest.mark.parametrize("timer_is_first", [False, True])
+def test_a_handshake_that_has_waited_through_a_pause_sets_no_clock_back(timer_is_first):
+    world = World("a", corrected=True)
+    world.run(100)
+    world.add("b").links.directory.book.learn_seeds(["a:2738"], world.reading("b").mono_ns)
+    world.run(100)
+    hello = world["a"].links.hello(world.reading("a"))
+    world.now_ms += 4_000
+    if timer_is_first:
+        world.step()
+    world["b"].links.connected(1, hello, world.reading("b"))
+    assert error_ms(world, "b") == 0
