@@ -111,7 +111,7 @@ def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """
     waiting = 0
     for _ in range(min(count, len(lwwmap.expired_entries.overdue))):
-        if not lwwmap.table.budget.crowded() or not reading.wall_ms or waiting == _MOST_WAITING:
+        if not lwwmap.table.budget.crowded() or waiting == _MOST_WAITING:
             return
         key, reported = lwwmap.expired_entries.overdue.popitem(last=False)
         if _settles(lwwmap, key, reading, None):
@@ -124,8 +124,20 @@ def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
             continue
         eviction.drop(lwwmap, key, entry, reading)
         if not nowhere_else:
-            lwwmap.context.uncover(entry[ORIGIN])
-            lwwmap.log.prune([entry[ORIGIN]], 0)
+            _uncover(lwwmap, entry[ORIGIN])
+
+
+def _uncover(lwwmap: LWWMap, origin: int) -> None:
+    """Account for no write of `origin`, and drop the context that came from the disk.
+
+    That context may cover a delete of such a write. A delete is covered only together with what it had seen (C3).
+    """
+    context, born = lwwmap.context, lwwmap.horizon.born
+    saved = [] if context.uncovered else [each for each, now in context.frontier.items() if now <= born]
+    for each in (origin, *saved):
+        if each != lwwmap.origin:
+            context.uncover(each)
+            lwwmap.log.prune([each], 0)
 
 
 def _settles(lwwmap: LWWMap, key: Key, reading: Reading, cutoff: Cutoff | None) -> bool:

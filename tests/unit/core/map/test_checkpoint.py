@@ -320,6 +320,32 @@ def test_expired_entries_from_a_disk_leave_room_and_others_keep_theirs() -> None
     assert all(world.get("b", f"k{i}") for i in range(40))
 
 
+def test_no_delete_stays_covered_without_the_write_that_it_has_removed() -> None:
+    world = World("ab")
+    world.link_all()
+    disk = Disk(world["a"])
+    for i in range(40):
+        put = world.put("b", f"k{i}", "x" * 50, ttl_ms=20_000)
+    world.run(200)
+    delete = world.delete("a", "k39")
+    disk.save()
+    replica = world.add("a", offset_ms=60_000, seeded=True, max_bytes=14_000)
+    replica.persistence.restore(disk.entries.items(), world.reading("a"))
+    assert replica.persistence.account(disk.accounted, whole=True)
+    assert replica.map.context.covers(*delete)
+    for i in range(30):
+        world.put("a", f"new{i}", "x" * 50)
+        world.run(20)
+    assert not replica.map.context.covers(*put)
+    assert not replica.map.context.covers(*delete)
+
+
+def test_a_saved_row_without_any_write_is_not_covered_by_the_prune_mark() -> None:
+    replica = World("a")["a"]
+    assert replica.persistence.account(Accounted(100, (0, 0), 50, [(0xC0, 0, 0)], []), whole=True)
+    assert [replica.map.context.covers(40, origin) for origin in (0xC0, 0xD0)] == [False, True]
+
+
 def test_what_has_to_make_room_while_the_disk_is_read_stays_with_others() -> None:
     """The saved context accounted for it afterwards. So this node answered GONE, and the others forgot it."""
     world = World("ab")
