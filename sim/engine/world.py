@@ -301,9 +301,11 @@ class PlannedWorld:
             self.converged_ms = (settled_at - self.calm_at) // MS
             for check in self.checks:
                 check.converged()
-            stamp = latest_round(self.nodes)
-            yield engine.now + plan.quiet_ms * MS
-            if last or latest_round(self.nodes) <= stamp:
+            stamp, since, has_begun = latest_round(self.nodes), engine.now, False
+            for quarter in range(1, 5):  # the entries of a round may be collected before the phase ends
+                yield since + quarter * plan.quiet_ms * MS // 4
+                has_begun = has_begun or latest_round(self.nodes) > stamp
+            if last or not has_begun:
                 break
         for check in self.checks:
             check.final()
