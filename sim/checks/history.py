@@ -73,8 +73,11 @@ class Circumstances:
     followers: frozenset[Hashable] = frozenset()
 
     def is_misdated(self, call: Call) -> bool:
-        """Whether `call` was made by a wrong clock."""
-        return overlaps(self.misled.get(call.process, self.wrong_clocks), call.begin_ms, call.end_ms)
+        """Whether `call` was made by a wrong clock. A follower stamps the writes in its queue again (N1)."""
+        end_ms = call.end_ms
+        if call.process in self.followers and call.kind in ("put", "load", "delete", "touch"):
+            end_ms = max((last for first, last in self.faults if first <= end_ms <= last), default=end_ms)
+        return overlaps(self.misled.get(call.process, self.wrong_clocks), call.begin_ms, end_ms)
 
     def may_expire_early(self, read: Call) -> bool:
         """Whether the time of the reader has been wrong, or that of two machines. One alone ends no entry of others."""

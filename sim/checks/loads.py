@@ -71,7 +71,7 @@ class FreshLoads(Check):
                         continue
                     if write.may_expire_by(now_ms) or write.version in world.oracle.waived or self._beaten(write, load):
                         continue
-                    if self._is_misdated(write, load):
+                    if self._is_misdated(write, load) or self._is_forgotten(write, load):
                         continue
                     raise self.fail(
                         f"shows {load.value!r}, whose load began {(write.at - load.began) // MS} ms before "
@@ -83,6 +83,12 @@ class FreshLoads(Check):
     def _is_misdated(self, write: Write, load: Write) -> bool:
         close = write.at - load.began <= self._margin and overlaps(self.world.wrong_clocks, write.at / MS)
         return close or is_misdated(self.world, write) or is_misdated(self.world, load)
+
+    def _is_forgotten(self, write: Write, load: Write) -> bool:
+        """F5: a full cache has forgotten the successor of `write`, and a long absence hid `load` from its horizon."""
+        world = self.world
+        later = (each.version for each in world.oracle.writes[write.key] if each.order > write.order)
+        return overlaps(world.long_absences, load.at / MS, write.at / MS) and not world.oracle.waived.isdisjoint(later)
 
     def _beaten(self, write: Write, load: Write) -> bool:
         former = [w for w in self.world.oracle.writes[load.key] if w.at <= load.began and w.kind != "claim"]

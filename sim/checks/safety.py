@@ -24,6 +24,7 @@ from crdtcache.core.events import Change
 from crdtcache.core.map.internal_keys import named
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Watched, expiry_ms, is_awaited, misled, text_of
+from sim.checks.history import overlaps
 from sim.checks.loads import FreshLoads
 from sim.checks.losses import is_unrecorded
 from sim.checks.oracle import Write
@@ -310,7 +311,7 @@ class Expiry(Check):
                 write = world.oracle.by_version.get(entry[:2])
                 if write is None or write.removal or write.kind == "incr":
                     continue
-                if write.version in world.oracle.waived:
+                if write.version in world.oracle.waived or self._has_died_alone(write):
                     continue
                 known = self._known.get(write.version, ((0, 0), 0, (0, 0)))[2]
                 if any(0 < lease[2] <= now_ms and lease[:2] >= known for lease in write.leases):
@@ -325,6 +326,12 @@ class Expiry(Check):
                     node=node.index,
                     key=key,
                 )
+
+    def _has_died_alone(self, write: Write) -> bool:
+        """Whether it was written in a long absence, and its writer then believed a wrong clock beyond its expiry."""
+        world, writer = self.world, self.world.nodes[write.node]
+        is_misled = overlaps(writer.clock_errors.spans, write.at / MS, world.now / MS)
+        return is_misled and overlaps(world.long_absences, write.at / MS) and write.may_expire_by(writer.most_ms)
 
     def _learn(self) -> None:
         """Find the touches that all replicas know, and that no frame in flight can contradict."""

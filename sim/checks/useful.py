@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sized
 
 from crdtcache.core.clock import NEVER
-from crdtcache.core.entry import AS_OF, GHOST, LIVE, STAMP, STATE, VALUE, Key
+from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, STAMP, STATE, VALUE, Key
 from crdtcache.core.events import Change
 from crdtcache.core.replica import Replica
 from sim.checks import losses
@@ -164,6 +164,8 @@ class Refilled(Check):
                 own = (node.index, node.process, key, entry[STAMP]) in self._evicted or is_unrecorded(key)
                 if entry[STATE] != GHOST or own or entry[VALUE].__class__ is tuple or key in replica.map.journal.missed:
                     continue
+                if 0 < entry[EXPIRES] <= node.most():
+                    continue  # no lookup finds it, and its value is the first to make room (D2)
                 for other, holder in full:
                     theirs = holder.table.entries.get(key)
                     if theirs is not None and theirs[:2] == entry[:2] and theirs[STATE] == LIVE:

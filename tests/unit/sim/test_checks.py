@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -199,6 +200,22 @@ def test_a_load_that_hides_what_changed_meanwhile(world):
     expect("I17", check(world, FreshLoads).sample)
 
 
+@pytest.mark.parametrize("lacking", ["", "forgotten", "long absence"])
+def test_an_older_load_may_replace_only_a_write_that_was_forgotten_in_a_long_absence(world, lacking):
+    watch, node = check(world, FreshLoads), world.nodes[0]
+    loaded = live_entry(node.replica.map.clock.last + 1, 9, 0, "old", as_of=1)
+    began = Write(loaded[:2], "load", "k", "old", 0, 1, at=500 * MS, seen=None, as_of=1, began=1 * MS)
+    world.oracle.wrote(began)
+    watch.wrote(node, began)
+    node.operate("put", "k", "latest", 0)
+    if lacking != "forgotten":
+        node.replica.map.horizon.note([0], [node.replica.table.entries["k"]])
+    world.long_absences = [] if lacking == "long absence" else [(0, 3_000)]
+    forge(world, 0, "k", loaded)
+    with pytest.raises(Violation, match="I17") if lacking else nullcontext():
+        watch.sample()
+
+
 def test_accounted(world):
     forge(world, 1, "k", None)
     expect("I6", check(world, Covered).sample)
@@ -250,6 +267,17 @@ def test_dead_before_its_time(world):
     stored = world.nodes[0].replica.table.entries["brief"]
     forge(world, 0, "brief", (*stored[:STATE], DEAD, None))
     expect("I10", check(world, Expiry).sample)
+
+
+@pytest.mark.parametrize("lacking", ["", "wrong clock", "beyond the expiry", "long absence"])
+def test_only_a_writer_in_a_long_absence_may_end_its_entry_by_a_wrong_clock(world, lacking):
+    node = world.nodes[0]
+    forge(world, 0, "brief", (*node.replica.table.entries["brief"][:STATE], DEAD, None))
+    node.clock_errors.spans = [] if lacking == "wrong clock" else [(2_900, 3_000)]
+    node.most_ms += 1_000 if lacking == "beyond the expiry" else 5_000
+    world.long_absences = [(0, 2_500 if lacking == "long absence" else 3_000)]
+    with pytest.raises(Violation, match="I10") if lacking else nullcontext():
+        check(world, Expiry).sample()
 
 
 def test_dead_without_a_reason(world):
@@ -481,6 +509,16 @@ def test_a_value_that_came_without_its_write_and_is_never_fetched(world):
     world.nodes[0].machine = replace(world.nodes[0].machine, listening=True)
     expect("E9", refilled.final)
     refilled.changed(world.nodes[0], Change("evicted", "k", stored, stored, remote=False))
+    refilled.final()
+
+
+def test_a_value_is_missed_until_it_expires(world):
+    node, refilled = world.nodes[0], check(world, Refilled)
+    entry = node.replica.table.entries["brief"]
+    node.machine = replace(node.machine, listening=True)
+    forge(world, 0, "brief", (*entry[:4], world.unix_ms + 5, entry[5], GHOST, None))
+    expect("E9", refilled.final)
+    forge(world, 0, "brief", (*entry[:4], world.unix_ms - 5, entry[5], GHOST, None))
     refilled.final()
 
 

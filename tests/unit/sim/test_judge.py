@@ -134,3 +134,12 @@ def test_the_judge_alone_finds_what_a_partition_used_to_break(bug, seed, guarant
         found = run(find("deploy-in-a-cut").draw(seed, None), (Clients,)).violation
     assert found is not None
     assert found.invariant in guarantees.split()
+
+
+@pytest.mark.parametrize(
+    ("followers", "fault_ends_ms", "guarantees"), [("a", 25_000, []), ("a", 15_000, ["J5"]), ("", 25_000, ["J5"])]
+)
+def test_a_later_wrong_clock_excuses_only_a_write_that_may_still_be_queued(followers, fault_ends_ms, guarantees):
+    calls = [call(10, "a", "put", "v", 5), call(40, "b", "get", "v")]
+    given = {"followers": frozenset(followers), "faults": [(5_000, fault_ends_ms)], "wrong_clocks": [(20_000, 30_000)]}
+    assert broken(calls, **given) == guarantees
