@@ -246,3 +246,25 @@ def test_a_slice_has_the_forgotten_delete_and_not_the_older_write_that_came_afte
     assert world.get("a", "k") == "older"
     [item] = make_slice(lwwmap, lwwmap.origin, 0, 4_096).items
     assert (item.entry[:2], item.entry[STATE]) == (delete[:2], DEAD)
+
+
+def test_a_rebuild_logs_an_own_touch_that_was_interrupted():
+    world = pair()
+    world.put("b", "session", 1, 1_000)
+    world.carry()
+    lwwmap, old = world["a"].map, world.held("a", "session")
+    touched = (*old[:2], lwwmap.clock.issue(world.wall_ms("a")), lwwmap.origin, old[EXPIRES] + 60_000, *old[5:])
+    lwwmap.table.replace("session", touched, old, True)
+    exception_recovery.recover(lwwmap, world.reading("a").mono_ns)
+    world.carry()
+    assert world.held("b", "session") == touched
+
+
+def test_a_member_that_answers_a_round_late_is_not_absent_from_the_next():
+    world = Cluster("ab")
+    rounds, member = world["a"]._parts.rounds, world["a"].members.known[world["b"].origin]
+    rounds._unanswered[member.row.origin] = 5, 0
+    assert rounds._absent_since(member, world.reading("a")) == 5
+    world["b"]._parts.rounds._write((b"crdtcache names", member.row.origin, 0), bytes(17), world.reading("b"))
+    world.run(50)
+    assert not rounds._absent_since(member, world.reading("a"))

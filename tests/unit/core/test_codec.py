@@ -401,6 +401,7 @@ def test_mutated_frames_are_read_or_refused(messages: list[Message], rng: random
 
 BOMBS = {
     "lists that announce more than is there": (b"\xdd" + (MOST - 10).to_bytes(4, "big")) * (MOST // 5),
+    "the same in a small frame": (b"\xdd" + (3_990).to_bytes(4, "big")) * 800,
     "lists within lists": b"\xdd" + (MOST // 2 - 5).to_bytes(4, "big") + b"\x91\xc0" * (MOST // 2 - 5),
     "lists in lists in lists": b"\xdd" + (MOST // 3 - 5).to_bytes(4, "big") + b"\x91\x91\xc0" * (MOST // 3 - 5),
     "a map of lists": b"\xdf" + (MOST // 2 - 5).to_bytes(4, "big") + b"\x01\x90" * (MOST // 2 - 5),

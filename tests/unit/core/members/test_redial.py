@@ -195,3 +195,42 @@ def test_of_many_members_behind_a_partition_some_are_dialled_in_each_second() ->
     times = sorted(time for origin in range(2, 42) for time in dials[origin])
     assert len(times) <= 8 * 60
     assert max(b - a for a, b in pairwise(times)) <= 2 * Tuning().redial_ms * _MS
+
+
+def lost(count: int) -> Directory:
+    """A directory that has lost its links to so many members."""
+    directory = Directory(Members(99, Tuning()), random.Random(1))
+    for origin in range(1, count + 1):
+        directory.down(directory.up(hello(origin), origin, _S, None), 10 * _S)
+    return directory
+
+
+def test_the_own_address_is_no_seed():
+    book = lost(0).book
+    book.learn_seeds(["own:1", "other:1"], _S)
+    book.failed("own:1", _S, own=True)
+    assert book.seeds() == ["other:1"]
+
+
+def test_a_new_driver_dials_at_once():
+    book = lost(1).book
+    assert book.calls(20 * _S) == ["10.0.0.1:2738"]
+    assert book.calls(20 * _S) == []
+    book.stopped(20 * _S)
+    assert book.calls(20 * _S) == ["10.0.0.1:2738"]
+
+
+def test_suspects_that_do_not_answer_share_no_dials():
+    directory = lost(40)
+    for member in list(directory.members.known.values()) * 10:
+        member.claim = member.claim._replace(standing=Standing.SUSPECT)
+        directory.book.failed(member.row.advertise, 20 * _S)
+    assert len(directory.book.calls(20 * _S + Tuning().redial_ms * _MS)) == 40
+
+
+def test_members_without_a_useful_link_are_dialled_only_after_the_others_have_failed():
+    directory = lost(3)
+    directory.members.mesh = {1: None}
+    assert directory.book.calls(20 * _S) == ["10.0.0.1:2738"]
+    directory.book.failed("10.0.0.1:2738", 20 * _S)
+    assert len(directory.book.calls(30 * _S)) == 3

@@ -149,3 +149,8 @@ def test_groups_share_the_load_of_being_first() -> None:
 def test_a_member_that_nobody_else_is_seen_by_notifies_nobody() -> None:
     assert Topology(7, "r0", STAR, FAN_OUT).targets(7, Role.WRITER, {}) == {}
     assert Topology(7, "r0", STAR, FAN_OUT).targets(8, Role.PULLED, {}) == {}
+
+
+def test_all_members_of_a_small_region_are_neighbours() -> None:
+    spreads = cluster(24)
+    assert all(spread.neighbours().keys() == spreads.keys() - {origin} for origin, spread in spreads.items())

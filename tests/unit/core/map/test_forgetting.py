@@ -1,0 +1,82 @@
+"""Single steps by which a map forgets entries, and the horizon that remembers their times."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtcache.core.entry import GHOST
+from crdtcache.core.map import eviction, forgetting
+from crdtcache.core.map.gc_watermark import Piece
+from crdtcache.core.table import digest
+from sim.engine.manual import WALL_MS, World
+
+
+def test_a_horizon_of_another_size_raises_only_the_shares_that_overlap():
+    horizon, tick = World("a", max_bytes=64_000)["a"].map.horizon, WALL_MS // 64
+    horizon.merge(Piece(500, tick, [10], [0]), 1 << 63)
+    (piece,) = horizon.export(0, 100)
+    assert (piece.size, piece.base, list(piece.gaps)) == (1_000, tick, [20, 1])
+    assert horizon.latest == ((tick + 1) * 64 << 16) - 1
+
+
+def test_a_disk_may_drop_the_value_of_a_key_that_is_forgotten():
+    world = World("a")
+    assert eviction.drop_ghosts(world["a"].map, ["gone"], world.reading("a")) == 0
+
+
+def test_one_step_drops_a_bounded_number_of_tombstones():
+    world = World("ab")
+    world.calm()
+    for number in range(500):
+        world.delete("a", number)
+    world["a"].table.budget.max_bytes = 10_000
+    forgetting.drop_dead(world["a"].map, world.reading("a"), 64)
+    assert len(world["a"].table.entries) == 500 - 64
+
+
+def test_a_key_that_is_written_during_a_clear_gets_one_event():
+    world = World("a")
+    for number in range(100):
+        world.put("a", number, "old")
+    world["a"].operations.clear(world.reading("a"))
+    world.put("a", 50, "new")
+    world.run(500)
+    assert [change.entry[-1] for change in world.changes("a") if (change.kind, change.key) == ("set", 50)] == [
+        "old",
+        "new",
+    ]
+
+
+@pytest.mark.parametrize(("scans_above", "is_indexed"), [(1_000, True), (10, False)])
+def test_the_clear_of_a_namespace_builds_an_index_only_in_a_small_map(monkeypatch, scans_above, is_indexed):
+    world, prepared = World("a"), []
+    table = world["a"].table
+    for number in range(100):
+        world.put("a", f"page:{number}", "v")
+    monkeypatch.setattr(type(table), "scans_above", scans_above)
+    monkeypatch.setattr(type(table.prefixes), "prepare", lambda _, begin: prepared.append(begin))
+    world["a"].operations.clear_space("page", world.reading("a"))
+    assert bool(prepared) is is_indexed
+
+
+def test_a_writer_begins_a_round_before_its_memory_is_full_even_if_no_timer_runs():
+    world = World("ab", maxsize=10, max_bytes=400_000)
+    world.calm()
+    budget = world["a"].table.budget
+    while budget.sizes[GHOST] < 210_000:
+        world.put("a", f"page:{budget.sizes[GHOST]}:{budget.live}", "v")
+    assert not budget.crowded()
+    assert world.held("a", (b"crdtcache round",)) is not None
+
+
+def test_the_digest_lets_go_of_forgotten_keys_when_it_is_tidied(monkeypatch):
+    monkeypatch.setattr(digest, "_FRONT", 0)  # as if each stood far back in its group
+    world = World("ab")
+    world.calm()
+    table = world["a"].table
+    world.put("a", "k", "v")
+    world["a"].operations.evict("k", world.reading("a"))
+    table.drop(["k"])
+    assert any(table.digest._groups)
+    table.digest.tidy(range(digest.GROUPS))
+    assert not any(table.digest._groups)

@@ -1,0 +1,91 @@
+"""What single messages do besides storing their entries."""
+
+from __future__ import annotations
+
+from crdtcache.core.entry import DEAD, STATE, expired_entry, live_entry
+from crdtcache.core.gc import origins
+from crdtcache.core.map import causal_context
+from crdtcache.core.wire.messages import Item, Slice
+from sim.engine.manual import MS, World
+
+ENDED = 0xE0
+
+
+def pair():
+    """Two nodes, and the link of a."""
+    world = World("ab")
+    world.calm()
+    return world, *world["a"]._state.links.values()
+
+
+def one_write(world, lo=0):
+    stamp = world.wall_ms("a") << 16
+    return Slice(ENDED, lo, stamp, stamp, (0, 0), (), [Item(stamp, stamp, None, "k", live_entry(stamp, ENDED, 0, "v"))])
+
+
+def test_a_write_of_a_new_origin_is_taken_although_the_context_is_full(monkeypatch):
+    world, _ = pair()
+    monkeypatch.setattr(causal_context, "MOST_SENT", 2)
+    world.inject("b", "a", one_write(world))
+    assert world.get("a", "k") == "v"
+
+
+def test_a_running_session_learns_of_a_write_behind_a_gap():
+    """C3: its peer may know that the value was deleted."""
+    world, link = pair()
+    world["a"]._parts.sessions.open(link, world.reading("a"), differs=True)
+    world.inject("b", "a", one_write(world, lo=5))
+    assert list(link.session.comparison.found) == ["k"]
+
+
+def test_a_comparison_that_has_left_out_a_branch_stays_limited():
+    world, link = pair()
+    world["a"]._parts.sessions.open(link, world.reading("a"), differs=True)
+    comparison = link.session.comparison
+    assert [comparison._within(leaves) for leaves in (1_000, 1)] == [False, True]
+    assert comparison.limited
+
+
+def test_the_next_pull_from_a_partial_member_begins_behind_its_offers():
+    world, link = pair()
+    link.hello, link.too_old[ENDED] = link.hello._replace(partial=True), 7
+    world.inject("b", "a", part := one_write(world, lo=5))
+    assert link.too_old == {ENDED: part.hi}
+
+
+def test_the_answer_equal_hands_on_the_prune_mark():
+    world, link = pair()
+    link.prune_mark = mark = origins.youngest(world["a"].map, world.wall_ms("a"))
+    world["a"]._parts.sessions.open(link, world.reading("a"), differs=True)
+    world["a"]._state.ready[link.number] = None
+    world.carry()
+    assert world["a"].map.context.prune_mark == mark
+
+
+def test_a_touch_of_an_entry_that_has_died_here_is_answered_at_once():
+    """D3: otherwise the toucher would serve it until the next session."""
+    world, _ = pair()
+    world.put("a", "k", "v", 100)
+    world.carry()
+    world["a"].map.offer("k", expired_entry(world.held("a", "k")), world.reading("a"), None)
+    assert world.touch("b", "k", 60_000)
+    world.carry()
+    assert world.held("b", "k")[STATE] == DEAD
+
+
+def test_the_entries_of_a_bootstrap_are_counted():
+    world = World("ab")
+    for number in range(40):  # more than the log has
+        world.put("a", number, "v")
+    world.calm()
+    assert world["b"].report.stats()["entries_received"] == 40
+
+
+def test_a_gap_ends_when_a_row_has_moved_the_frontier_past_it():
+    world, _ = pair()
+    world["a"]._state.gaps.want(
+        world["b"].origin, (world.wall_ms("b") + 1) << 16, world.reading("a").mono_ns + 900 * MS
+    )
+    assert not world["a"].report.caught_up()
+    world.run(300)
+    assert world["a"].report.caught_up()
