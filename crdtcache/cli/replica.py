@@ -33,8 +33,8 @@ from crdtcache.core.report import peer_of
 from crdtcache.followers.channel import await_readable
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.calls import Done, Until, Wait
-from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
+from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.followers.spawn_replica import LOCK_FILE
 from crdtcache.node import parts_of
 from crdtcache.process.log import HarmlessFormatter

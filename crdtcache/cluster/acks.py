@@ -17,8 +17,8 @@ from crdtcache.core.entry import Version
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer
 from crdtcache.followers.protocol.barrier import Barrier, Barriers
-from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
+from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable, now
 

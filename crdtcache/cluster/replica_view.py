@@ -19,8 +19,8 @@ from crdtcache.core.key_listing import keys_below, keys_in, scan
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer, row_of
 from crdtcache.followers.protocol.calls import Done, Until, Wait
-from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import check_numbers, checked_key, checked_value, portable
+from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.followers.protocol.upstream import Service, Upstream
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crdtcache.core.clock import COUNTER_BITS, STEP, Reading
-from crdtcache.core.components import Exchange
+from crdtcache.core.components import Components
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, LIVE, ORIGIN, STAMP, STATE, Entry, Key, Value
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.table.python_table import PythonTable
@@ -78,7 +78,7 @@ class Batch(NamedTuple):
 class Batches:
     """Issues the permits of one replica, and accounts for the writes that were made under them."""
 
-    def __init__(self, state: ReplicaState, parts: Exchange) -> None:
+    def __init__(self, state: ReplicaState, parts: Components) -> None:
         self._state, self._map, self._memory = state, state.map, parts.memory
         self._forgets = False  # as in the last permit
         self._is_interrupted = False

@@ -14,19 +14,19 @@ from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.repair.handover import Handover
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.acks import AckBook
-from crdtcache.core.spread.backlog import Backlog
+from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.values.pushes import Pushes
 
 
-class Exchange:
+class Components:
     """The components that exchange entries with peers. The interfaces of a `Replica` share them."""
 
     def __init__(self, state: ReplicaState, zone: str, reading: Reading) -> None:
-        self.backlog = backlog = Backlog(state)
+        self.awaited = awaited = AwaitedWrites(state)
         self.outbox = Outbox(state, Pushes(state))
         self.joining = Joining(
-            state.directory, state.links, backlog.has_all, self.outbox.send_after_rows, backlog.missing
+            state.directory, state.links, awaited.has_all, self.outbox.send_after_rows, awaited.missing
         )
         self.forwarding = Forwarding(state, self.outbox.deferral)
         self.acks = AckBook(state, self.forwarding)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from crdtcache.core.clock import MS, NEVER, STEP, Reading, stamp_ms
-from crdtcache.core.components import Exchange
+from crdtcache.core.components import Components
 from crdtcache.core.entry import (
     EXPIRES,
     LOADING,
@@ -42,13 +42,13 @@ class Operations:
     It is as wide as `cache.backend.Backend`, which a follower implements as well: one method for each call of a user.
     """
 
-    def __init__(self, state: ReplicaState, parts: Exchange, seed: int) -> None:
+    def __init__(self, state: ReplicaState, parts: Components, seed: int) -> None:
         self.origin, self.seed = state.map.origin, seed  # no properties, because each `set` reads them
         self.table, self.tuning, self.correction = state.map.table, state.tuning, state.correction
         #: Called by `take_events` with its result, under the lock. So the events are in the order of the changes.
         self.emit: Callable[[list[Event]], None] | None = None
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
-        self._memory, self._backlog, self._sessions = parts.memory, parts.backlog, parts.sessions
+        self._memory, self._awaited, self._sessions = parts.memory, parts.awaited, parts.sessions
         self._loaders, self._acks, self._sweeper = parts.relay.loaders, parts.acks, parts.sweeper
 
     @property
@@ -132,7 +132,7 @@ class Operations:
         """
         total = self._map.counters.add(key, delta, expires_at, reading, since)
         old_enough = reading.wall_ms - self._state.detector.own.generation > self.tuning.min_dead_age_ms
-        if not total % _FOLDS and old_enough and self._backlog.caught_up():
+        if not total % _FOLDS and old_enough and self._awaited.caught_up():
             self._map.counters.fold(key, reading)
         self._memory.keep(reading)
         return total

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.components import Exchange
+from crdtcache.core.components import Components
 from crdtcache.core.entry import Entry, Key
 from crdtcache.core.gc.tombstones import watermark
 from crdtcache.core.map import checkpoint, eviction
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
 from crdtcache.core.map.forgetting import clear_step
-from crdtcache.core.map.gc_watermark import Piece
+from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica_state import ReplicaState, recovering
 
 _TIMES = 8_192  # of the horizon, in one piece
@@ -24,7 +24,7 @@ _MOST_COPIED = 8_192  # entries
 class Persistence:
     """The persistence interface of one replica."""
 
-    def __init__(self, state: ReplicaState, parts: Exchange) -> None:
+    def __init__(self, state: ReplicaState, parts: Components) -> None:
         self._state, self._map, self._members = state, state.map, state.members
         self._memory, self._sessions = parts.memory, parts.sessions
 

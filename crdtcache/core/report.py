@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from crdtcache.core.clock import MS, stamp_ms
-from crdtcache.core.components import Exchange
+from crdtcache.core.components import Components
 from crdtcache.core.entry import COUNT, DEAD, GHOST, Entry, Key, Version, cleared
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.journal import Journal
@@ -73,9 +73,9 @@ def row_of(peer: Peer) -> tuple[object, ...]:
 class Report:
     """The reporting interface of one replica. No call changes an entry or sends anything."""
 
-    def __init__(self, state: ReplicaState, parts: Exchange) -> None:
+    def __init__(self, state: ReplicaState, parts: Components) -> None:
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
-        self._memory, self._backlog = parts.memory, parts.backlog
+        self._memory, self._awaited = parts.memory, parts.awaited
 
     @property
     def last_stamp(self) -> int:
@@ -175,7 +175,7 @@ class Report:
         filling = [link.session.size for link in links if link.session is not None and link.session.filling]
         if filling and coverage < 1.0:
             return len(self._map.table.entries) >= coverage * max(filling)
-        return self._backlog.caught_up()
+        return self._awaited.caught_up()
 
     def has_backlog(self, now_ns: int) -> bool:
         """Whether writes are missing that will not be here soon: they were overtaken (X4), or are late already."""

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.compat import full_members
-from crdtcache.core.components import Exchange
+from crdtcache.core.components import Components
 from crdtcache.core.events import Dial
 from crdtcache.core.links import Links
 from crdtcache.core.map import forgetting
@@ -32,7 +32,7 @@ class Timers:
     """The timed work of one replica."""
 
     def __init__(
-        self, state: ReplicaState, parts: Exchange, links: Links, operations: Operations, reading: Reading
+        self, state: ReplicaState, parts: Components, links: Links, operations: Operations, reading: Reading
     ) -> None:
         self.state, self.lwwmap, self.links, self.operations = state, state.map, links, operations
         self.sweeper, self.memory, self.rounds, self.joining = parts.sweeper, parts.memory, parts.rounds, parts.joining

@@ -42,7 +42,7 @@ import msgpack
 
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, Packed
 from crdtcache.core.map.checkpoint import Accounted
-from crdtcache.core.map.gc_watermark import Piece
+from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.value_bytes import announced, wire_size
 from crdtcache.core.wire.messages import Row
 from crdtcache.core.wire.regional import exported, home_of

@@ -25,7 +25,7 @@ from typing import Any, TypeVar
 
 from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
-from crdtcache.core.map.gc_watermark import Piece
+from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.errors import NotSaved

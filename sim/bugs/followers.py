@@ -10,9 +10,9 @@ from crdtcache.core.repair.handover import Handover
 from crdtcache.core.spread.gaps import Gaps
 from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.follower import Follower
-from crdtcache.followers.protocol.follower_state import FollowerState, Holders
 from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import LISTEN, USED
+from crdtcache.followers.protocol.served_followers import FollowerState, Holders
 from crdtcache.followers.protocol.stream_and_lease import Attachment
 from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.followers.protocol.write_queue import Queue

@@ -12,7 +12,7 @@ from sim.checks.losses import is_unrecorded
 from sim.engine.timeline import MS, SECOND
 
 if TYPE_CHECKING:
-    from crdtcache.followers.protocol.follower_state import FollowerState
+    from crdtcache.followers.protocol.served_followers import FollowerState
     from sim.checks.oracle import Write
     from sim.engine.adapter import SimNode
     from sim.engine.followers.process import Process

@@ -16,7 +16,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Entry, Key
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
 from crdtcache.core.map.eviction import Evicted
-from crdtcache.core.map.gc_watermark import Piece
+from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
 from sim.engine.rand import Luck
 from sim.engine.timeline import MS

@@ -9,7 +9,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.core.entry import GHOST
-from crdtcache.core.map.gc_watermark import Piece
+from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.value_bytes import announced
 from crdtcache.storage.disk_format import (
     decode_accounted,

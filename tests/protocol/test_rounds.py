@@ -179,7 +179,7 @@ def test_a_member_that_does_not_answer_is_spared_and_holds_up_no_round(monkeypat
 @pytest.mark.parametrize(("remembers", "stale"), [(True, 0), (False, 10)], ids=["F5", "without F5"])
 def test_an_older_write_from_beyond_a_split_does_not_replace_a_forgotten_one(monkeypatch, remembers, stale):
     if not remembers:
-        monkeypatch.setattr("crdtcache.core.map.gc_watermark.Horizon.refuses", lambda *_: False)
+        monkeypatch.setattr("crdtcache.core.map.forgotten_horizon.Horizon.refuses", lambda *_: False)
     world = Cluster()
     world.cut_off("c")
     world.write("c", FLAGS, "c", value="old")

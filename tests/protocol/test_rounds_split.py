@@ -85,7 +85,7 @@ def test_no_key_ends_with_an_older_write_after_random_partitions(seed):
 
 
 def test_random_partitions_leave_older_writes_without_f5(monkeypatch):
-    monkeypatch.setattr("crdtcache.core.map.gc_watermark.Horizon.refuses", lambda *_: False)
+    monkeypatch.setattr("crdtcache.core.map.forgotten_horizon.Horizon.refuses", lambda *_: False)
     assert any(map(stale_keys, range(3)))
 
 

@@ -4,7 +4,7 @@ Each layer imports only those above it in this list:
 
     pure         internal_keys, counter_value
     components   with state: causal_context, log, journal, removal_queues, clears, large_values, counters,
-                 load_order, gc_watermark
+                 load_order, forgotten_horizon
     lwwmap       owns the components, and is the only one to change an entry
     procedures   take the map: slices, bulk, expiry, eviction, forgetting, checkpoint, exception_recovery, clock_rewind
 

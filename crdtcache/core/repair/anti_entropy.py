@@ -21,7 +21,7 @@ from crdtcache.core.gc import origins, tombstones
 from crdtcache.core.link_state import Link
 from crdtcache.core.map import expiry
 from crdtcache.core.map.bulk import take_new
-from crdtcache.core.map.gc_watermark import Piece
+from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.map.lwwmap import UNSETTLED, Verdict
 from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.outbox import Outbox

@@ -31,7 +31,7 @@ from enum import IntEnum
 from itertools import filterfalse, islice
 
 from crdtcache.core.entry import DEAD, GHOST, ORIGIN, STAMP, STATE, Entry, Key
-from crdtcache.core.map.gc_watermark import Piece
+from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.connection import PeerFault
 from crdtcache.core.repair.answers import Answers, offer_of

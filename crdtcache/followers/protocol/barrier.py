@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.replica import Replica
 from crdtcache.core.spread.acks import Owed
-from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Identity
+from crdtcache.followers.protocol.served_followers import FollowerState
 
 _MS: Final = 1_000_000
 

@@ -12,8 +12,8 @@ from crdtcache.core.map.counter_value import fits
 from crdtcache.core.replica import Replica
 from crdtcache.errors import CounterError
 from crdtcache.followers.protocol import messages
-from crdtcache.followers.protocol.follower_state import FollowerState, Holders
 from crdtcache.followers.protocol.messages import Broken, check_numbers, checked_entry, checked_key
+from crdtcache.followers.protocol.served_followers import FollowerState, Holders
 
 _SAFE_NS: Final = 10_000_000_000  # by then a disk has the write, and a replica without peers can do no more for it
 

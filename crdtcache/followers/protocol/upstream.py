@@ -22,9 +22,9 @@ from crdtcache.errors import KeyTypeError
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.calls import Done, Until, Wait
-from crdtcache.followers.protocol.follower_state import Batch, FollowerState, Holders, Pending
 from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import Broken, Identity, check_numbers, checked_key, pack, portable
+from crdtcache.followers.protocol.served_followers import Batch, FollowerState, Holders, Pending
 from crdtcache.followers.protocol.stream_and_lease import Attachment
 
 Service = Callable[..., Wait[object]]

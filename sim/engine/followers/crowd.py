@@ -10,8 +10,8 @@ from crdtcache.core.events import Anew
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import MemberRow
-from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Broken
+from crdtcache.followers.protocol.served_followers import FollowerState
 from sim.checks.base import Check
 from sim.checks.followers import FollowerCheck
 from sim.checks.losses import is_unrecorded

@@ -27,8 +27,8 @@ from crdtcache.core.map.internal_keys import counter_of
 from crdtcache.core.replica import Replica
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.calls import Wait
-from crdtcache.followers.protocol.follower_state import FollowerState
 from crdtcache.followers.protocol.messages import Broken
+from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.followers.protocol.stream_and_lease import Attachment
 from crdtcache.followers.protocol.upstream import Upstream
 from sim.checks.losses import is_unrecorded

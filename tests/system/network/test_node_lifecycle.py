@@ -16,7 +16,7 @@ import trio
 
 from crdtcache.config.security import new_secret
 from crdtcache.core.members import readiness
-from crdtcache.core.spread.backlog import Backlog
+from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.errors import ConfigError, JoinRefused, WouldBlock
 from crdtcache.network import transport as discovery
 from crdtcache.network.driver import Driver
@@ -392,7 +392,7 @@ def test_there_is_no_lag_of_whom_nothing_is_known_yet():
 def test_a_probe_takes_no_node_out_of_service_because_a_write_is_on_its_way(monkeypatch):
     with make() as first, make([address(first)]) as second:
         assert second.wait_ready(30)
-        monkeypatch.setattr(Backlog, "caught_up", lambda *_: False)
+        monkeypatch.setattr(AwaitedWrites, "caught_up", lambda *_: False)
         assert second.wait_ready(0) is False
         assert second.status()["ready"] is True
 

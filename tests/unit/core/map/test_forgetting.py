@@ -6,7 +6,7 @@ import pytest
 
 from crdtcache.core.entry import GHOST
 from crdtcache.core.map import eviction, forgetting
-from crdtcache.core.map.gc_watermark import Piece
+from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.table import digest
 from sim.engine.manual import WALL_MS, World
 

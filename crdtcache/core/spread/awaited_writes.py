@@ -9,7 +9,7 @@ from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.replica_state import ReplicaState
 
 
-class Backlog:
+class AwaitedWrites:
     """A view of the gaps, the sessions and the fetches of one replica. It has no state of its own."""
 
     def __init__(self, state: ReplicaState) -> None:
