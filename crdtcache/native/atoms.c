@@ -105,11 +105,12 @@ PyObject *atom_read(Format *format, Zone *zone, int code, const uint8_t *payload
     if (code == TIMEDELTA_ATOM && size == 12 && (uint32_t)get_int(payload + 4) < 86400
         && (uint32_t)get_int(payload + 8) < 1000000) /* else the constructor could overflow */
         return PyDelta_FromDSU(get_int(payload), get_int(payload + 4), get_int(payload + 8));
-    if (code != DECIMAL_ATOM)
-        return read_in_python(format, code, payload, size);
-    PyObject *value = PyUnicode_DecodeASCII((const char *)payload, size, NULL);
-    if (value != NULL)
-        Py_SETREF(value, PyObject_CallOneArg((PyObject *)format->decimal, value));
+    PyObject *value = code == DECIMAL_ATOM ? short_ascii(payload, size) : NULL;
+    if (value == NULL)
+        return PyErr_Occurred() ? NULL : read_in_python(format, code, payload, size);
+    Py_SETREF(value, PyTuple_Pack(1, value));
+    if (value != NULL) /* `Decimal` has no `__init__` */
+        Py_SETREF(value, format->decimal->tp_new(format->decimal, value, NULL));
     return value;
 }
 

@@ -1,41 +1,23 @@
 /* Reads values. The bytes may come from anywhere, so each length is checked before its use. */
-#include "format.h"
+#include "input.h"
 
 #define LONGEST_NAME 64
 
-typedef struct {
-    Format *format;
-    const uint8_t *next, *end;
-    uint64_t unclaimed; /* each element takes a byte, so all containers together cannot have more than these */
-    bool is_rich;
-    const char *text_errors;
-    PyObject *data_only; /* the value of that variable, once an object has come */
-    Zone zone;
-} Input;
-
-static PyObject *read_value(Input *input, int depth, bool is_key);
-
-/* The next `count` bytes, or NULL if there are fewer. */
-static const char *take(Input *input, uint64_t count)
-{
-    if (count > (uint64_t)(input->end - input->next))
-        return NULL;
-    input->next += count;
-    return (const char *)input->next - count;
-}
-
-static bool read_number(Input *input, int size, uint64_t *number)
-{
-    const uint8_t *bytes = (const uint8_t *)take(input, size);
-    *number = 0;
-    for (int i = 0; bytes != NULL && i < size; i++)
-        *number = *number << 8 | bytes[i];
-    return bytes != NULL;
-}
-
 static PyObject *new_text(const Input *input, const char *bytes, Py_ssize_t length)
 {
-    return PyUnicode_DecodeUTF8(bytes, length, input->text_errors);
+    PyObject *text = short_ascii((const uint8_t *)bytes, length);
+    return text != NULL || PyErr_Occurred() ? text : PyUnicode_DecodeUTF8(bytes, length, input->text_errors);
+}
+
+/* For a few bytes, the call of `memcmp` takes longer than this loop. */
+static bool is_name(PyObject *name, const char *bytes, Py_ssize_t length)
+{
+    if (name == NULL || PyUnicode_GET_LENGTH(name) != length)
+        return false;
+    const char *known = PyUnicode_DATA(name);
+    while (length > 0 && known[length - 1] == bytes[length - 1])
+        length--;
+    return length == 0;
 }
 
 static PyObject *read_text(Input *input, uint64_t length, bool is_key)
@@ -47,8 +29,7 @@ static PyObject *read_text(Input *input, uint64_t length, bool is_key)
     for (uint64_t i = 0; i < length; i++)
         hash = hash * 31 + (uint8_t)bytes[i];
     PyObject **name = &input->format->names[hash % NAMES];
-    if (*name != NULL && PyUnicode_GET_LENGTH(*name) == (Py_ssize_t)length
-        && memcmp(PyUnicode_DATA(*name), bytes, length) == 0)
+    if (is_name(*name, bytes, length))
         return Py_NewRef(*name);
     PyObject *text = new_text(input, bytes, length);
     if (text != NULL && PyUnicode_IS_ASCII(text))
@@ -130,7 +111,7 @@ static PyObject *read_dict(Input *input, uint64_t count, int depth)
     return dict;
 }
 
-static PyObject *read_value(Input *input, int depth, bool is_key)
+PyObject *read_value(Input *input, int depth, bool is_key)
 {
     uint64_t head, number;
     const char *bytes;
@@ -215,12 +196,6 @@ PyObject *format_decode(Format *format, PyObject *packed)
     Py_XDECREF(error);
     Py_XDECREF(trace);
     return NULL;
-}
-
-/* Skip the next byte if it is `head`. */
-static bool skip(Input *input, uint8_t head)
-{
-    return input->next < input->end && *input->next == head && take(input, 1) != NULL;
 }
 
 /* [tag, stamp, origin]. Nearly always, both numbers take eight bytes. */

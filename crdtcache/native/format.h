@@ -44,6 +44,9 @@ PyObject *format_decode_tagged(Format *format, PyObject *envelope, MarkCheck is_
  * another class. If `keeps_classes` is NULL, a value that needs `substitute` is declined: no `encode=` runs then. */
 PyObject *format_encode(Format *format, PyObject *value, Py_ssize_t limit, bool *keeps_classes);
 
+/* frames.c: a function of the module. */
+PyObject *decode_one_write(PyObject *module, PyObject *const *arguments, Py_ssize_t count);
+
 /* atoms.c: the extensions of `crdtcache.values.value_types`. */
 #define LONGEST_ATOM 128
 
@@ -61,6 +64,22 @@ PyObject *object_state(Format *format, PyObject *object, PyObject **name, int *m
 
 /* `readers[code](argument)`. It declines an unknown code. */
 PyObject *call_reader(Format *format, int code, PyObject *argument);
+
+/* A short text of ASCII, without the set-up of a codec. It declines any other. */
+static inline PyObject *short_ascii(const uint8_t *bytes, Py_ssize_t length)
+{
+    uint8_t bits = length > 64 ? 0x80 : 0;
+    for (Py_ssize_t i = 0; bits < 0x80 && i < length; i++)
+        bits |= bytes[i];
+    if (bits >= 0x80)
+        return NULL;
+    if (length == 1)
+        return PyUnicode_FromOrdinal(bits); /* which is shared */
+    PyObject *text = PyUnicode_New(length, 0x7f);
+    if (text != NULL)
+        memcpy(PyUnicode_DATA(text), bytes, length);
+    return text;
+}
 
 /* `slot` is a member descriptor. An empty slot is declined. */
 static inline PyObject *get_slot(PyObject *slot, PyObject *object)

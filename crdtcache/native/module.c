@@ -24,6 +24,7 @@ static PyObject *check_key(PyObject *module, PyObject *const *arguments, Py_ssiz
 }
 
 static PyMethodDef functions[] = {
+    {"decode_one_write", METHOD(decode_one_write), METH_FASTCALL},
     {"is_plain_key", METHOD(check_key), METH_FASTCALL},
 #ifdef __linux__
     {"signal_event", signal_event, METH_O},

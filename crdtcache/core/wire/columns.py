@@ -17,17 +17,7 @@ from typing import Any
 
 from crdtcache.core.entry import DEAD, GHOST, LIVE, LOADING, STAMP, TOUCH, TOUCHER, Entry, Key, Order, Packed
 from crdtcache.core.value_bytes import announced
-from crdtcache.core.wire.fields import (
-    FrameError,
-    Limits,
-    as_key,
-    as_keys,
-    as_list,
-    as_number,
-    as_numbers,
-    as_origin,
-    as_pair,
-)
+from crdtcache.core.wire.fields import FrameError, Limits, as_keys, as_list, as_number, as_numbers, as_origin, as_pair
 from crdtcache.core.wire.messages import ItemColumns, Slice
 
 _SIZED: frozenset[type[Any]] = frozenset((str, bytes, Packed))
@@ -165,35 +155,8 @@ def decode_column(column: object, count: int) -> array[int]:
     return numbers
 
 
-def _one_write(part: tuple[Any, ...], limits: Limits) -> Slice | None:
-    """Fast path of `decode_slice`: a valid slice of one live write that requests no ack. Otherwise None."""
-    match part:
-        case (
-            _, origin, lo, hi, last, (at, by), (), (key,),
-            ((maker,), None, column, ends, None, None, packed, (value,)), (), *flags,
-        ):  # fmt: skip
-            are_ints = int is type(origin) is type(maker) is type(lo) is type(hi) is type(last) is type(at) is type(by)
-        case _:
-            return None
-    if len(flags) > 1 or not (are_ints and origin == maker > 0 <= lo and last >= 0 <= at and by >= 0):
-        return None
-    if type(column) is not bytes or len(column) != 8 or not (ends is None or (type(ends) is bytes and len(ends) == 8)):
-        return None
-    if packed is True and value.__class__ is bytes:
-        value = Packed(value)
-    elif packed is not None or value.__class__ not in _VALUES:
-        return None
-    stamp, end = int.from_bytes(column), int.from_bytes(ends) if ends else 0
-    if not lo < stamp <= hi >= last or (value.__class__ in _SIZED and len(value) > limits.value_bytes):
-        return None
-    items = ItemColumns([as_key(key, limits)], [(stamp, origin, stamp, origin, end, stamp, LIVE, value)], {})
-    return tuple.__new__(Slice, (origin, lo, hi, last, part[5], (), items, bool(flags) and flags[0] is True, False))
-
-
 def decode_slice(part: tuple[Any, ...], limits: Limits) -> Slice:
     """A slice, from its type and its fields."""
-    if single := _one_write(part, limits):
-        return single
     _, origin, lo, hi, last, mark, clears, keys, columns, odd, *more = part
     origin, lo, hi = as_origin(origin), as_number(lo), as_number(hi)
     if lo > hi:

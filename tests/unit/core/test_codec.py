@@ -19,7 +19,6 @@ from hypothesis import strategies as st
 
 from crdtcache.core.entry import DEAD, GHOST, LIVE, LOADING, Packed, dead_entry, key_bytes, live_entry
 from crdtcache.core.value_bytes import announced
-from crdtcache.core.wire import columns
 from crdtcache.core.wire.frames import FrameError, Limits, decode, encode, frame
 from crdtcache.core.wire.messages import (
     Ack,
@@ -536,29 +535,3 @@ def test_a_removed_version_of_the_own_origin_that_was_never_written_leaves_no_do
     world.inject("a", "b", Offer(0, 0, [("k1", dead)]))
     assert world.get("b", "k1") is None
     world.check()
-
-
-def changed_fields(field):
-    """Copies of a nested list, in each of which one field is replaced by something else."""
-    yield from (None, True, -1, 0, 1, 6, 99, 1.0, "a", "x" * 99, b"", b"x" * 8, [], [1], [[1]])
-    if isinstance(field, list):
-        yield [*field, True]
-        for i, part in enumerate(field):
-            yield from ([*field[:i], other, *field[i + 1 :]] for other in changed_fields(part))
-
-
-@pytest.mark.parametrize("value", ["text", Packed(b"packed"), 7])
-def test_a_single_write_is_decoded_and_refused_as_by_the_general_path(monkeypatch, value):
-    def decoded(message):
-        try:
-            _, [part], _ = decode(msgpack.packb([0, message]), Limits(64, 64))
-        except (FrameError, ValueError):  # also for another kind of message
-            return None
-        return repr(part)
-
-    part = Slice(9, 5, 7, 6, (1, 2), (), [Item(6, 6, None, "key", live_entry(6, 9, 1_000, value))], gateway=True)
-    assert columns._one_write(msgpack.unpackb(encode(part), use_list=False), Limits(64, 64)) == part
-    messages = list(changed_fields(msgpack.unpackb(encode(part))))
-    short = list(map(decoded, messages))
-    monkeypatch.setattr(columns, "_one_write", lambda *_: None)
-    assert list(map(decoded, messages)) == short

@@ -1,0 +1,50 @@
+"""The extension reads and refuses the frame of a single write as the Python code does."""
+
+from __future__ import annotations
+
+import msgpack
+import pytest
+
+from crdtcache import native
+from crdtcache.core.entry import Packed, live_entry
+from crdtcache.core.wire import frames
+from crdtcache.core.wire.messages import Item, Slice
+
+pytestmark = pytest.mark.skipif(native.extension is None, reason="it needs the extension")
+
+
+def changed_fields(field):
+    """Copies of a nested list, in each of which one field is replaced by something else."""
+    yield from (None, True, -1, 0, 1, 6, 99, 1.0, "a", "x" * 99, b"", b"x" * 8, [], [1], [[1]], {}, {"a": 1})
+    if isinstance(field, list):
+        yield [*field, True]
+        for i, part in enumerate(field):
+            yield from ([*field[:i], other, *field[i + 1 :]] for other in changed_fields(part))
+
+
+def decoded(data):
+    try:
+        found = frames.decode(data, frames.Limits(64, 64))
+    except frames.FrameError:
+        return None
+    return repr(found), [type(item.entry[-1]) for part in found[1] if type(part) is Slice for item in part.items]
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "expires", "gateway"),
+    [("key", "t\u00e9xt", 1_000, True), (("user", 7, b"x"), Packed(b"packed"), 0, False), (-5, 0.5, 0, False)],
+)
+def test_with_any_field_or_byte_changed(monkeypatch, key, value, expires, gateway):
+    origin = (1 << 64) - 9
+    part = Slice(
+        origin, 5, 70_000, 6, (1, 300), (), [Item(6, 6, None, key, live_entry(6, origin, expires, value))], gateway
+    )
+    data = frames.frame(1_234, [frames.encode(part)])
+    assert native.compiled.decode_one_write(data, Packed, 64) is not None
+    assert frames.decode(data, frames.Limits(64, 64)) == (1_234, [part], 0)
+    damaged = [data + b"\0", *(data[:end] for end in range(len(data)))]
+    damaged += map(msgpack.packb, changed_fields(msgpack.unpackb(data)))
+    damaged += [data[:at] + bytes([byte]) + data[at + 1 :] for at in range(len(data)) for byte in range(256)]
+    in_c = list(map(decoded, damaged))
+    monkeypatch.setattr(frames, "extension", None)
+    assert list(map(decoded, damaged)) == in_c
