@@ -100,6 +100,8 @@ class Counted(Check):
             entry = replica.map.table.entries.get(literal_eval(increment.key))
             if entry is not None and entry[ORIGIN] == origin and entry[STAMP] >= stamp:
                 return True
+            if entry is not None and entry[ORIGIN] != origin and entry[STATE] == COUNT:
+                return True  # its writer has stamped the whole register again, under a new origin (T5)
         # A prune mark also covers writes that no node had heard of.
         return increment.version not in self.world.oracle.waived and _known(replicas, increment.version)
 

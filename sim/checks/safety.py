@@ -311,7 +311,7 @@ class Expiry(Check):
                 write = world.oracle.by_version.get(entry[:2])
                 if write is None or write.removal or write.kind == "incr":
                     continue
-                if write.version in world.oracle.waived or self._has_died_alone(write):
+                if write.version in world.oracle.waived or self._has_died_alone(write) or self._was_last(write):
                     continue
                 known = self._known.get(write.version, ((0, 0), 0, (0, 0)))[2]
                 if any(0 < lease[2] <= now_ms and lease[:2] >= known for lease in write.leases):
@@ -332,6 +332,17 @@ class Expiry(Check):
         world, writer = self.world, self.world.nodes[write.node]
         is_misled = overlaps(writer.clock_errors.spans, write.at / MS, world.now / MS)
         return is_misled and overlaps(world.long_absences, write.at / MS) and write.may_expire_by(writer.most_ms)
+
+    def _was_last(self, write: Write) -> bool:
+        """Whether a clock went wrong beyond its expiry while all other machines had left, or had yet to start."""
+        plan = self.world.plan
+        left_ms = {node: f.start_ms for f in reversed(plan.faults) if f.kind == "leave" for node in f.nodes}
+        return any(
+            not any(m.start_ms <= at_ms < left_ms.get(m.index, inf) for m in plan.machines if m.index != node.index)
+            for node in self.world.nodes
+            if write.may_expire_by(node.most_ms)
+            for at_ms, _ in node.clock_errors.spans
+        )
 
     def _learn(self) -> None:
         """Find the touches that all replicas know, and that no frame in flight can contradict."""

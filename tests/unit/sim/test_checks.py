@@ -39,7 +39,7 @@ from sim.checks.touches import Touched
 from sim.checks.upkeep import FrameAge, Readable, Stalled, StaysForgotten
 from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refilled
 from sim.checks.verdicts import Verdicts, bound_ms
-from sim.engine.plan import Op
+from sim.engine.plan import Fault, Op
 from sim.engine.runs import run
 from sim.engine.timeline import MS
 from sim.engine.world import PlannedWorld
@@ -277,6 +277,18 @@ def test_only_a_writer_in_a_long_absence_may_end_its_entry_by_a_wrong_clock(worl
     node.most_ms += 1_000 if lacking == "beyond the expiry" else 5_000
     world.long_absences = [(0, 2_500 if lacking == "long absence" else 3_000)]
     with pytest.raises(Violation, match="I10") if lacking else nullcontext():
+        check(world, Expiry).sample()
+
+
+@pytest.mark.parametrize(
+    ("kind", "at_ms", "is_excused"), [("leave", 2_800, 1), ("leave", 2_950, 0), ("crash", 2_800, 0)]
+)
+def test_only_the_last_replica_may_end_the_entry_of_another_by_a_wrong_clock(world, kind, at_ms, is_excused):
+    node = world.nodes[1]
+    forge(world, 1, "brief", (*node.replica.table.entries["brief"][:STATE], DEAD, None))
+    node.clock_errors.spans, node.most_ms = [(2_900, 3_000)], node.most_ms + 5_000
+    world.plan = world.plan.but(faults=(Fault(kind, at_ms, 3_500, nodes=(0,)),))
+    with nullcontext() if is_excused else pytest.raises(Violation, match="I10"):
         check(world, Expiry).sample()
 
 
