@@ -411,7 +411,7 @@ class Saver:
             with self._lock:
                 recent = replica.table.snapshot(by_use=True) if (anew or last) and replica.table.budget.live else ()
                 parts, self._parts = self._parts, []
-                due = anew or recent or parts or replica.persistence.unsaved(mark)
+                due = bool(anew or recent or parts or replica.persistence.unsaved(mark))
                 saved = replica.persistence.checkpoint() if due else None
                 horizon = replica.persistence.horizon(self._clock.reading(), whole=anew) if due else ()
                 evicted = self.overflow.waiting()

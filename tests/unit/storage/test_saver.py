@@ -85,6 +85,24 @@ def test_a_backlog_in_parts_is_saved_in_its_order(tmp_path, monkeypatch, anew):
         assert second.values() == {"a": 4, "b": 1, "c": 2, "d": 3, "e": 4, "f": 0}
 
 
+def test_a_saved_part_is_not_freed_under_the_lock(tmp_path):
+    under_the_lock = []
+
+    class Part(dict):
+        def __del__(self):
+            under_the_lock.append(first.lock._is_owned())
+
+    with Process(tmp_path) as first:
+        first.put(a=1)
+        first.saver.wait()
+        with first.lock:
+            first.saver._parts.append(Part())
+        for number in (2, 3):
+            first.put(a=number)
+            first.saver.wait()
+    assert under_the_lock == [False]
+
+
 def test_many_entries_from_before_the_start_are_saved_with_those_of_the_file(tmp_path, monkeypatch):
     monkeypatch.setattr("crdtcache.core.persistence._MOST_COPIED", 1)
     with Process(tmp_path) as first:
