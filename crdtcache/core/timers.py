@@ -48,8 +48,11 @@ class Timers:
         if due:  # 0 means at once, and does not say since when
             # Only a timer that was set ahead can be late. Others, such as the sweeper's, may begin in the past.
             state = self.state
-            rhythm_ns = self.gossip_ns if state.links else state.directory.book.next_call_ns
-            timers = state.detector.due_ns, rhythm_ns, _pull_ns(self), self.joining.pauses.due_ns
+            timers = [state.detector.due_ns, _pull_ns(self), self.joining.pauses.due_ns]
+            if state.links:
+                timers += self.gossip_ns, self.links.due_ns, self.sessions.due_ns()
+            else:
+                timers.append(state.directory.book.next_call_ns)
             self._expected_ns = min([at for at in timers if self._ran_ns < at < NEVER], default=0)
         return due if due < NEVER else None
 

@@ -70,3 +70,13 @@ def test_a_witness_for_a_member_that_is_not_suspected_changes_nothing():
     world.inject("0", "a", Claims([Statement(member.row.origin, *member.claim, True)]))
     assert member.suspicion is None
     assert ("a", "0") in world.pipes
+
+
+def test_a_stall_shows_by_the_timer_of_keepalives():
+    """The peer's frames may be waiting to be read, so its silence proves nothing."""
+    world = star(1, replace(QUIET, probe_timeout_ms=100_000))
+    world.run(10)
+    world["a"].deadline()
+    world.now_ms += FAST.silent_ms
+    world["a"].advance(world.reading("a"))
+    assert world["a"].report.peers()[0].connected
