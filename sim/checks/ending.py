@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import takewhile
 
-from crdtcache.core.entry import LIVE, STAMP, STATE, VALUE, Key, order_of
+from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STAMP, STATE, VALUE, Key, order_of
 from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text_of
@@ -312,6 +312,7 @@ class Quiet(Check):
     These exceptions are allowed once each, even at the very end:
       - Nodes collect a tombstone at different times. In between, a comparison may offer it again.
       - An entry expires that late, at a different time on each clock. A session may then be running.
+      - Nodes stop waiting for a lost member at different times. The last gets GONE for entries that had expired.
       - A clock is corrected. Its node tells again the writes that it had stamped ahead of time.
       - Rows are pruned. A dot of a later tombstone makes a writer known again, and its writes are pulled.
       - A timer begins a round. The world then lets all agree again, and the quiet phase starts anew.
@@ -326,6 +327,7 @@ class Quiet(Check):
         self._dead: dict[int, set[tuple[int, int]]] = {}
         self._rows: list[tuple[tuple[int, int], set[int]]] = []
         self._digests: dict[int, int] = {}
+        self._expired: dict[int, int] = {}  # node -> its entries that had expired and not died when all agreed
         self._round = 0
 
     def converged(self) -> None:
@@ -336,6 +338,8 @@ class Quiet(Check):
                 stats = node.replica.report.stats()
                 self._before.update(((node.index, name), stats[name]) for name in self.quiet)
                 self._dead[node.index] = _dead(node.replica)
+                now_ms, entries = node.most(), node.replica.table.entries.values()
+                self._expired[node.index] = sum(e[STATE] != DEAD and 0 < e[EXPIRES] <= now_ms for e in entries)
                 self._digests[node.index] = node.replica.report.digest()
 
     def final(self) -> None:
@@ -360,7 +364,8 @@ class Quiet(Check):
             stats = node.replica.report.stats()
             for name in self.quiet:
                 more = stats[name] - self._before.get((node.index, name), 0)
-                if same and more > (collected if name in ("entries_sent", "sessions") else 0):
+                allowed = {"entries_sent": collected, "sessions": collected, "gone": self._expired.get(node.index, 0)}
+                if same and more > allowed.get(name, 0):
                     raise self.fail(f"{more} {name} in the quiet phase, when all had agreed", node=node.index)
 
     def _rows_now(self) -> list[tuple[tuple[int, int], set[int]]]:

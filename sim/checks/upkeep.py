@@ -104,6 +104,7 @@ class StaysForgotten(Check):
                 if (
                     version == dead[key]
                     and key not in self._counters
+                    and not self._was_on_a_dropped_disk(node, version)
                     and not any(
                         w.order < (version[0], *version)
                         and (max(w.at, w.applied_at) > since or w.at == self._written_at(version))
@@ -115,6 +116,11 @@ class StaysForgotten(Check):
                         node=node.index,
                         key=key,
                     )
+
+    def _was_on_a_dropped_disk(self, node: SimNode, version: tuple[int, int]) -> bool:
+        """D7: a full process that has restarted from a disk may account for no earlier write any more."""
+        may_drop = bool(node.machine.disk and node.machine.max_bytes) and self._written_at(version) < node.started_at
+        return may_drop and node.replica is not None and node.replica.map.context.uncovered
 
     def _written_at(self, version: tuple[int, int]) -> int:
         write = self.world.oracle.by_version.get(version)

@@ -175,6 +175,30 @@ def test_the_dead_that_come_back(world, twin_ns):
         expect("I14", check(world, StaysForgotten).sample)
 
 
+@pytest.mark.parametrize("lacking", ["", "disk", "restart", "dropped context"])
+def test_the_dead_may_come_back_only_after_the_context_of_a_disk_was_dropped(world, lacking):
+    node = world.nodes[0]
+    dead = node.replica.table.entries["gone"]
+    world.engine.run(9_000 * MS)
+    node.machine = replace(node.machine, disk="" if lacking == "disk" else "good", max_bytes=10**6)
+    node.started_at = (2_000 if lacking == "restart" else 3_000) * MS
+    node.replica.map.context.uncovered = lacking != "dropped context"
+    forge(world, 0, "gone", dead)
+    with pytest.raises(Violation, match="I14") if lacking else nullcontext():
+        check(world, StaysForgotten).sample()
+
+
+def test_each_expired_entry_may_be_answered_gone_once_when_all_agree(world):
+    quiet, node = check(world, Quiet), world.nodes[0]
+    entry = node.replica.table.entries["brief"]
+    forge(world, 0, "brief", (*entry[:4], world.unix_ms - 5, *entry[5:]))
+    quiet.converged()
+    node.replica._state.counts["gone"] += 1
+    quiet.final()
+    node.replica._state.counts["gone"] += 1
+    expect("I14", quiet.final)
+
+
 def test_resurrection(world):
     seen = world.oracle.removals["gone"][0].seen
     forge(world, 0, "gone", live_entry(*seen, 0, "old"))
