@@ -301,14 +301,16 @@ class PlannedWorld:
             self.converged_ms = (settled_at - self.calm_at) // MS
             for check in self.checks:
                 check.converged()
-            stamp, since, has_begun = latest_round(self.nodes), engine.now, False
-            for quarter in range(1, 5):  # the entries of a round may be collected before the phase ends
-                yield since + quarter * plan.quiet_ms * MS // 4
-                has_begun = has_begun or latest_round(self.nodes) > stamp
-            if last or not has_begun:
+            stamp, rounds = latest_round(self.nodes), self._rounds()
+            yield engine.now + plan.quiet_ms * MS
+            if last or (latest_round(self.nodes) <= stamp and self._rounds() == rounds):
                 break
         for check in self.checks:
             check.final()
+
+    def _rounds(self) -> int:
+        """The rounds that the replicas have finished. Their entries may be collected before a quiet phase ends."""
+        return sum(node.replica.report.stats().get("rounds", 0) for node in self.nodes if node.replica is not None)
 
     def _settle(self) -> Generator[int, None, int | None]:
         """Yields instants until all agree, and returns since when they do. None if their clocks do not let them."""
