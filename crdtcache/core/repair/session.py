@@ -196,7 +196,7 @@ EXPECTED: dict[Phase, tuple[type[wire.InSession], ...]] = {
 }
 """The messages that each phase expects. Others belong to an earlier session and are ignored."""
 
-_MOST_IN_DICT = 160_000  # keys; to resize a dict of a million takes 80 ms under the lock
+_MOST_IN_DICT = 80_000  # keys; to resize or free a dict of a million takes about 100 ms under the lock
 _FIRST = 64  # 1/_FIRST of a map is sent to a joiner first: the entries that were used last
 _FILLING = 4  # the factor on windows in flight during a bootstrap, in which new writes to the joiner may wait
 _SCANNED = 4_096  # the entries that are scanned for one window
@@ -372,7 +372,7 @@ class Session:
         if batch:
             yield batch
         while len(first) > 1:  # to free them all at once would be a long critical section
-            first.pop()
+            first.pop().clear()
             yield []
 
     def _may_be_collected(self, key: Key) -> bool:
