@@ -328,9 +328,12 @@ class Expiry(Check):
                 )
 
     def _has_died_alone(self, write: Write) -> bool:
-        """Whether it was written in a long absence, and its writer then believed a wrong clock beyond its expiry."""
+        """Whether only its writer had it, in a long absence, and then believed a jump of its clock beyond the expiry."""
         world, writer = self.world, self.world.nodes[write.node]
-        is_misled = overlaps(writer.clock_errors.spans, write.at / MS, world.now / MS)
+        copies = [node.replica.table.entries.get(write.key) for node in world.nodes if node.replica is not None]
+        if any(copy is not None and copy[:2] == write.version and copy[STATE] != DEAD for copy in copies):
+            return False
+        is_misled = any(first > write.at / MS for first, _ in writer.clock_errors.spans)
         return is_misled and overlaps(world.long_absences, write.at / MS) and write.may_expire_by(writer.most_ms)
 
     def _was_last(self, write: Write) -> bool:
