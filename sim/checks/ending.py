@@ -362,9 +362,10 @@ class Quiet(Check):
                     "a gap is still wanted, or a session still runs, after the quiet phase", node=node.index
                 )
             stats = node.replica.report.stats()
+            offered = collected + expired
+            allowed = {"entries_sent": offered, "sessions": offered, "gone": self._expired.get(node.index, 0)}
             for name in self.quiet:
                 more = stats[name] - self._before.get((node.index, name), 0)
-                allowed = {"entries_sent": collected, "sessions": collected, "gone": self._expired.get(node.index, 0)}
                 if same and more > allowed.get(name, 0):
                     raise self.fail(f"{more} {name} in the quiet phase, when all had agreed", node=node.index)
 

@@ -6,6 +6,7 @@ from itertools import pairwise
 from math import inf
 
 from crdtcache.core.clock import stamp_ms
+from crdtcache.core.replica import Replica
 from sim.checks.base import Check, expiry_ms, latest_ms, misdated_share
 from sim.checks.history import overlaps
 from sim.checks.oracle import Write
@@ -42,10 +43,15 @@ class Touched(Check):
             if not self._lives(write, origins) or write.version in world.oracle.waived or world.cleared(write.version):
                 continue
             for node, replica in full:
-                if replica.operations.entry(key, node.reading()) is None:
+                if replica.operations.entry(key, node.reading()) is None and not self._is_cleared(write, replica):
                     if not (excuse := self._excuse(write, origins)):
                         raise self.fail("lacks an entry that was touched in time", node=node.index, key=key)
                     world.count(f"excused D3: {excuse}")
+
+    def _is_cleared(self, write: Write, replica: Replica) -> bool:
+        """Whether a clear that was really made has removed it there. Its clock may have been wrong."""
+        mark = replica.map.context.clear_mark
+        return write.cleared_by(mark) and any(version == mark for version, _, _ in self.world.oracle.clears)
 
     def _excuse(self, write: Write, origins: list[int]) -> str:
         """The reason why a replica may have let `write` die at an expiry that a touch has replaced; "" if none."""
@@ -67,7 +73,7 @@ class Touched(Check):
 
     def _lives(self, write: Write, origins: list[int]) -> bool:
         """Whether these processes have touched `write`, each in time, and its last expiry is still to come."""
-        leases = sorted(write.leases)
+        leases = [] if write.removal else sorted(write.leases)  # N4 spreads a follower's delete as a touch
         in_time = all(
             toucher in origins and not 0 < expires < stamp_ms(touch) + _IN_TIME_MS
             for (_, _, expires), (touch, toucher, _) in pairwise(leases)

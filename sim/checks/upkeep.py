@@ -64,7 +64,10 @@ class Stalled(Check):
         A slow process is some calls behind. The alarm that judges may have been set for another purpose, which is
         settled by then. So it is not late itself.
         """
-        if unread > 250 * MS + 5 * node.service_ns:
+        now = self.world.now
+        slow = [fault for fault in self.world.plan.faults if fault.kind == "slow" and node.index in fault.nodes]
+        ended = [fault.amount * 1_000 for fault in slow if now - unread <= fault.end_ms * MS <= now]
+        if unread > 250 * MS + 5 * max([node.service_ns, *ended]):
             raise self.fail(
                 f"closed a link as silent, with a frame that it has not read for {unread // MS} ms", node=node.index
             )

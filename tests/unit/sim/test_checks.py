@@ -199,6 +199,24 @@ def test_each_expired_entry_may_be_answered_gone_once_when_all_agree(world):
     expect("I14", quiet.final)
 
 
+def test_a_process_counts_as_slow_only_for_the_frames_that_have_waited_since_then(world):
+    stalled, node = check(world, Stalled), world.nodes[0]
+    world.plan = world.plan.but(faults=(Fault("slow", 2_000, 2_720, nodes=(0,), amount=10_000),))
+    stalled.gave_up(node, 290 * MS)
+    for unread_ms in (270, 310):
+        expect("I12", stalled.gave_up, node, unread_ms * MS)
+
+
+def test_an_entry_that_expires_when_all_agree_excuses_one_session(world):
+    quiet, counts = check(world, Quiet), world.nodes[0].replica._state.counts
+    quiet.converged()
+    forge(world, 0, "brief", (*world.nodes[0].replica.table.entries["brief"][:STATE], DEAD, None))
+    counts["sessions"] += 1
+    quiet.final()
+    counts["sessions"] += 1
+    expect("I14", quiet.final)
+
+
 def test_resurrection(world):
     seen = world.oracle.removals["gone"][0].seen
     forge(world, 0, "gone", live_entry(*seen, 0, "old"))
@@ -293,10 +311,12 @@ def test_dead_before_its_time(world):
     expect("I10", check(world, Expiry).sample)
 
 
-@pytest.mark.parametrize("lacking", ["", "wrong clock", "beyond the expiry", "long absence"])
+@pytest.mark.parametrize("lacking", ["", "wrong clock", "beyond the expiry", "long absence", "only copy"])
 def test_only_a_writer_in_a_long_absence_may_end_its_entry_by_a_wrong_clock(world, lacking):
     node = world.nodes[0]
     forge(world, 0, "brief", (*node.replica.table.entries["brief"][:STATE], DEAD, None))
+    if lacking != "only copy":
+        forge(world, 1, "brief", None)
     node.clock_errors.spans = [] if lacking == "wrong clock" else [(2_900, 3_000)]
     node.most_ms += 1_000 if lacking == "beyond the expiry" else 5_000
     world.long_absences = [(0, 2_500 if lacking == "long absence" else 3_000)]
@@ -563,6 +583,8 @@ def test_an_entry_that_was_touched_in_time_and_is_gone(world):
     world.nodes[0].operate("touch", "k", "", 60_000)
     check(world, Touched).final()
     forge(world, 1, "k", dead_entry(*replica.table.entries["k"][:2]))
+    expect("D3", check(world, Touched).final)
+    world.nodes[1].replica.map.context.clear_mark = replica.map.clock.last, 77  # which no process has made
     expect("D3", check(world, Touched).final)
 
 
