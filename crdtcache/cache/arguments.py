@@ -16,7 +16,7 @@ from crdtcache.core.map.internal_keys import counter_of, space_of
 from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.errors import KeyTypeError
 from crdtcache.native import compiled, extension
-from crdtcache.process.forks import rng
+from crdtcache.process.fork_hooks import rng
 from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values.custom_codec import decoder, encoder
 from crdtcache.values.pickled import NO_KEY, PICKLED, Pickles, Sealed, in_use

@@ -7,7 +7,7 @@ from typing import Any
 
 from crdtcache.cache.backend import NodeMapping
 from crdtcache.config.units import Default, Seconds
-from crdtcache.process.forks import free, in_children
+from crdtcache.process.fork_hooks import free, in_children
 
 _taking = threading.RLock()  # two threads must not both take the same count
 in_children(lambda: free(_taking))

@@ -24,7 +24,7 @@ from crdtcache.config.units import DEFAULT, MISSING, milliseconds
 from crdtcache.core.batched_writes import Batch, Batches
 from crdtcache.core.entry import Version
 from crdtcache.native import compiled, extension
-from crdtcache.process.forks import rng, same_process
+from crdtcache.process.fork_hooks import rng, same_process
 from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values import format as values
 from crdtcache.values.tag_envelope import TAGGED

@@ -14,7 +14,7 @@ from heapq import nlargest
 from operator import itemgetter
 from typing import Any, Final, Protocol
 
-from crdtcache.process.forks import rng
+from crdtcache.process.fork_hooks import rng
 
 NEVER_SAMPLED: Final = 1 << 62
 _PERIOD_S: Final = 0.1

@@ -25,7 +25,7 @@ from crdtcache.config.units import MISSING
 from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STATE, VALUE, Entry, Key, Packed, is_key
 from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.errors import EncodeError, KeyTypeError
-from crdtcache.process.forks import notice, same_process
+from crdtcache.process.fork_hooks import notice, same_process
 from crdtcache.values.pickled import PICKLED, BadSignature
 from crdtcache.values.tag_envelope import TAGGED, Marks, is_tagged, unwrap
 

@@ -29,7 +29,7 @@ from crdtcache.core.table.table import Table
 from crdtcache.followers.connection import Connection
 from crdtcache.native import compiled
 from crdtcache.process.clocks import TimeSource
-from crdtcache.process.forks import notice, same_process
+from crdtcache.process.fork_hooks import notice, same_process
 from crdtcache.process.wait import StartOnUse, Waiters, Wakeable
 
 T = TypeVar("T")

@@ -27,7 +27,7 @@ from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of
 from crdtcache.errors import ValueTooLarge
-from crdtcache.process.forks import notice, same_process
+from crdtcache.process.fork_hooks import notice, same_process
 from crdtcache.values.tag_envelope import Marks, is_tagged, overhead, unwrap, wrap
 
 _new_version: Final = tuple.__new__  # a third of the cost of calling Version

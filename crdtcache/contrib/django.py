@@ -38,7 +38,7 @@ from crdtcache.contrib.django_responses import plain_response
 from crdtcache.contrib.django_settings import is_session, node_of, node_options, secret_keys, unknown_session
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.middleware import Writes
-from crdtcache.process.forks import in_children
+from crdtcache.process.fork_hooks import in_children
 from crdtcache.values.pickled import in_use
 
 __all__ = ["CrdtCache", "ReadYourWritesMiddleware"]

@@ -23,7 +23,7 @@ from crdtcache.config.units import MISSING
 from crdtcache.contrib.locations import Location, inherited, moved
 from crdtcache.node import parts_of
 from crdtcache.process.event_loops import event_loop
-from crdtcache.process.forks import noticed_pid, same_process
+from crdtcache.process.fork_hooks import noticed_pid, same_process
 from crdtcache.process.wait import await_until
 from crdtcache.values.pickled import sealed
 

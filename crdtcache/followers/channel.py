@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from crdtcache.network.framing import HEADER, FrameTooLong, Splitter, joined
-from crdtcache.process.forks import close_in_children
+from crdtcache.process.fork_hooks import close_in_children
 
 if TYPE_CHECKING:
     import trio

@@ -27,7 +27,7 @@ from crdtcache.followers.sources import FIRST_PAUSE_S, Source
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.handshake import WRONG_SECRET, NotAPeer, Refused, check_hello, shake_hands
 from crdtcache.network.tls import NONE, Credentials, CredentialSource, TlsStream
-from crdtcache.process.forks import close_in_children, rng
+from crdtcache.process.fork_hooks import close_in_children, rng
 from crdtcache.process.platforms import now
 
 T = TypeVar("T")

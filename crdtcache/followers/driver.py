@@ -25,7 +25,7 @@ from crdtcache.network.conditions import PASSING_S, Conditions
 from crdtcache.network.control_socket import Control
 from crdtcache.process.event_loops import sleeper
 from crdtcache.process.exit_hooks import at_exit, despite_signals, not_at_exit
-from crdtcache.process.forks import close_in_children
+from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.platforms import close_here, now
 from crdtcache.process.wait import Waiters, await_until
 

@@ -37,7 +37,7 @@ from crdtcache.followers.connection import Connection
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.sources import HostSource
-from crdtcache.process.forks import close_in_children
+from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.pids import command_line, is_stopped, own_process, supervisor
 from crdtcache.process.platforms import now
 from crdtcache.process.wait import wait_until

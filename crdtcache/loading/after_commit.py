@@ -22,7 +22,7 @@ from crdtcache.config.units import Default, Seconds
 from crdtcache.core.entry import Value
 from crdtcache.core.wire.regional import home_of
 from crdtcache.loading.transactions import Transaction, at_end
-from crdtcache.process.forks import in_children
+from crdtcache.process.fork_hooks import in_children
 from crdtcache.process.wait import now
 from crdtcache.values.tag_envelope import Marks
 

@@ -36,7 +36,7 @@ from cryptography.x509.oid import NameOID
 from crdtcache.config.security import TLS
 from crdtcache.errors import ConfigError
 from crdtcache.network.tls import TAG_BYTES, Credentials, context, family_session
-from crdtcache.process.forks import unforked
+from crdtcache.process.fork_hooks import unforked
 
 _KEY_BYTES = 32
 _COST = 2**14  # of scrypt: about 90 ms and 16 MB, once per process and secret

@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from crdtcache.network.conditions import Conditions
-from crdtcache.process.forks import close_in_children
+from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.platforms import Unsupported, close_here, now
 from crdtcache.process.socket_folder import RECHECK_S, listen_at, own_directory, remove_if_left
 

@@ -37,7 +37,7 @@ from crdtcache.network.handshake import check_hello
 from crdtcache.network.tls import NONE, CredentialSource
 from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken, Seeds, SeedSource
 from crdtcache.process.clocks import TimeSource
-from crdtcache.process.forks import rng
+from crdtcache.process.fork_hooks import rng
 from crdtcache.process.platforms import close_here
 from crdtcache.tuning import Tuning
 

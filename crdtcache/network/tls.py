@@ -18,7 +18,7 @@ import trio
 
 from crdtcache.network.framing import HEADER, FrameTooLong, LinkLost
 from crdtcache.network.link import READ_BYTES, Layer, read_some
-from crdtcache.process.forks import unforked
+from crdtcache.process.fork_hooks import unforked
 
 TAG_BYTES = 16
 _RECORDS = (0x15, 0x16)  # an alert or a handshake: how the first answer of a TLS server begins

@@ -23,7 +23,7 @@ import trio
 
 from crdtcache.config.addresses import ANY, DEFAULT_PORT, Address, parse, parse_peers
 from crdtcache.errors import ConfigError
-from crdtcache.process.forks import close_in_children
+from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.platforms import bind_alone
 
 SeedSource: TypeAlias = "str | Iterable[str] | Callable[[], Iterable[str]] | None"

@@ -1,6 +1,6 @@
 """The only place that reads a clock: wall time for stamps, expiry and leases, monotonic time for timers.
 
-Nearly every change takes a `Reading`, so this is also where a fork without Python's hooks is noticed (`forks`).
+Nearly every change takes a `Reading`, so this is also where `fork_hooks` notices a fork without hooks.
 
 Decision: the functions are looked up in `time` at each call and never bound at import, so a test that freezes or shifts
 `time` does the same to the cache. `from time import time_ns` would be a little faster and ignore such tests. Monotonic
@@ -16,7 +16,7 @@ from typing import Protocol
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.process.forks import notice, same_process
+from crdtcache.process.fork_hooks import notice, same_process
 from crdtcache.process.platforms import suspended_ns
 
 _new_reading = tuple.__new__  # a third of the cost of calling Reading

@@ -47,7 +47,7 @@ from crdtcache.network.run_phase import Phase, Run, Running
 from crdtcache.process.app_servers import check_host, is_green
 from crdtcache.process.event_loops import aside, event_loop
 from crdtcache.process.exit_hooks import needed_at_exit
-from crdtcache.process.forks import free, notice, rng, watch_forks
+from crdtcache.process.fork_hooks import free, notice, rng, watch_forks
 from crdtcache.process.wait import StartOnUse, await_until, wait_until
 from crdtcache.runtime.backends import credentials_of
 from crdtcache.runtime.roles import Roles
@@ -173,7 +173,7 @@ class Lifecycle:
                 sys.setswitchinterval(self._switched_s)
                 self._switched_s = 0.0
 
-    # ---- forks (`forks`), and a start at the first use ------------------------------------------------------------
+    # ---- forks (`fork_hooks`), and a start at the first use -------------------------------------------------------
 
     def before_fork(self) -> list[Any]:
         """Returns the locks of this node. While they are held, none of its data is half changed."""

@@ -41,7 +41,7 @@ from crdtcache.followers.protocol.write_queue import QueuedWrite
 from crdtcache.followers.server import Server
 from crdtcache.network.run_phase import Phase
 from crdtcache.process.app_servers import is_green
-from crdtcache.process.forks import abandon
+from crdtcache.process.fork_hooks import abandon
 from crdtcache.process.wait import now
 from crdtcache.runtime.backends import (
     Components,

@@ -25,7 +25,7 @@ from crdtcache.core.value_bytes import wire_size
 from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import wait_until
-from crdtcache.storage.database import ENTRIES
+from crdtcache.storage.change_log_file import ENTRIES
 from crdtcache.storage.disk_format import portions
 from crdtcache.storage.overflow_file import ValueFile, remove_values
 from crdtcache.storage.sqlite_file import is_damage

@@ -33,7 +33,7 @@ from crdtcache.network.conditions import Conditions
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.exit_hooks import at_exit, await_end, despite_signals, not_at_exit
 from crdtcache.process.platforms import lock_for_file
-from crdtcache.storage.database import Database, Removed, Staged, Unreadable, set_aside, staging_for
+from crdtcache.storage.change_log_file import Database, Removed, Staged, Unreadable, set_aside, staging_for
 from crdtcache.storage.disk_format import (
     decode_accounted,
     decode_changes,

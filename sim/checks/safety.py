@@ -328,7 +328,7 @@ class Expiry(Check):
                 )
 
     def _has_died_alone(self, write: Write) -> bool:
-        """Whether only its writer had it, in a long absence, and then believed a jump of its clock beyond the expiry."""
+        """Whether only its writer had it, in a long absence, and then believed a clock jump beyond the expiry."""
         world, writer = self.world, self.world.nodes[write.node]
         copies = [node.replica.table.entries.get(write.key) for node in world.nodes if node.replica is not None]
         if any(copy is not None and copy[:2] == write.version and copy[STATE] != DEAD for copy in copies):

@@ -12,7 +12,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.storage import overflow_thread, saver
-from crdtcache.storage.database import Database
+from crdtcache.storage.change_log_file import Database
 from crdtcache.storage.sqlite_file import is_damage
 from tests.waiting import eventually
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from crdtcache.core.entry import Key
-from crdtcache.process.forks import rng
+from crdtcache.process.fork_hooks import rng
 from crdtcache.server.redis.conversion import NAMESPACES, database_of, locate
 from crdtcache.server.redis.keyspace import Keyspace
 from crdtcache.server.redis.protocol import CommandError

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from crdtcache.network import link
-from crdtcache.process.forks import unforked
+from crdtcache.process.fork_hooks import unforked
 from tests.system.network.support import Party
 from tests.system.network.test_thread import started
 from tests.waiting import eventually

@@ -647,7 +647,7 @@ def test_a_child_that_starts_its_node_while_it_imports_the_main_module_hands_ove
 def test_threads_that_fork_at_the_same_time_leave_no_lock_held():
     """One of them freed the locks of the other: from then on, every write of the parent waited for ever."""
     assert run("""
-        from crdtcache.process.forks import free, watch_forks
+        from crdtcache.process.fork_hooks import free, watch_forks
 
         class Slow:
             lock = threading.RLock()
@@ -713,7 +713,7 @@ def test_a_signal_handler_may_fork_while_a_fork_waits_for_a_lock():
 
 def test_a_finalizer_may_use_a_node_in_the_middle_of_encryption_while_another_thread_forks():
     assert run("""
-        from crdtcache.process.forks import unforked
+        from crdtcache.process.fork_hooks import unforked
 
         node, begun = Node(), threading.Event()
 
@@ -775,12 +775,12 @@ def test_a_fork_holds_no_lock_while_it_waits_for_another_one(lock, tmp_path):
 def test_a_fork_while_another_thread_makes_a_node():
     assert run(
         """
-        from crdtcache.process import forks
+        from crdtcache.process import fork_hooks
 
         node, begun = Node(), threading.Event()
 
         def make():
-            with forks._noticing:  # as `watch_forks` does
+            with fork_hooks._noticing:  # as `watch_forks` does
                 begun.set()
                 time.sleep(0.5)
 
@@ -889,7 +889,7 @@ def test_tasks_are_woken_in_a_forked_child():
 @pytest.mark.parametrize("way", ["os.fork", "fork_in_c"])
 def test_a_hook_of_the_registry_runs_once_in_each_child(way):
     reported = run(f"""
-        from crdtcache.process.forks import in_children
+        from crdtcache.process.fork_hooks import in_children
         node, calls = Node(), []
         in_children(lambda: calls.append(os.getpid()))
 

@@ -14,7 +14,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.process import platforms
-from crdtcache.storage.database import Database
+from crdtcache.storage.change_log_file import Database
 from tests.waiting import eventually
 
 TOP = Path(__file__).resolve().parents[3]

@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.cache.hot_keys import HotKeys
-from crdtcache.process.forks import rng
+from crdtcache.process.fork_hooks import rng
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ import pytest
 from crdtcache import MISSING, MsgpackCodec, Node
 from crdtcache.cache import fast_path
 from crdtcache.node import parts_of
-from crdtcache.process.forks import same_process
+from crdtcache.process.fork_hooks import same_process
 from tests.unit.native import needs_extension
 from tests.waiting import eventually
 

@@ -22,7 +22,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE
 from crdtcache.core.map.load_order import beginning
 from crdtcache.node import parts_of
-from crdtcache.process import forks
+from crdtcache.process import fork_hooks
 from crdtcache.runtime import backends
 from crdtcache.testing import FakeClock
 from tests.unit.native import needs_extension
@@ -204,7 +204,7 @@ def run(seed, patch, calls=1_500, loads=0.0):
     others = 0 if SETTINGS[seed % len(SETTINGS)].get("policy") == "sieve" else 0.06
     patch.setattr(backends, "new_origin", lambda: OWN)
     patch.setattr(fast_path, "PATIENCE", 0)
-    patch.setattr(forks.rng, "random", lambda: number % 10 / 10)  # for the jitter
+    patch.setattr(fork_hooks.rng, "random", lambda: number % 10 / 10)  # for the jitter
     fast, plain = (Twin(clock, SETTINGS[seed % len(SETTINGS)], native=native) for native in (True, False))
     flush = fast.state.replica.batches.flush
     fast.state.replica.batches.flush = lambda batch: (batches.append(len(batch.keys)), flush(batch))

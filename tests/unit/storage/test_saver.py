@@ -14,7 +14,7 @@ import pytest
 from crdtcache.core.entry import VALUE, live_entry
 from crdtcache.core.map.forgetting import forget_early
 from crdtcache.errors import NotSaved
-from crdtcache.storage import database, saver
+from crdtcache.storage import change_log_file, saver
 from tests.unit.storage.support import Process
 from tests.waiting import eventually
 
@@ -37,7 +37,7 @@ def test_the_next_process_goes_on_from_the_file(tmp_path):
 @pytest.mark.parametrize("anew", [False, True])
 def test_a_tombstone_that_made_room_beats_an_older_write_after_restarts(tmp_path, monkeypatch, anew):
     monkeypatch.setattr("crdtcache.core.persistence.watermark", lambda *_: 0)  # a member is cut off
-    monkeypatch.setattr(database.Database, "outdated", anew)
+    monkeypatch.setattr(change_log_file.Database, "outdated", anew)
     with Process(tmp_path) as first, first.lock:
         lwwmap, reading = first.replica.map, first.clock.reading()
         lwwmap.table.budget.max_bytes = 1_000_000
@@ -72,7 +72,7 @@ def test_changes_are_on_disk_soon_without_an_end(tmp_path):
 @pytest.mark.parametrize("anew", [False, True])
 def test_a_backlog_in_parts_is_saved_in_its_order(tmp_path, monkeypatch, anew):
     monkeypatch.setattr(saver, "_PART", 1)
-    monkeypatch.setattr(database.Database, "outdated", anew)
+    monkeypatch.setattr(change_log_file.Database, "outdated", anew)
     with Process(tmp_path) as first:
         first.put(**dict.fromkeys("abcdef", 0))
         first.saver.wait()
@@ -189,15 +189,15 @@ def test_a_file_of_a_later_version_is_set_aside(tmp_path):
 
 def test_a_full_disk_is_a_condition_until_there_is_room(tmp_path, monkeypatch):
     full = [False]
-    write = database.Database._write
+    write = change_log_file.Database._write
 
-    def limited(self: database.Database, number: int, data: bytes) -> None:
+    def limited(self: change_log_file.Database, number: int, data: bytes) -> None:
         if full[0]:
             self._run("PRAGMA max_page_count = 1")  # SQLite then says what it says on a full disk
             write(self, number, data + bytes(100_000))
         write(self, number, data)
 
-    monkeypatch.setattr(database.Database, "_write", limited)
+    monkeypatch.setattr(change_log_file.Database, "_write", limited)
     with Process(tmp_path) as first:
         first.put(x=1)
         full[0] = True
@@ -233,8 +233,10 @@ def test_a_folder_that_somebody_removes_is_written_anew(tmp_path, monkeypatch):
 
 def test_a_close_that_the_disk_cuts_short_is_logged(tmp_path, monkeypatch, caplog):
     answers = threading.Event()
-    save = database.Database.save
-    monkeypatch.setattr(database.Database, "save", lambda *given, **more: answers.wait(30) and save(*given, **more))
+    save = change_log_file.Database.save
+    monkeypatch.setattr(
+        change_log_file.Database, "save", lambda *given, **more: answers.wait(30) and save(*given, **more)
+    )
     with Process(tmp_path) as first:
         first.put(x=1)
         first.saver.close(timeout=0.01)
@@ -250,7 +252,7 @@ def test_a_folder_that_cannot_be_made_is_a_condition(tmp_path):
 
 
 def test_a_log_with_many_outdated_rows_is_written_anew(tmp_path, monkeypatch):
-    monkeypatch.setattr(database, "_SPARE_BYTES", 20_000)
+    monkeypatch.setattr(change_log_file, "_SPARE_BYTES", 20_000)
     monkeypatch.setattr(saver, "_SAVE_S", 0.001)
     with Process(tmp_path) as first:
         for i in range(100):
