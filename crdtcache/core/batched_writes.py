@@ -201,7 +201,7 @@ class Batches:
         lwwmap, evicted = self._map, zip(batch.evicted_keys, batch.evicted, strict=True)
         if self._forgets:
             lwwmap.log.cut(lwwmap.origin, max([entry[STAMP] for entry in batch.evicted]))
-            for key, entry in evicted:
+            for key, entry in evicted if lwwmap.loads.needed else ():
                 lwwmap.loads.forgot(key, entry[AS_OF])
         elif lwwmap.journal.spill is not None:
             for key, entry in evicted:
