@@ -6,7 +6,7 @@ import gc
 import logging
 import socket
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -148,8 +148,9 @@ async def test_a_refusal_is_forgotten_if_the_member_has_called_meanwhile():
     async def refuse(stream):
         called.set()
         await met.wait()
-        await stream.send_all(b"KEY!")
-        await stream.receive_some()
+        with suppress(trio.BrokenResourceError):  # a driver that stops during a call leaves the answer unread
+            await stream.send_all(b"KEY!")
+            await stream.receive_some()
 
     async with trio.open_nursery() as nursery:
         [listener] = await nursery.start(partial(trio.serve_tcp, refuse, 0, host="127.0.0.1"))
