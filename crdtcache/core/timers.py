@@ -53,7 +53,9 @@ class Timers:
                 timers += self.gossip_ns, self.links.due_ns, self.sessions.due_ns()
             else:
                 timers.append(state.directory.book.next_call_ns)
-            self._expected_ns = min([at for at in timers if self._ran_ns < at < NEVER], default=0)
+            # It stays expected until `advance` runs: an overloaded process handles frames all the time, but late.
+            ahead = [at for at in timers if self._ran_ns < at < NEVER or 0 < at == self._expected_ns]
+            self._expected_ns = min(ahead, default=0)
         return due if due < NEVER else None
 
     def advance(self, reading: Reading) -> None:
@@ -75,6 +77,7 @@ class Timers:
     def forgive_silence(self, now_ns: int) -> None:
         """The stall rule: if this process was stalled, it has not read yet what its peers sent meanwhile."""
         self.note_stall(now_ns)
+        self._expected_ns = 0
         if self._stalled:
             self._stalled = False
             for link in self.state.links.values():

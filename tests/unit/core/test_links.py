@@ -80,3 +80,16 @@ def test_a_stall_shows_by_the_timer_of_keepalives():
     world.now_ms += FAST.silent_ms
     world["a"].advance(world.reading("a"))
     assert world["a"].report.peers()[0].connected
+
+
+def test_a_process_that_reads_frames_and_never_gets_to_its_timers_is_stalled_too():
+    """The frames of one peer kept it busy, while those of the other waited behind its timer."""
+    world = star(2, replace(QUIET, probe_timeout_ms=100_000))
+    world.run(10)
+    for number in range(3 * FAST.silent_ms // 50):
+        world["a"].deadline()
+        world.now_ms += 50
+        world.put("0", "k", number)
+        world.carry(("0", "a"))
+    world["a"].advance(world.reading("a"))
+    assert [peer.connected for peer in world["a"].report.peers()] == [True, True]
