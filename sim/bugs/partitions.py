@@ -64,6 +64,16 @@ def f5_horizon_only_since_the_start() -> list[Patch]:
     return [Patch(Absences, "widen_horizon", _nothing)]
 
 
+@bug("split-writers")
+def g1_hearsay_counts_at_once() -> list[Patch]:
+    """G1: a member's row that a third one passes on lets deletes go, before its followers' writes are known."""
+
+    def broken(*_: Any) -> list[int]:
+        return []
+
+    return [Patch(Absences, "settled_frontiers", broken)]
+
+
 @bug("waits")
 def every_timer_is_late() -> list[Patch]:
     """The stall rule: a timer that is on time counts as a stall, so no silent member is declared down."""

@@ -6,7 +6,7 @@ member is extrapolated: its time stops at its frontier until it is back, or out 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from crdtcache.core.clock import COUNTER_BITS, MS, Reading, stamp_ms
 from crdtcache.core.map.lwwmap import LWWMap
@@ -17,6 +17,14 @@ from crdtcache.core.spread.gaps import Gaps
 _SIGNED: Final = 8  # with more members than this, an idle one sends its frontier less often than every `keepalive_ms`
 
 
+class _Hearsay(NamedTuple):
+    """The frontier of a member without a link here, as other members have passed it on."""
+
+    settled: int  # the frontier that counts
+    latest: int  # the next one that will count
+    since_ns: int  # since when `latest` is known
+
+
 class Absences:
     """The origins that one replica waits for. `seeded`: peers were configured."""
 
@@ -24,6 +32,7 @@ class Absences:
         self._map, self._members, self._gaps, self._tuning = lwwmap, members, gaps, lwwmap.tuning
         self._seeded = seeded
         self._ended_ns: dict[int, int] = {}  # origin -> when this replica noticed that the member has ended
+        self._hearsay: dict[int, _Hearsay] = {}
 
     @property
     def unmet(self) -> bool:
@@ -47,6 +56,21 @@ class Absences:
                     awaited.append(member)
         self._ended_ns = ended
         return awaited
+
+    def settled_frontiers(self, members: list[Member], now_ns: int) -> list[int]:
+        """G1: the frontiers of `members`, whose rows come through others, as they were `session_idle_ms` ago.
+
+        A member sends its row together with those of its followers and predecessors. A third one passes on that row at
+        once, but theirs only when it has pulled their writes.
+        """
+        before, self._hearsay = self._hearsay, {}
+        for member in members:
+            origin, started = member.row.origin, member.row.generation << COUNTER_BITS
+            frontier = self._map.context.reach(origin)
+            known = before.get(origin) or _Hearsay(max(member.heard_out, started), frontier, now_ns)
+            is_due = now_ns - known.since_ns >= self._tuning.session_idle_ms * MS
+            self._hearsay[origin] = _Hearsay(known.latest, frontier, now_ns) if is_due else known
+        return [known.settled for known in self._hearsay.values()]
 
     def missing(self, now_ns: int) -> list[int]:
         """The origins with writes that are known to be missing here: of members, followers or ended processes."""

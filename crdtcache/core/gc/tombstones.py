@@ -50,10 +50,13 @@ def watermark(state: ReplicaState, now_ns: int) -> int:
     With `now_ns` = 0, over all known members that may come back, however long they have been away.
     """
     context = state.map.context
-    used = [member.row.origin for member in (state.absences.members(now_ns) if now_ns else state.members.in_use(0))]
+    members = state.absences.members(now_ns) if now_ns else state.members.in_use(0)
+    used = [member.row.origin for member in members]
     lows = [context.reach(origin) for origin in used]
-    # A member's row does not stand for the writes of its followers or predecessors. It comes together with theirs.
-    lows += map(context.reach, state.absences.missing(now_ns) if now_ns else ())
+    if now_ns:  # a member's row does not stand for the writes of its followers or predecessors
+        lows += map(context.reach, state.absences.missing(now_ns))
+        unheard = [member for member in members if member.link is None or not state.links[member.link].rows]
+        lows += state.absences.settled_frontiers(unheard, now_ns)
     for link in state.links.values():
         if link.session is not None:  # its peer may adopt the rows that it was given, and no more than these
             given = {row.origin: row.now for row in link.session.own.rows}
