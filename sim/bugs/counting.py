@@ -19,7 +19,7 @@ def i18_one_register_for_all() -> list[Patch]:
     return [Patch(counters, "register_key", broken)]
 
 
-@bug("counting")
+@bug("reset-in-a-cut", "counting")
 def i18_removal_by_the_last_increment() -> list[Patch]:
     """I18: a delete removes what was last written before it, not what was begun before it."""
 

@@ -13,7 +13,7 @@ from crdtcache.core.values.transfer import Transfer
 from sim.bugs import Patch, bug
 
 
-@bug("power-cut")
+@bug("torn-disk", "power-cut")
 def context_without_its_entries() -> list[Patch]:
     """Restart: the context of a torn file is adopted, although some of its entries are missing."""
     account = checkpoint.account
@@ -34,7 +34,7 @@ def d2_an_old_disk_ends_touched_entries() -> list[Patch]:
     return [Patch(ExpiredEntries, "doubted_until_ms", broken)]
 
 
-@bug("evicted-to-disk")
+@bug("overwritten-on-disk", "evicted-to-disk")
 def evicted_value_of_an_earlier_version() -> list[Patch]:
     """D4: a value comes back from the disk although its key was written again since it was evicted."""
     take_back = eviction.take_back

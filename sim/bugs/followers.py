@@ -23,7 +23,7 @@ def _nothing(*_: Any, **__: Any) -> int:
     return 0
 
 
-@bug("followers")
+@bug("undisturbed-followers", "followers")
 def pending_writes_are_not_merged() -> list[Patch]:
     """N1: the upstream's word replaces a write of the follower that it has not applied yet."""
 
@@ -45,7 +45,7 @@ def registers_change_no_sum() -> list[Patch]:
     return [Patch(Holders, "changed", broken)]
 
 
-@bug("followers")
+@bug("undisturbed-followers", "followers")
 def relayed_writes_are_not_logged() -> list[Patch]:
     """N2: the frontier of a follower's origin moves without a record, so slices pass over the write."""
     write = FollowerRelay.write
@@ -80,7 +80,7 @@ def late_values_are_stored() -> list[Patch]:
     return [Patch(FollowerRelay, "_guarded", broken)]
 
 
-@bug("followers")
+@bug("undisturbed-followers", "followers")
 def all_values_count_as_late() -> list[Patch]:
     """N3: a follower's value for a new key becomes a tombstone, however young it is."""
     guarded = vars(FollowerRelay)["_guarded"]

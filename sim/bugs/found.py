@@ -39,7 +39,7 @@ def gap_kept_for_ever() -> list[Patch]:
     return [Patch(Gaps, "pulls", broken)]
 
 
-@bug("fast-clock-alone")
+@bug("sessions-beside-a-fast-clock", "fast-clock-alone")
 def left_alone_by_own_clock() -> list[Patch]:
     """D2: a replica that has had peers, and has none in use, lets entries die by its own clock alone."""
     cutoff = Absences.cutoff

@@ -77,7 +77,7 @@ def c2_gap_ignored() -> list[Patch]:
     return [Patch(inbox, "apply_slice", broken)]
 
 
-@bug("parked-inside-a-slice")
+@bug("touched-by-a-fast-clock", "parked-inside-a-slice")
 def c2_parked_item_skipped() -> list[Patch]:
     """C2: a parked item is skipped, and the frontier passes it."""
     apply_slice = slices.apply_slice
@@ -122,7 +122,7 @@ def c3_log_not_cut() -> list[Patch]:
     return [Patch(Sessions, "settle", broken)]
 
 
-@bug("full-logs", "parked-inside-a-slice")
+@bug("touched-by-a-fast-clock", "full-logs", "parked-inside-a-slice")
 def c3_after_a_partial_session() -> list[Patch]:
     """C3: a session in which an entry was parked counts as complete."""
     settle = Sessions.settle
@@ -146,7 +146,7 @@ def c4_without_last() -> list[Patch]:
     return [Patch(Context, "apply_row", broken)]
 
 
-@bug("fast-and-slow-sweepers", "fast-clock-alone")
+@bug("sessions-beside-a-fast-clock", "fast-and-slow-sweepers", "fast-clock-alone")
 def d2_own_clock_only() -> list[Patch]:
     """D2: an entry dies as soon as the own clock has passed its expiry, whatever the frontiers say."""
 

@@ -1,4 +1,7 @@
-"""Lets the judge see a simulated run: a client that keeps reading on each replica, and what the plan excuses."""
+"""Lets the judge see a simulated run: a client that keeps reading on each replica, and what the plan excuses.
+
+Writers hand their versions to these clients, which ask `wait_seen` before they read, as a request with a token does.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +9,14 @@ from collections.abc import Hashable, Sequence
 from dataclasses import replace
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import EXPIRES
+from crdtcache.core.entry import EXPIRES, STATE
+from crdtcache.core.events import Change
 from crdtcache.core.members.clock_correction import offset_of
 from sim.checks.base import Check, Violation, Watched, misdated_share
 from sim.checks.excuses import circumstances_of
-from sim.checks.history import Span
+from sim.checks.history import Call, Span
 from sim.checks.judge import Judge
+from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.timeline import MS
 
@@ -31,25 +36,44 @@ class Clients(Check):
         self._turn = 0
         self._started_ms: dict[Hashable, float] = {}
         self._last: dict[tuple[int, str], object] = {}
+        self._tokens: dict[str, Write] = {}  # the last set or delete of each key by a replica
 
     def off_share(self, at_ms: float) -> float:
         """The share of the nodes with a wrong clock. The order of their writes is not judged."""
         return misdated_share(self.world, at_ms)
 
+    def wrote(self, node: SimNode, write: Write) -> None:  # noqa: ARG002
+        """Keep the version that the call has returned."""
+        if write.kind in ("put", "delete") and not write.applied_at:
+            self._tokens[write.key] = write
+
+    def changed(self, node: SimNode, change: Change) -> None:
+        """A subscriber reads the key at once."""
+        if change.kind == "set" and change.remote and change.key in self._tokens:
+            self._poll(node, [str(change.key)])
+
     def sample(self) -> None:
-        """Read the next keys on each replica. A result is recorded if it differs from the one before."""
+        """Read the next keys on each replica."""
         self._turn = self._turn + _POLLED if self._turn + _POLLED < len(self._keys) else 0
         for node in self.world.nodes:
-            plain = node.clock.reading(self.world.now)
-            if node.full is None or node.paused or abs(offset_of(*plain) - node.full.correction.state[0]) > 1:
-                continue  # a read after a jump of the clock would change the run
-            reading = Reading(plain.wall_ms + node.full.correction.ms, plain.mono_ns)
-            for key in self._keys[self._turn : self._turn + _POLLED]:
-                entry = node.full.map.visible(key, reading)
-                seen = node.process, entry and entry[:2]
-                if self._last.get((node.index, key)) != seen or (entry and 0 < entry[EXPIRES] < reading.wall_ms):
-                    self._last[node.index, key] = seen
-                    node.record(node.process, "get", key, "", 0, entry)
+            self._poll(node, self._keys[self._turn : self._turn + _POLLED])
+
+    def _poll(self, node: SimNode, keys: list[str]) -> None:
+        """Read `keys`. A result is recorded if it differs from the one before."""
+        replica, now = node.full, self.world.now
+        plain = node.clock.reading(now)
+        if replica is None or node.paused or abs(offset_of(*plain) - replica.correction.state[0]) > 1:
+            return  # a read after a jump of the clock would change the run
+        reading = Reading(plain.wall_ms + replica.correction.ms, plain.mono_ns)
+        for key in keys:
+            entry, token = replica.map.visible(key, reading), self._tokens.get(key)
+            seen_at = token.at if token is not None and replica.report.has_seen(token.version) else None
+            result = node.process, seen_at, entry and (entry[:2], entry[STATE])
+            if self._last.get((node.index, key)) != result or (entry and 0 < entry[EXPIRES] < reading.wall_ms):
+                self._last[node.index, key] = result
+                if seen_at is not None:
+                    node.calls.append(Call((node.index, node.process), "seen", key, seen_at / MS, now / MS))
+                node.record(node.process, "get", key, "", 0, entry)
 
     def became_ready(self, node: SimNode) -> None:
         """Read every key on a process that has just become ready."""

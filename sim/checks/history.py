@@ -30,10 +30,11 @@ class Call(NamedTuple):
     process: Hashable
     #: put, load, delete, touch, incr, clear, clear_space, begin (of a load), get, use (a get by an application that
     #: keeps the value in memory), ready (a get when the process becomes ready), final (a get after all has settled),
-    #: wait (for all members to have a write), or ack (a wait has named this process as having that write).
+    #: wait (for all members to have a write), ack (a wait has named this process as having that write), or seen
+    #: (`wait_seen` has returned true for it).
     kind: str
     key: str
-    #: When it began; for a load, when its function did; for wait and ack, when the write did.
+    #: When it began; for a load, when its function did; for wait, ack and seen, when the write did.
     begin_ms: float
     end_ms: float
     #: The value that was written or read; None for a miss. For a touch, whether it found the key; for a wait, `ok`.

@@ -2,11 +2,11 @@
 
 J1  A read gives only what was written.
 J2  In the end all replicas give the same.
-J3  A process never goes back: it reads nothing older than what it has read, written, deleted or acknowledged.
+J3  A process never goes back: it reads nothing older than what it has read, written, deleted or waited for.
 J4  In the end nothing is older than a write or delete that has outlived its process.
 J5  Nothing is read after its expiry.
 J6  An entry is there until it is removed or expires, however long touches extend it. A ready process has it.
-J7  A counter is at least the increments that have outlived their processes, and at most all.
+J7  A counter is at least the increments that have outlived their processes, and at most those since its reset.
 J8  A wait for all members succeeds, also soon after one of them has crashed.
 J9  A value is in memory if all values fit, or if the process keeps using it.
 
@@ -110,12 +110,15 @@ class Judge:
         return ""
 
     def _is_final(self, delete: Call, old: Call, read: Call, calls: list[Call]) -> bool:
-        """Whether a replica that runs to the end had seen `old` before its `delete`, and has a say in `read`."""
+        """Whether a replica had read `old` before its `delete`, which has outlived it and has a say in `read`."""
         given, process = self._given, delete.process
-        if delete.kind != "delete" or given.safe_until.get(process) != inf or process in given.followers:
+        if delete.kind != "delete" or not given.is_safe(delete) or process in given.followers:
             return False
-        has_seen = any(c.process == process and c.value == old.value and c.end_ms < delete.begin_ms for c in calls)
-        return has_seen and given.full_ms == inf and (read.kind == "final" or read.process == process)
+        has_seen = any(c.process == process and c.value == old.value and c.end_ms <= delete.begin_ms for c in calls)
+        waits = [c for c in calls if c.kind == "seen" and c.begin_ms == delete.begin_ms and c.end_ms <= read.begin_ms]
+        is_own = read.process == process and delete.end_ms < read.begin_ms
+        is_known = read.kind == "final" or is_own or any(wait.process == read.process for wait in waits)
+        return has_seen and given.full_ms == inf and is_known
 
     def _may_be_forgotten(self, write: Call) -> bool:
         """Whether all traces of `write` may be gone after a long absence. A set that all could store leaves one.
@@ -137,9 +140,12 @@ class Judge:
             return "full index"
         if expires and given.may_expire_early(read):
             return "wrong clock"
-        if any(given.is_misdated(c) for c in calls if c.kind not in _READS):
+        if any(given.is_misdated(c) for c in calls if c.kind in (*_VALUES, *_REMOVALS, "begin", "incr") or c.ttl_ms):
             return "wrong clock"
-        at_stake = expires or write.kind == "incr" or self._may_be_forgotten(write)
+        if expires and overlaps(given.faults, write.begin_ms) and overlaps(given.wrong_clocks, 0, read.end_ms):
+            return "wrong clock"  # its writer may have had the only copy
+        was_due = any(0 < c.ttl_ms <= read.end_ms - c.begin_ms + 2 * self._skew_ms for c in calls)
+        at_stake = was_due or write.kind == "incr" or self._may_be_forgotten(write)
         if at_stake and overlaps(given.long_absences, write.begin_ms, read.end_ms):
             return "long absence"
         if write.process in given.followers and overlaps(given.faults, write.begin_ms, write.end_ms):
@@ -152,12 +158,14 @@ class Judge:
         written: dict[object, list[Call]] = defaultdict(list)
         known: dict[Hashable, Call] = {}  # the latest write that each process has made or read
         lasting: list[Call] = []  # writes that have outlived all killed processes
+        begun: dict[float, list[Call]] = defaultdict(list)
         for call in calls:
             sources = [call] if call.kind in _VALUES + _REMOVALS else []
+            begun[call.begin_ms] += sources
             if call.kind in _VALUES:
                 written[call.value].append(call)
-            elif call.kind == "ack":
-                sources = [c for c in calls if c.kind in _VALUES + _REMOVALS and c.begin_ms == call.begin_ms]
+            elif call.kind in ("ack", "seen"):
+                sources = begun[call.begin_ms]
             elif call.kind == "wait" and not call.value:
                 outage = overlaps(self._given.outages, call.end_ms)
                 yield "J8", call, f"waits in vain for the write of {_when(call)}", "outage" * outage
@@ -205,7 +213,7 @@ class Judge:
                 yield "J2", final, f"reads {pair[1]!r:.40}, another one {pair[0]!r:.40}", "it expires now" * expires
 
     def _is_kept(self, calls: list[Call], lasting: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
-        """J6 for the last write of a key: on each replica that has found it, and in the end on all."""
+        """J6 for the last write of a key: on each replica that has waited for it, and in the end on all."""
         writes = [call for call in calls if call.kind in (*_VALUES, *_REMOVALS, "begin")]
         last = writes[-1] if writes else None
         if last is None or last.kind != "put" or not all(self._is_before(each, last) for each in writes[:-1]):
@@ -219,6 +227,8 @@ class Judge:
                 if call.process not in given.followers and (len(writes) == 1 or call.process in own):
                     own |= {call.process: call} | ({None: call} if given.is_safe(call) else {})
                 continue
+            if call.kind == "seen" and call.begin_ms == last.begin_ms:
+                own.setdefault(call.process, last)
             is_old = call.kind == "ready" and last.end_ms + _ON_ITS_WAY_MS <= given.started_ms[call.process]
             sure = own.get(None if call.kind == "final" or is_old else call.process)
             if sure is None or call.value or call.kind not in (*_READS, "touch") or call.process in given.followers:
@@ -244,13 +254,30 @@ class Judge:
         added = [call for call in calls if call.kind == "incr"]
         if any(call.kind in _VALUES for call in calls):
             return
-        plain = not any(call.ttl_ms or call.kind in (*_REMOVALS, "touch") for call in calls)
-        least = sum(self._given.is_safe(c) and c.process not in self._given.followers for c in added) if plain else 0
+        given, resets = self._given, [call for call in calls if call.kind in _REMOVALS]
+        safe = [c for c in added if given.is_safe(c) and c.process not in given.followers]
+        lasting = [reset for reset in resets if given.is_safe(reset)]
+        most = sum(not any(self._is_before(each, reset) for reset in lasting) for each in added)
         for final in calls:
             total = final.value or 0
-            if final.kind == "final" and isinstance(total, int) and not least <= total <= len(added):
-                excuse = self._may_miss(added[0], final, calls) if total < least else ""
-                yield "J7", final, f"reads {total}, of {least} to {len(added)} increments", excuse
+            if final.kind != "final" or not isinstance(total, int):
+                continue
+            is_plain = not (resets or any(call.kind == "touch" for call in calls))
+            least = sum(not self._may_have_expired(each, final, added) for each in safe) if is_plain else 0
+            text = f"reads {total}, of {least} to {most} increments"
+            if total < least:
+                yield "J7", final, text, self._may_miss(added[0], final, calls)
+            elif total > most:
+                is_full = given.full_ms <= final.end_ms  # F5 refuses no register
+                excuse = self._may_return(added[0], final, calls) or "full index" * is_full
+                yield "J7", final, text, excuse if total <= len(added) else ""
+
+    def _may_have_expired(self, increment: Call, read: Call, added: list[Call]) -> bool:
+        """The first TTL of a counter applies. An increment ends with any other that may have begun its window."""
+        margin_ms = 2 * self._skew_ms + self._tuning.max_drift_ms
+        return any(
+            c.ttl_ms and increment.begin_ms - margin_ms <= c.end_ms + c.ttl_ms <= read.end_ms + margin_ms for c in added
+        )
 
 
 def _when(call: Call) -> str:

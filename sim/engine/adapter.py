@@ -225,6 +225,7 @@ class SimNode:
             losses.watch(replica.map, self._give_away, lambda *drop: self._dropped.append(drop))
         if self._disk is not None:
             self._disk.load(replica, reading, self.engine.now, self._ask_disk)
+            self.reading()  # notes whether its stamps are ahead
             self.engine.at(self.engine.now + SAVE_NS, Rank.TIMER, self._save, self.process)
         replica.operations.listening = machine.listening
         replica.links.learn_seeds([address_of(i) for i in machine.seeds], reading)
@@ -311,7 +312,8 @@ class SimNode:
             wrong_ms = abs(reading.wall_ms - EPOCH_MS - now // MS)
             if wrong_ms > self.wrong_ms:
                 self.wrong_ms = wrong_ms
-            if wrong_ms > self.clock_errors.tolerated_ms or self.clock_errors.is_wrong:
+            # The stamps of a wrong clock outlive its process on a disk.
+            if wrong_ms > self.clock_errors.tolerated_ms or self.clock_errors.is_wrong or now == self.started_at:
                 ahead_ms = stamp_ms(self.replica.map.clock.last) - reading.wall_ms
                 self.clock_errors.note(now / MS, wrong_ms, stamps_ahead=ahead_ms > self.tuning.max_drift_ms)
             if reading.wall_ms > self.most_ms:
@@ -626,7 +628,9 @@ class SimNode:
         A load is noted by `record_load`, if its result is stored.
         """
         result: object = value
-        if kind == "touch":
+        if kind == "delete" and process > 0:  # a replica's client sees what it deletes, as with `pop`
+            self.record(process, "get", key, "", 0, found)
+        elif kind == "touch":
             result = found is not None
         elif kind in ("get", "use", "final", "ready"):
             result = None if found is None else EVICTED if found[STATE] == GHOST else found[VALUE]

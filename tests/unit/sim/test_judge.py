@@ -48,6 +48,11 @@ LOAD = Call("a", "load", "k", 10_000, 30_000, "stale")
         (["J7"], [call(1, "a", "incr"), call(1, "b", "incr"), call(9, "a", "final", 1)]),
         (["J7"], [call(1, "a", "incr"), call(9, "a", "final", 2)]),
         (["J3"], [*UNDONE[:2], Call("a", "ack", "k", 20_000, 21_000), call(22, "a", "get", "stale")]),
+        (["J3"], [*UNDONE[:2], Call("a", "seen", "k", 20_000, 21_000), call(22, "a", "get", "stale")]),
+        (["J6"], [call(1, "a", "put", 1), Call("b", "seen", "k", 1_000, 2_000), call(3, "b", "get")]),
+        (["J7"], [call(1, "a", "incr"), call(2, "b", "delete"), call(3, "a", "incr"), call(9, "a", "final", 2)]),
+        (["J7"], [call(1, "a", "incr", ttl=1), call(5, "a", "incr", ttl=60), call(9, "a", "final")]),
+        ([], [call(1, "a", "incr", ttl=6), call(5, "a", "incr", ttl=60), call(9, "a", "final")]),
         (["J6"], [call(1, "a", "put", 1), call(9, "b", "ready")]),
         ([], [call(4.5, "a", "put", 1), call(9, "b", "ready")]),
         (["J8"], [call(1, "a", "put", 1), Call("a", "wait", "k", 1_000, 6_000, value=False)]),
@@ -143,3 +148,26 @@ def test_a_later_wrong_clock_excuses_only_a_write_that_may_still_be_queued(follo
     calls = [call(10, "a", "put", "v", 5), call(40, "b", "get", "v")]
     given = {"followers": frozenset(followers), "faults": [(5_000, fault_ends_ms)], "wrong_clocks": [(20_000, 30_000)]}
     assert broken(calls, **given) == guarantees
+
+
+@pytest.mark.parametrize(
+    ("bug", "scenario", "seed"),
+    [
+        ("left-alone-by-own-clock", "sessions-beside-a-fast-clock", 0),
+        ("context-without-its-entries", "torn-disk", 0),
+        ("pending-writes-are-not-merged", "undisturbed-followers", 0),
+        ("all-values-count-as-late", "undisturbed-followers", 0),
+        ("evicted-value-of-an-earlier-version", "overwritten-on-disk", 0),
+        ("i18-removal-by-the-last-increment", "reset-in-a-cut", 0),
+        ("c2-parked-item-skipped", "touched-by-a-fast-clock", 0),
+        ("c3-after-a-partial-session", "touched-by-a-fast-clock", 1),
+        ("absent-item-left-out", "away-across-collection", 0),
+        ("g1-hearsay-counts-at-once", "split-writers", 2),
+        ("g1-hearsay-counts-at-once", "split-writers", 3),
+    ],
+)
+def test_the_judge_alone_tells_a_run_with_a_bug_from_one_without(bug, scenario, seed):
+    plan = find(scenario).draw(seed, None)
+    assert run(plan, (Clients,)).violation is None
+    with bugs.planted(bug):
+        assert run(plan, (Clients,)).violation.invariant.startswith("J")
