@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import takewhile
 
-from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STAMP, STATE, VALUE, Key, order_of
+from crdtcache.core.entry import DEAD, EXPIRES, LIVE, ORIGIN, STAMP, STATE, VALUE, Key, order_of
 from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text_of
@@ -312,7 +312,7 @@ class Quiet(Check):
     These exceptions are allowed once each, even at the very end:
       - Nodes collect a tombstone at different times. In between, a comparison may offer it again.
       - An entry expires that late, at a different time on each clock. A session may then be running.
-      - Nodes stop waiting for a lost member at different times. The last gets GONE for entries that had expired.
+      - Nodes stop waiting for a lost member at different times. The last offers its expired entries, and gets GONE.
       - A clock is corrected. Its node tells again the writes that it had stamped ahead of time.
       - Rows are pruned. A dot of a later tombstone makes a writer known again, and its writes are pulled.
       - A timer begins a round. The world then lets all agree again, and the quiet phase starts anew.
@@ -327,7 +327,7 @@ class Quiet(Check):
         self._dead: dict[int, set[tuple[int, int]]] = {}
         self._rows: list[tuple[tuple[int, int], set[int]]] = []
         self._digests: dict[int, int] = {}
-        self._expired: dict[int, int] = {}  # node -> its entries that had expired and not died when all agreed
+        self._expiries: dict[int, list[int]] = {}  # node -> those of its entries that had not died when all agreed
         self._round = 0
 
     def converged(self) -> None:
@@ -338,8 +338,8 @@ class Quiet(Check):
                 stats = node.replica.report.stats()
                 self._before.update(((node.index, name), stats[name]) for name in self.quiet)
                 self._dead[node.index] = _dead(node.replica)
-                now_ms, entries = node.most(), node.replica.table.entries.values()
-                self._expired[node.index] = sum(e[STATE] != DEAD and 0 < e[EXPIRES] <= now_ms for e in entries)
+                entries = node.replica.table.entries.values()
+                self._expiries[node.index] = [e[EXPIRES] for e in entries if e[STATE] != DEAD and e[EXPIRES]]
                 self._digests[node.index] = node.replica.report.digest()
 
     def final(self) -> None:
@@ -362,8 +362,10 @@ class Quiet(Check):
                     "a gap is still wanted, or a session still runs, after the quiet phase", node=node.index
                 )
             stats = node.replica.report.stats()
-            offered = collected + expired
-            allowed = {"entries_sent": offered, "sessions": offered, "gone": self._expired.get(node.index, 0)}
+            offered, waited = collected + expired, sum(ms <= node.most() for ms in self._expiries.get(node.index, ()))
+            # Each session also offers the tombstones that no frontier covers (C3).
+            uncovered = (stats["sessions"] - self._before.get((node.index, "sessions"), 0)) * _uncovered(node.replica)
+            allowed = {"entries_sent": offered + waited + uncovered, "sessions": offered + waited, "gone": waited}
             for name in self.quiet:
                 more = stats[name] - self._before.get((node.index, name), 0)
                 if same and more > allowed.get(name, 0):
@@ -437,6 +439,11 @@ def _dead(replica: Replica) -> set[tuple[int, int]]:
         for queue in (replica.map.tombstones.ttl_expired, replica.map.tombstones.deleted)
         for key in queue
     }
+
+
+def _uncovered(replica: Replica) -> int:
+    reach = replica.map.context.reach
+    return sum(entry[STATE] == DEAD and entry[STAMP] > reach(entry[ORIGIN]) for entry in replica.table.entries.values())
 
 
 def _text(version: tuple[int, ...] | None) -> str:

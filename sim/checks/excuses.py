@@ -14,7 +14,7 @@ from sim.checks.history import Circumstances, Span, merged, overlaps
 from sim.engine.clocks import CLOCK_FAULTS
 from sim.engine.plan import Plan, skew_ms
 
-__all__ = ["ENDS", "circumstances_of", "correct_skew_ms", "long_absences", "settling_ms", "wrong_clocks"]
+__all__ = ["ENDS", "circumstances_of", "correct_skew_ms", "is_isolated", "long_absences", "settling_ms", "wrong_clocks"]
 
 ENDS = ("crash", "power", "leave")
 _MISHAPS = ("freeze", "kill", "quit", "hang up", "swallow", "retire")
@@ -101,6 +101,15 @@ def long_absences(plan: Plan) -> list[Span]:
         for first, last in _widened(plan, spans)
         if last - first > tuning.gc_hold_ms or any(first - settle_ms <= at_ms <= last for at_ms in strangers)
     ]
+
+
+def is_isolated(plan: Plan, node: int, at_ms: float, now_ms: float) -> bool:
+    """Whether each other machine was out of the reach of `node` at `at_ms`, or has left for good by `now_ms`."""
+    left = {index for f in plan.faults if f.kind == "leave" and f.start_ms <= now_ms for index in f.nodes} - {node}
+    lives, tuning = [life for life in _lives(plan) if life.node not in left], plan.tuned()
+    plan = plan.but(faults=tuple(fault for fault in plan.faults if fault.kind not in (*CLOCK_FAULTS, "memory")))
+    spans = (span for one in lives if one.node == node for other in lives for span in _together(plan, one, other))
+    return not any(first + tuning.redial_ms + tuning.dial_timeout_ms <= at_ms <= last for first, last in spans)
 
 
 def _outages(plan: Plan, mishaps: list[Span]) -> list[Span]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crdtcache.core.entry import DEAD, STATE, cleared
-from sim.checks.base import Check, Watched, is_misdated, misdated_share, text_of
+from sim.checks.base import Check, Watched, is_misdated, misdated_share, outlives, text_of
 from sim.checks.excuses import correct_skew_ms
 from sim.checks.history import overlaps
 from sim.checks.oracle import Write
@@ -31,8 +31,6 @@ class FreshLoads(Check):
         super().__init__(world)
         self._loads: dict[str, list[Write]] = {}
         plan, tuning = world.plan, world.tuning
-        waited = tuning.gc_hold_ms >= plan.calm_ms
-        self._kept = (plan.calm_ms if waited else tuning.min_dead_age_ms) * MS
         # The rule holds for clocks up to `max_drift` apart. A wrong clock drags the stamps of others by that much.
         self._margin = (2 * correct_skew_ms(plan) + tuning.max_drift_ms) * MS
 
@@ -67,8 +65,6 @@ class FreshLoads(Check):
                 for write in reversed(writes):
                     if write.kind in ("load", "claim") or write.at <= load.began or not context.covers(*write.version):
                         continue
-                    if write.removal and world.now - write.at > self._kept:
-                        continue
                     if write.may_expire_by(now_ms) or write.version in world.oracle.waived or self._beaten(write, load):
                         continue
                     if self._is_misdated(write, load) or self._is_forgotten(write, load):
@@ -85,10 +81,17 @@ class FreshLoads(Check):
         return close or is_misdated(self.world, write) or is_misdated(self.world, load)
 
     def _is_forgotten(self, write: Write, load: Write) -> bool:
-        """F5: a full cache has forgotten the successor of `write`, and a long absence hid `load` from its horizon."""
+        """Whether `write` or its successor may have left no trace by the time when `load` arrived.
+
+        A tombstone waits for no member beyond a long absence (G3), and neither does the horizon of a full cache (F5).
+        """
         world = self.world
-        later = (each.version for each in world.oracle.writes[write.key] if each.order > write.order)
-        return overlaps(world.long_absences, load.at / MS, write.at / MS) and not world.oracle.waived.isdisjoint(later)
+        later = [each for each in world.oracle.writes[write.key] if each.order >= write.order]
+        aged = world.now - world.tuning.min_dead_age_ms * MS
+        if any(each.removal and each.at < aged and outlives(world, load.version, each) for each in later):
+            return True
+        is_given_up = any(each.version in world.oracle.waived for each in later)
+        return is_given_up and overlaps(world.long_absences, load.at / MS, write.at / MS)
 
     def _beaten(self, write: Write, load: Write) -> bool:
         former = [w for w in self.world.oracle.writes[load.key] if w.at <= load.began and w.kind != "claim"]

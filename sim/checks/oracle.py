@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from crdtcache.core.entry import AS_OF
+from crdtcache.core.entry import AS_OF, DEAD, STATE
 
 if TYPE_CHECKING:
     from crdtcache.core.entry import Entry, Order
@@ -200,6 +200,8 @@ class Oracle:
             return
         if who == (write.node, write.process):
             self.again[before] = version
+        if before in self.waived and entry[STATE] == DEAD and not write.removal:
+            self.waived.add(version)  # it had been given up before, as a late write of a follower is (N3)
         now = (entry[AS_OF], *version)
         between = [w.version for w in self.writes.get(write.key, []) if now < w.order <= write.order]
         self.waived.update(w for w in between if w not in stored)

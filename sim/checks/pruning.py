@@ -18,6 +18,7 @@ from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Watched
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
+from sim.engine.timeline import MS
 
 __all__ = ["Prunes"]
 
@@ -37,7 +38,7 @@ class Prunes(Check):
         if self._never:
             return
         running = [(node, node.replica) for node in self.world.nodes if node.replica is not None]
-        states = {replica.origin: _State.of(replica) for _, replica in running}
+        states = {replica.origin: _State.of(node, replica) for node, replica in running}
         for node, replica in running:
             now = states[replica.origin]
             before = self._past[-1].get(replica.origin, _State(0, {}, now.linked, set()))
@@ -66,8 +67,18 @@ class Prunes(Check):
             if origin in before.frontier and now.frontier.get(origin, now.mark) != now.mark:
                 continue
             unheard = before.frontier.get(origin, before.mark) < stamp <= now.mark
-            if unheard and not any(peer.has_heard((stamp, origin)) for peer in peers):
+            if unheard and not any(self._has_heard(peer, (stamp, origin)) for peer in peers):
                 self.world.oracle.waived.add((stamp, origin))
+
+    def _has_heard(self, peer: _State, version: tuple[int, int]) -> bool:
+        """Whether the peer knows of that write, by a row or by an entry.
+
+        An entry does not count if its row may have been dropped (D7, S1), and it has been away ever since.
+        """
+        world, at_ms = self.world, self.world.oracle.by_version[version].at / MS
+        was_away = any(first <= at_ms and world.now / MS <= last for first, last in world.long_absences)
+        is_unnamed = was_away and peer.may_drop_rows and peer.frontier.get(version[1]) == 0
+        return peer.frontier.get(version[1], 0) >= version[0] or (version in peer.stored and not is_unnamed)
 
 
 class _State(NamedTuple):
@@ -77,14 +88,11 @@ class _State(NamedTuple):
     frontier: dict[int, int]
     linked: set[int]
     stored: set[tuple[int, int]]
-
-    def has_heard(self, version: tuple[int, int]) -> bool:
-        """Whether the replica knows of that write, by a row or by an entry."""
-        return self.frontier.get(version[1], 0) >= version[0] or version in self.stored
+    may_drop_rows: bool = False  # its machine has a disk or a memory limit
 
     @classmethod
-    def of(cls, replica: Replica) -> _State:
+    def of(cls, node: SimNode, replica: Replica) -> _State:
         linked = {member.row.origin for member in replica.members.known.values() if member.link is not None}
         stored = {entry[:2] for entry in replica.table.entries.values()}
-        context = replica.map.context
-        return cls(context.prune_mark, dict(context.frontier), linked, stored)
+        context, may_drop_rows = replica.map.context, bool(node.machine.disk or node.machine.max_bytes)
+        return cls(context.prune_mark, dict(context.frontier), linked, stored, may_drop_rows)

@@ -24,6 +24,7 @@ from crdtcache.core.events import Change
 from crdtcache.core.map.internal_keys import named
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Watched, expiry_ms, is_awaited, misled, text_of
+from sim.checks.excuses import is_isolated
 from sim.checks.history import overlaps
 from sim.checks.loads import FreshLoads
 from sim.checks.losses import is_unrecorded
@@ -311,7 +312,7 @@ class Expiry(Check):
                 write = world.oracle.by_version.get(entry[:2])
                 if write is None or write.removal or write.kind == "incr":
                     continue
-                if write.version in world.oracle.waived or self._has_died_alone(write) or self._was_last(write):
+                if write.version in world.oracle.waived or self._has_died_alone(write):
                     continue
                 known = self._known.get(write.version, ((0, 0), 0, (0, 0)))[2]
                 if any(0 < lease[2] <= now_ms and lease[:2] >= known for lease in write.leases):
@@ -328,23 +329,15 @@ class Expiry(Check):
                 )
 
     def _has_died_alone(self, write: Write) -> bool:
-        """Whether only its writer had it, in a long absence, and then believed a clock jump beyond the expiry."""
-        world, writer = self.world, self.world.nodes[write.node]
+        """D2: whether a machine had a wrong time beyond the expiry, and no member to wait for that may have a copy."""
+        world = self.world
         copies = [node.replica.table.entries.get(write.key) for node in world.nodes if node.replica is not None]
         if any(copy is not None and copy[:2] == write.version and copy[STATE] != DEAD for copy in copies):
             return False
-        is_misled = any(first > write.at / MS for first, _ in writer.clock_errors.spans)
-        return is_misled and overlaps(world.long_absences, write.at / MS) and write.may_expire_by(writer.most_ms)
-
-    def _was_last(self, write: Write) -> bool:
-        """Whether a clock went wrong beyond its expiry while all other machines had left, or had yet to start."""
-        plan = self.world.plan
-        left_ms = {node: f.start_ms for f in reversed(plan.faults) if f.kind == "leave" for node in f.nodes}
         return any(
-            not any(m.start_ms <= at_ms < left_ms.get(m.index, inf) for m in plan.machines if m.index != node.index)
-            for node in self.world.nodes
-            if write.may_expire_by(node.most_ms)
-            for at_ms, _ in node.clock_errors.spans
+            is_isolated(world.plan, node.index, write.at / MS, world.now / MS)
+            for node in world.nodes
+            if write.may_expire_by(node.most_ms) and overlaps(node.clock_errors.spans, write.at / MS, world.now / MS)
         )
 
     def _learn(self) -> None:
@@ -414,10 +407,18 @@ class Monotonic(Check):
             return True
         if not world.is_intact(key):
             return True
+        if older is not None and any(_was_forgotten_apart(world, each, older) for each in above):
+            return True
         if is_awaited(world, order[1:], str(key)):
             return False
         removals = world.oracle.removals.get(str(key), [])
         return any(d.order > order and not d.had_seen(order[1:]) for d in removals)
+
+
+def _was_forgotten_apart(world: Watched, newer: Write, older: Write) -> bool:
+    """Whether a full cache gave `newer` up after a cut had kept `older` away. GONE raises no horizon (O3, F5)."""
+    cuts = [(fault.start_ms, fault.end_ms) for fault in world.plan.faults if fault.kind == "cut"]
+    return newer.version in world.oracle.given_away and overlaps(cuts, older.at / MS, newer.at / MS)
 
 
 class Acknowledged(Check):

@@ -107,7 +107,7 @@ class StaysForgotten(Check):
                 if (
                     version == dead[key]
                     and key not in self._counters
-                    and not self._was_on_a_dropped_disk(node, version)
+                    and not self._may_be_uncovered(node, version)
                     and not any(
                         w.order < (version[0], *version)
                         and (max(w.at, w.applied_at) > since or w.at == self._written_at(version))
@@ -120,9 +120,11 @@ class StaysForgotten(Check):
                         key=key,
                     )
 
-    def _was_on_a_dropped_disk(self, node: SimNode, version: tuple[int, int]) -> bool:
-        """D7: a full process that has restarted from a disk may account for no earlier write any more."""
-        may_drop = bool(node.machine.disk and node.machine.max_bytes) and self._written_at(version) < node.started_at
+    def _may_be_uncovered(self, node: SimNode, version: tuple[int, int]) -> bool:
+        """D7: a full process that has met no member may stop accounting for the writes of its disk or followers."""
+        write = self.world.oracle.by_version.get(version)
+        is_saved = bool(node.machine.disk) and self._written_at(version) < node.started_at
+        may_drop = bool(node.machine.max_bytes) and (is_saved or (write is not None and write.applied_at > 0))
         return may_drop and node.replica is not None and node.replica.map.context.uncovered
 
     def _written_at(self, version: tuple[int, int]) -> int:

@@ -311,25 +311,26 @@ def test_dead_before_its_time(world):
     expect("I10", check(world, Expiry).sample)
 
 
-@pytest.mark.parametrize("lacking", ["", "wrong clock", "beyond the expiry", "long absence", "only copy"])
-def test_only_a_writer_in_a_long_absence_may_end_its_entry_by_a_wrong_clock(world, lacking):
+@pytest.mark.parametrize("lacking", ["", "wrong clock", "beyond the expiry", "cut", "only copy"])
+def test_only_a_writer_that_is_cut_off_may_end_its_entry_by_a_wrong_clock(world, lacking):
     node = world.nodes[0]
     forge(world, 0, "brief", (*node.replica.table.entries["brief"][:STATE], DEAD, None))
     if lacking != "only copy":
         forge(world, 1, "brief", None)
     node.clock_errors.spans = [] if lacking == "wrong clock" else [(2_900, 3_000)]
     node.most_ms += 1_000 if lacking == "beyond the expiry" else 5_000
-    world.long_absences = [(0, 2_500 if lacking == "long absence" else 3_000)]
+    world.plan = world.plan.but(faults=(Fault("cut", 2_700 if lacking == "cut" else 2_500, 3_500, pairs=((0, 1),)),))
     with pytest.raises(Violation, match="I10") if lacking else nullcontext():
         check(world, Expiry).sample()
 
 
 @pytest.mark.parametrize(
-    ("kind", "at_ms", "is_excused"), [("leave", 2_800, 1), ("leave", 2_950, 0), ("crash", 2_800, 0)]
+    ("kind", "at_ms", "is_excused"), [("leave", 2_800, 1), ("leave", 3_050, 0), ("crash", 2_800, 0)]
 )
 def test_only_the_last_replica_may_end_the_entry_of_another_by_a_wrong_clock(world, kind, at_ms, is_excused):
     node = world.nodes[1]
     forge(world, 1, "brief", (*node.replica.table.entries["brief"][:STATE], DEAD, None))
+    forge(world, 0, "brief", None)
     node.clock_errors.spans, node.most_ms = [(2_900, 3_000)], node.most_ms + 5_000
     world.plan = world.plan.but(faults=(Fault(kind, at_ms, 3_500, nodes=(0,)),))
     with nullcontext() if is_excused else pytest.raises(Violation, match="I10"):

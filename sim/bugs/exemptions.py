@@ -1,0 +1,94 @@
+"""Planted bugs just beyond an exemption of a check. Each does more of what the exemption allows.
+
+`tests/unit/sim/test_exemptions.py` plants them in plans that have the circumstances of the exemptions.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crdtcache.core import replica
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import COUNT, EXPIRES, LIVE, STAMP, STATE, VALUE, Entry, Key, expired_entry
+from crdtcache.core.follower_relay import FollowerRelay
+from crdtcache.core.gc.absent_members import Absences
+from crdtcache.core.map import clock_rewind
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.timers import Timers
+from crdtcache.core.values.refetch import Refetch
+from sim.bugs import Patch, bug
+
+
+@bug("counting")
+def refetch_stops_half_way() -> list[Patch]:
+    """E9: a replica asks for missing values while it lacks many, and never for the last few."""
+    advance = Refetch.advance
+
+    def broken(self: Any, *args: Any) -> None:
+        if len(self._map.journal.lacking) > 8:
+            advance(self, *args)
+
+    return [Patch(Refetch, "advance", broken)]
+
+
+@bug("fast-clock-alone")
+def lone_replica_expires_early() -> list[Patch]:
+    """D2: a replica without links ends the entries that only it has, although even its clock says that they live."""
+    cutoff = Absences.cutoff
+
+    def broken(self: Any, reading: Reading) -> Any:
+        right = cutoff(self, reading)
+        if right is not None and all(member.link is None for member in self._members.known.values()):
+            for key, entry in list(self._map.table.entries.items()):
+                if entry[STATE] == LIVE and entry[EXPIRES] and entry[STAMP] > right.unseen:
+                    self._map.replace(key, expired_entry(entry), entry, reading, remote=False, silent=True)
+        return right
+
+    return [Patch(Absences, "cutoff", broken)]
+
+
+@bug()
+def frames_hide_a_stall() -> list[Patch]:
+    """The stall rule: a process that handles frames all the time never notices that its timers are late."""
+    deadline = Timers.deadline
+
+    def broken(self: Any) -> int | None:
+        self._expected_ns = 0
+        return deadline(self)
+
+    return [Patch(Timers, "deadline", broken)]
+
+
+def _after_a_rewind(change: Any) -> list[Patch]:
+    def broken(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> Any:
+        moved = clock_rewind.rewind(lwwmap, origin, back_ms, reading)
+        for key, entry in list(lwwmap.table.entries.items()):
+            if (changed := change(entry)) is not None:
+                lwwmap.replace(key, changed, entry, reading, remote=False, silent=True)
+        return moved
+
+    return [Patch(replica, "rewind", broken)]
+
+
+@bug("counted-by-a-fast-clock")
+def t5_registers_count_twice() -> list[Patch]:
+    """T5: when a clock is set back, the registers of counters are doubled."""
+    return _after_a_rewind(lambda entry: (*entry[:VALUE], 2 * entry[VALUE]) if entry[STATE] == COUNT else None)
+
+
+@bug("wrong-clock")
+def t5_values_become_tombstones() -> list[Patch]:
+    """T5: when a clock is set back, values without an expiry die."""
+    return _after_a_rewind(lambda entry: expired_entry(entry) if entry[STATE] == LIVE and not entry[EXPIRES] else None)
+
+
+@bug("followers")
+def relayed_writes_expire_late() -> list[Patch]:
+    """N2: an upstream gives the writes of its followers five more seconds, whatever the clocks say."""
+    guarded = vars(FollowerRelay)["_guarded"]
+
+    def broken(self: FollowerRelay, key: Key, entry: Entry, reading: Reading) -> Any:
+        later = entry[EXPIRES] and entry[EXPIRES] + 5_000
+        return guarded(self, key, (*entry[:EXPIRES], later, *entry[EXPIRES + 1 :]), reading)
+
+    return [Patch(FollowerRelay, "_guarded", broken)]

@@ -1,0 +1,99 @@
+"""A check passes a plan with the circumstance of an exemption, and still finds a bug that is planted in that plan."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from sim.bugs import planted
+from sim.checks.clients import Clients
+from sim.checks.ending import Quiet
+from sim.checks.loads import FreshLoads
+from sim.checks.pruning import Prunes
+from sim.checks.safety import Covered, Expiry, Monotonic
+from sim.checks.touches import Touched
+from sim.checks.upkeep import Stalled, StaysForgotten
+from sim.checks.useful import KeptInUse, Refilled
+from sim.engine.faults import cut
+from sim.engine.plan import Fault, Op
+from sim.engine.runs import run
+from sim.search.sweep import draw
+
+
+def plan_of(scenario, seed=0, faults=(), tuning=(), ops=(), **of_each_machine):
+    plan = draw(scenario, seed)
+    return plan.but(
+        machines=tuple(replace(machine, **of_each_machine) for machine in plan.machines),
+        faults=(*plan.faults, *faults),
+        ops=tuple(sorted([*plan.ops, *ops])),
+        tuning={**plan.tuning, **dict(tuning)},
+    )
+
+
+def kitchen_sink(seed):
+    return {"scenario": "kitchen-sink", "seed": seed}
+
+
+LONG_ABSENCE = {"faults": [cut(((0, 1), (0, 2)), 1_000, 9_000)], "tuning": {"gc_hold_ms": 2_000}}
+FAST_CLOCK = Fault("rogue", 2_000, 4_000, nodes=(0,), amount=30_000)
+EXPIRING = [Op(2_000_000, 0, "put", f"brief{second}", "v", second * 1_000) for second in range(1, 40)]
+
+#: For each exemption: a plan with its circumstance, the check, and the bug.
+EXEMPTIONS = {
+    "a refetch is making progress": ({"scenario": "counting"}, Refilled, "refetch-stops-half-way"),
+    "an expired value is not refetched": ({"scenario": "counting", "ops": EXPIRING}, Refilled, "values-not-refilled"),
+    "a follower stamps its queue again": (
+        {"scenario": "followers", "faults": [Fault("step", 200, 300, nodes=(0,), amount=2_000)]},
+        Clients,
+        "relayed-writes-expire-late",
+    ),
+    "a change is forgotten in a long absence": (
+        {"scenario": "slow-loads", "max_bytes": 8_000, **LONG_ABSENCE},
+        FreshLoads,
+        "loads-ordered-by-their-end",
+    ),
+    "but not in a short one": ({"scenario": "deploy-in-a-cut"}, FreshLoads, "g1-tombstones-forced-out"),
+    "a disk has stamps of a wrong clock": (
+        {"scenario": "slow-loads", "faults": [FAST_CLOCK], "disk": "good"},
+        FreshLoads,
+        "loads-ordered-by-their-end",
+    ),
+    "a lone replica believes its clock": ({"scenario": "fast-clock-alone"}, Expiry, "lone-replica-expires-early"),
+    "but ends nothing that others have seen": ({"scenario": "fast-clock-alone"}, Expiry, "left-alone-by-own-clock"),
+    "a late write is stamped again": (kitchen_sink(8000314), Expiry, "t5-values-become-tombstones"),
+    "a register is stamped again": (
+        {"scenario": "counted-by-a-fast-clock"},
+        Clients,
+        "t5-registers-count-twice",
+    ),
+    "a forgotten tombstone is needed again": (kitchen_sink(5000451), StaysForgotten, "o4-dead-stored-again"),
+    "a full replica uncovers a follower": (kitchen_sink(93), StaysForgotten, "o4-dead-stored-again"),
+    "expired entries are offered once": ({"scenario": "calm-sea", "ops": EXPIRING}, Quiet, "last-write-sent-again"),
+    "a session offers uncovered tombstones": (kitchen_sink(8000490), Quiet, "last-write-sent-again"),
+    "one round may begin late": ({"scenario": "full-cache"}, Quiet, "rounds-never-stop"),
+    "a slow process is some calls behind": (kitchen_sink(8000035), Stalled, "frames-hide-a-stall"),
+    "a follower's delete is spread as a touch": (
+        {"scenario": "old-disk", "jobs": 1, "ops": [Op(3_990_000, 1, "delete", "session0", by=1)]},
+        Touched,
+        "d2-an-old-disk-ends-touched-entries",
+    ),
+    "GONE raises no horizon": (kitchen_sink(8100154), Monotonic, "d4-ghost-read-as-an-older-value"),
+    "unsent writes are evicted last": (kitchen_sink(7000153), KeptInUse, "reads-are-no-use"),
+    "a full replica drops rows": (
+        {"scenario": "back-while-others-prune", "max_bytes": 10**8},
+        Covered,
+        "pruned-before-all-was-taken",
+    ),
+}
+
+
+@pytest.mark.parametrize("exemption", EXEMPTIONS)
+def test_a_bug_is_found_although(exemption):
+    arguments, check, bug = EXEMPTIONS[exemption]
+    plan = plan_of(**arguments)
+    assert run(plan, (Prunes, check)).violation is None
+    with planted(bug):
+        found = run(plan, (Prunes, check)).violation
+    assert found is not None
+    assert found.invariant.startswith(check.name)
