@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sized
 
-from crdtcache.core.clock import NEVER
-from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, STAMP, STATE, VALUE, Key
+from crdtcache.core.clock import NEVER, stamp_ms
+from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, STAMP, STATE, TOUCH, VALUE, Key
 from crdtcache.core.events import Change
 from crdtcache.core.replica import Replica
 from sim.checks import losses
 from sim.checks.base import Check, Watched, text_of
+from sim.checks.history import overlaps
 from sim.checks.losses import is_unrecorded
 from sim.engine.adapter import SimNode
-from sim.engine.timeline import SECOND
+from sim.engine.clocks import EPOCH_MS
+from sim.engine.timeline import MS, SECOND
 
 __all__ = ["Flat", "KeptInUse", "NoOlderWrite", "Outgrown", "Refilled"]
 
@@ -62,10 +64,19 @@ class Flat(Check):
                     raise self.fail(f"{name} has {len(container)} items for {len(table.entries)}", node=node.index)
             most = table.budget.max_bytes if replica.report.outgrown() is None else None
             # Beside its room, a replica holds the keys of the values that others have in memory, and of counters.
-            if most is not None and table.budget.sizes[GHOST] > most + 500 * (
-                values + len(replica.map.counters.registers)
-            ):
+            kept = values + len(replica.map.counters.registers) + self._spared(replica)
+            if most is not None and table.budget.sizes[GHOST] > most + 500 * kept:
                 raise self.fail(f"ghosts take {table.budget.sizes[GHOST]} bytes, the limit is {most}", node=node.index)
+
+    def _spared(self, replica: Replica) -> int:
+        """F4: the ghosts from before a machine left in a cut, which others take for an absence of up to `gc_hold`."""
+        world, faults = self.world, self.world.plan.faults
+        cuts = [(fault.start_ms, fault.end_ms) for fault in faults if fault.kind == "cut"]
+        left_ms = max((f.start_ms for f in faults if f.kind == "leave" and overlaps(cuts, f.start_ms)), default=0)
+        if left_ms + world.tuning.gc_hold_ms < world.now // MS:
+            return 0
+        entries = replica.table.entries.values()
+        return sum(entry[STATE] == GHOST and stamp_ms(entry[TOUCH]) < EPOCH_MS + left_ms for entry in entries)
 
 
 class Outgrown(Check):

@@ -14,7 +14,7 @@ from sim.checks.pruning import Prunes
 from sim.checks.safety import Covered, Expiry, Monotonic
 from sim.checks.touches import Touched
 from sim.checks.upkeep import Stalled, StaysForgotten
-from sim.checks.useful import KeptInUse, Refilled
+from sim.checks.useful import Flat, KeptInUse, Refilled
 from sim.engine.faults import cut
 from sim.engine.plan import Fault, Op
 from sim.engine.runs import run
@@ -36,6 +36,7 @@ def kitchen_sink(seed):
 
 
 LONG_ABSENCE = {"faults": [cut(((0, 1), (0, 2)), 1_000, 9_000)], "tuning": {"gc_hold_ms": 2_000}}
+LEAVES_IN_A_CUT = [cut(((0, 2), (1, 2)), 3_000, 5_000), Fault("leave", 4_000, 4_000, nodes=(2,))]
 FAST_CLOCK = Fault("rogue", 2_000, 4_000, nodes=(0,), amount=30_000)
 EXPIRING = [Op(2_000_000, 0, "put", f"brief{second}", "v", second * 1_000) for second in range(1, 40)]
 
@@ -79,6 +80,11 @@ EXEMPTIONS = {
         "d2-an-old-disk-ends-touched-entries",
     ),
     "GONE raises no horizon": (kitchen_sink(8100154), Monotonic, "d4-ghost-read-as-an-older-value"),
+    "ghosts are spared for a member that left unheard": (
+        {"scenario": "full-cache", "faults": LEAVES_IN_A_CUT, "tuning": {"gc_hold_ms": 60_000}},
+        Flat,
+        "no-round-begins",
+    ),
     "unsent writes are evicted last": (kitchen_sink(7000153), KeptInUse, "reads-are-no-use"),
     "a full replica drops rows": (
         {"scenario": "back-while-others-prune", "max_bytes": 10**8},
