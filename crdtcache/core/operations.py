@@ -25,7 +25,7 @@ from crdtcache.core.entry import (
     live_entry,
 )
 from crdtcache.core.events import Event
-from crdtcache.core.map import expiry, forgetting
+from crdtcache.core.map import counter_writes, expiry, forgetting
 from crdtcache.core.map.internal_keys import named, space_key
 from crdtcache.core.members.members import Standing
 from crdtcache.core.replica_state import ReplicaState, recovering
@@ -130,10 +130,10 @@ class Operations:
 
         `since`: when a follower made it. Raises `CounterError` if `key` holds no whole number, and beyond 64 bits.
         """
-        total = self._map.counters.add(key, delta, expires_at, reading, since)
+        total = counter_writes.add(self._map, key, delta, expires_at, reading, since)
         old_enough = reading.wall_ms - self._state.detector.own.generation > self.tuning.min_dead_age_ms
         if not total % _FOLDS and old_enough and self._awaited.caught_up():
-            self._map.counters.fold(key, reading)
+            counter_writes.fold(self._map, key, reading)
         self._memory.keep(reading)
         return total
 
@@ -199,7 +199,7 @@ class Operations:
 
         With `writes` (A3), the result is also None if the function ran too long. `pin` pins the value (V4).
         """
-        stamp = self._map.loads.put(key, value, expires_at, as_of, reading, writes=writes, pin=pin)
+        stamp = self._map.put_loaded(key, value, expires_at, as_of, reading, writes=writes, pin=pin)
         if stamp and self.table.budget.over():
             self._memory.make(reading)
         return _new_version(Version, (stamp, self.origin)) if stamp else None
@@ -225,7 +225,7 @@ class Operations:
             loaders.pop(key, None)
             loaders.update({key: by} if by else ())
         if sends:
-            self._map.loads.announce(key, expires_at, reading)
+            self._map.announce(key, expires_at, reading)
             if starts:
                 self._acks.ask(reading, region=home_of(key))
         return bool(sends)

@@ -11,7 +11,6 @@ from crdtcache.core.gc import tombstones
 from crdtcache.core.gc.absent_members import Absences
 from crdtcache.core.map import lwwmap, slices
 from crdtcache.core.map.clears import Clears
-from crdtcache.core.map.load_order import LoadOrder
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.replica_state import ReplicaState
@@ -114,16 +113,16 @@ def i17_no_time_between_two_stamps() -> list[Patch]:
 @bug("slow-loads")
 def loads_ordered_by_their_end() -> list[Patch]:
     """Order: a loaded value is as new as the time when it was stored, not the time when its load began."""
-    put_loaded = LoadOrder.put
+    put_loaded = LWWMap.put_loaded
 
     def broken(
-        self: LoadOrder, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading, **more: bool
+        self: LWWMap, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading, **more: bool
     ) -> int:
-        if self.latest(key) > as_of:
+        if self.loads.latest(key) > as_of:
             return 0  # a change that is known here is still seen
         return put_loaded(self, key, value, expires_at, reading.wall_ms << COUNTER_BITS, reading, **more)
 
-    return [Patch(LoadOrder, "put", broken)]
+    return [Patch(LWWMap, "put_loaded", broken)]
 
 
 @bug("cleared-namespace")

@@ -7,7 +7,7 @@ from dataclasses import replace
 from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, MAX_KEY_DEPTH, STATE, is_key, live_entry
 from crdtcache.core.follower_relay import FollowerRelay, Record
-from crdtcache.core.map import exception_recovery
+from crdtcache.core.map import counter_writes, exception_recovery
 from crdtcache.core.map.lwwmap import Verdict
 from crdtcache.core.map.slices import make_slice
 from crdtcache.core.members.readiness import JoinStage
@@ -24,7 +24,7 @@ def test_a_second_fold_keeps_the_total_of_the_first():
     for name, amount in (("b", 30), ("c", 10)):
         world[name].operations.add("hits", amount, 0, world.reading(name))
         world.run(200)
-        world["a"].map.counters.fold("hits", world.reading("a"))
+        counter_writes.fold(world["a"].map, "hits", world.reading("a"))
         world.run(200)
     assert [world.get(name, "hits") for name in "abc"] == [40] * 3
 

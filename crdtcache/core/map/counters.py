@@ -3,20 +3,13 @@
 Lookups find each sum in `Table.sums`. That is a cache of `Tally.value`, and `check` compares the two. Registers are
 not shown, so they are not evicted (F7). The number that was set may be. Its ghost keeps it, because other nodes go on
 adding to it.
-
-Registers that were idle for `fold_ms` are folded. This is right if no write is unknown for half of `fold_ms`. So a
-process folds only if it is not new.
-
-Decision: a process begins another register if its own one has been idle for half of `fold_ms`, or if it was cut off for
-long. The old one may have been folded, or removed by a delete that is forgotten already.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
-from crdtcache.core.clock import COUNTER_BITS, Reading
+from crdtcache.core.clock import Reading
 from crdtcache.core.entry import (
     AS_OF,
     COUNT,
@@ -31,34 +24,21 @@ from crdtcache.core.entry import (
     Entry,
     Key,
     cleared,
-    key_bytes,
 )
-from crdtcache.core.map.author import Author
 from crdtcache.core.map.clears import Clears
-from crdtcache.core.map.counter_value import Tally, amount, fits, number_of, sum_of, with_later_expiry
-from crdtcache.core.map.internal_keys import FOLDED, counter_of, named, register_key
+from crdtcache.core.map.counter_value import Tally, amount, sum_of
+from crdtcache.core.map.internal_keys import FOLDED, counter_of, named
 from crdtcache.core.map.journal import Journal
 from crdtcache.core.map.removal_queues import ExpiredEntries
 from crdtcache.core.table.digest import GROUPS
 from crdtcache.core.table.table import Table
-from crdtcache.errors import CounterError
-
-_MASK: Final = (1 << 64) - 1
 
 
 class Counters:
     """The counters of one map."""
 
-    def __init__(
-        self, author: Author, table: Table, clears: Clears, expired_entries: ExpiredEntries, journal: Journal
-    ) -> None:
-        self._author, self._table, self._clears, self._expired_entries, self._journal = (
-            author,
-            table,
-            clears,
-            expired_entries,
-            journal,
-        )
+    def __init__(self, table: Table, clears: Clears, expired_entries: ExpiredEntries, journal: Journal) -> None:
+        self._table, self._clears, self._expired_entries, self._journal = table, clears, expired_entries, journal
         self.registers: dict[Key, dict[Key, Entry]] = {}  # of each counter, dead ones included
         self.counting: dict[Key, Key] = {}  # the register of each counter to which this process adds
         self.veiled: dict[Key, Entry] = {}  # sums that a clear has hidden, until their registers are checked
@@ -111,74 +91,6 @@ class Counters:
                 if entry[STATE] == COUNT and ((counter := named(key)) in table.sums or counter not in table.entries):
                     found[counter] = table.sums.get(counter) or entry
         return found
-
-    # ---- own writes -----------------------------------------------------------------------------------------------
-
-    def add(self, key: Key, delta: int, expires_at: int, reading: Reading, since: int = 0) -> int:
-        """Add `delta`, and return the sum that is known here. A new counter expires at `expires_at` (0: never).
-
-        `since`: the stamp at which a follower made the increment. It goes to no register that was begun later, so each
-        removal since then takes it along.
-        Raises `CounterError`, the caller's fault, if `key` holds no whole number, and beyond 64 bits.
-        """
-        own, whole = self.counting.get(key), self._table.sums.get(key)
-        if own is not None and whole is not None and not 0 < whole[EXPIRES] <= reading.wall_ms:
-            before = self._table.entries[own]
-            value, total = amount(before) + delta, amount(whole) + delta
-            rested = (reading.wall_ms - self._author.tuning.fold_ms // 2) << COUNTER_BITS
-            counts = before[STATE] == COUNT and before[AS_OF] >= whole[AS_OF] and before[STAMP] > rested
-            if 0 < since < before[AS_OF]:
-                counts = False
-            if (whole[EXPIRES] and not before[EXPIRES]) or 0 < before[EXPIRES] <= reading.wall_ms:
-                counts = False  # it has ended, perhaps with another part
-            if counts and fits(value) and fits(total):
-                self._write(own, value, whole[TOUCH:AS_OF], before[AS_OF], reading)
-                return total
-        return self._begin(key, delta, expires_at, reading, since)
-
-    def _begin(self, key: Key, delta: int, expires_at: int, reading: Reading, since: int) -> int:
-        """Add `delta` in a new register, and return the sum. See `add` for the arguments."""
-        author, tally = self._author, self.tally(key)
-        found = tally.parts(reading.wall_ms)
-        if key in found and number_of(found[key][VALUE]) is None:
-            raise CounterError(f"{key!r} holds no whole number of 64 bits, so nothing can be added to it")
-        total, expiry = delta, (since, 0, expires_at)
-        if found:
-            whole = sum_of(found.values())
-            total, expiry = total + amount(whole), whole[TOUCH:AS_OF]
-        if not (fits(total) and fits(delta)):
-            raise CounterError(f"{key!r} would be {total}: a counter has 64 bits")
-        key_bytes(register_key(key, 1))  # raises for a key that is nested too deeply, before anything has changed
-        removal = tally.last_removal()
-        ended = max(removal, tally.last_expiry(removal, reading.wall_ms))
-        if since and (since, author.origin) <= ended:
-            return total - delta
-        author.clock.accept(max(ended[0], since))  # so that the new register is newer
-        own = self.counting[key] = register_key(key, (author.origin + author.clock.last) & _MASK or 1)
-        self._write(own, delta, expiry, since, reading)
-        return total
-
-    def fold(self, key: Key, reading: Reading) -> None:
-        """Fold the idle registers of `key` into one. The replica must have all writes older than `fold_ms`."""
-        found, common = self.tally(key).parts(reading.wall_ms), register_key(key, FOLDED)
-        until = (reading.wall_ms - self._author.tuning.fold_ms) << COUNTER_BITS
-        resting = [entry for part, entry in found.items() if part not in (key, common) and entry[STAMP] <= until]
-        total = sum(map(amount, resting)) + (amount(found[common]) if common in found else 0)
-        if resting and fits(total):
-            expiry = sum_of(found.values())[TOUCH:AS_OF]
-            self._write(common, total, expiry, max([entry[STAMP] for entry in resting]), reading)
-
-    def _write(self, register: Key, value: int, expiry: tuple[int, int, int], as_of: int, reading: Reading) -> None:
-        """Write one register.
-
-        `expiry` is the counter's (touch, toucher, expiry), or (0, 0, expiry) for a new counter. `as_of` is 0 for a new
-        register. The register keeps its own expiry if that has a later stamp, as it does on all other nodes.
-        """
-        author, (touch, toucher, expires) = self._author, expiry
-        stamp, origin = author.clock.issue(reading.wall_ms), author.origin
-        entry: Entry = (stamp, origin, touch or stamp, toucher or origin, expires, as_of or stamp, COUNT, value)
-        old = self._table.entries.get(register)
-        author.write(register, entry if old is None else with_later_expiry(entry, old), old, reading)
 
     # ---- the cached sums ------------------------------------------------------------------------------------------
 
@@ -253,9 +165,8 @@ class Counters:
             table.show(key, after)
         if after is None and 0 < table.expiry_of(key) <= reading.wall_ms:
             table.hide(key)
-            self._expired_entries.overdue[key] = table.entries[key][
-                TOUCH
-            ]  # reported here, and not again by `expiry.expire`
+            # It is reported here, and not again by `expiry.expire`.
+            self._expired_entries.overdue[key] = table.entries[key][TOUCH]
         before = was or before
         if self._journal.listening and (_event_fields(after) != _event_fields(before) or hidden is not None):
             if after is not None:

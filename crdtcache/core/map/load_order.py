@@ -1,7 +1,8 @@
 """A1 to A5: the order of values that a function computed, also from a source that lags.
 
-`began` gives the time of a load before it starts, and `put` stores the result as of that time. `entry.merge` does the
-rest on every node. An announcement expires soon, so the death of the loading node delays the others only briefly.
+`began` gives the time of a load before it starts, and `LWWMap.put_loaded` stores the result as of that time.
+`entry.merge` does the rest on every node. An announcement expires soon, so the death of the loading node delays the
+others only briefly.
 """
 
 from __future__ import annotations
@@ -11,8 +12,7 @@ from collections.abc import Iterable
 from typing import NamedTuple, Protocol
 
 from crdtcache.core.clock import COUNTER_BITS, STEP, Clock, Reading, stamp_ms
-from crdtcache.core.entry import AS_OF, LOADING, STAMP, Entry, Key, Value, live_entry
-from crdtcache.core.map.author import Author
+from crdtcache.core.entry import AS_OF, STAMP, Entry, Key
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counters import Counters
 from crdtcache.core.map.internal_keys import space_of
@@ -33,8 +33,9 @@ class LoadOrder:
     shares.
     """
 
-    def __init__(self, author: Author, table: Table, clears: Clears, counters: Counters) -> None:
-        self._author, self._table, self._clears, self._counters = author, table, clears, counters
+    def __init__(self, clock: Clock, tuning: Tuning, table: Table, clears: Clears, counters: Counters) -> None:
+        self._clock, self._tuning = clock, tuning
+        self._table, self._clears, self._counters = table, clears, counters
         self._shares: dict[int, int] = {}
         self.loaded: OrderedDict[Key, int] = OrderedDict()
         self._of_all = 0  # the latest forgotten change that may concern any key
@@ -52,7 +53,7 @@ class LoadOrder:
         result is newer than the loads that began before it ended.
         """
         self.watch(key)
-        return beginning(self._author.clock, self._author.tuning, self.known(key), reading, writes=writes)
+        return beginning(self._clock, self._tuning, self.known(key), reading, writes=writes)
 
     def watch(self, key: Key) -> None:
         """A load of `key` begins, here or in a follower. Note its changes apart from those of its share."""
@@ -61,41 +62,14 @@ class LoadOrder:
         if len(loaded) > _MOST_LOADED:
             loaded.popitem(last=False)
 
-    def put(
-        self,
-        key: Key,
-        value: Value,
-        expires_at: int,
-        as_of: int,
-        reading: Reading,
-        *,
-        writes: bool = False,
-        pin: bool = False,
-    ) -> int:
-        """Write a value that was loaded since `as_of`. Returns its stamp, or 0 if the key may have changed since then.
+    def announcement(self, key: Key, reading: Reading) -> int:
+        """A4: the `as_of` of an announcement, which is that of the latest change that is known here.
 
-        With `writes` (see `began`), it also returns 0 if the function took longer than half of `max_drift`. A load that
-        began before it ended may have read the old value, and would win.
+        So it never hides a value that another node stores, and the result of the load replaces it. Of two nodes that
+        announce a load at once, the earlier one is to win: its entry is as of a little later.
         """
-        author, old = self._author, self._table.entries.get(key)
-        times = ending(author.clock, author.tuning, old, self.changed(key), as_of, reading, writes=writes)
-        if times is None:
-            return 0
-        stamp, as_of = author.clock.pin() if pin else times[0], times[1]
-        author.write(key, live_entry(stamp, author.origin, expires_at, value, as_of), old, reading)
-        return stamp
-
-    def announce(self, key: Key, expires_at: int, reading: Reading) -> None:
-        """Write that this node loads `key`, which has no value here, until `expires_at` (Unix ms).
-
-        It is as of the latest change that is known here. So it never hides a value that another node stores, and the
-        result of the load replaces it. Of two nodes that announce a load at once, the earlier one is to win: its entry
-        is as of a little later.
-        """
-        author, old, changed = self._author, self._table.entries.get(key), self.latest(key)
-        as_of = max(changed, (changed | _LAST) - 1 - reading.wall_ms % (_LAST - 1))
-        stamp = author.clock.issue(reading.wall_ms, max(as_of, old[STAMP] if old is not None else 0))
-        author.write(key, (stamp, author.origin, stamp, author.origin, expires_at, as_of, LOADING, None), old, reading)
+        changed = self.latest(key)
+        return max(changed, (changed | _LAST) - 1 - reading.wall_ms % (_LAST - 1))
 
     def latest(self, key: Key) -> int:
         """The `as_of` of the latest change of `key` that is stored here, clears included; 0 for none."""

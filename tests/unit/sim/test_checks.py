@@ -13,6 +13,7 @@ from crdtcache.core.clock import Clock
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, dead_entry, live_entry
 from crdtcache.core.events import Change
 from crdtcache.core.gc.origins import prune
+from crdtcache.core.map import counter_writes
 from sim.bugs import planted
 from sim.checks.base import Check, Violation
 from sim.checks.clients import Clients
@@ -533,7 +534,7 @@ def test_a_counter_that_misses_an_increment(world):
 def test_a_register_that_loses_the_lease_of_a_touch(world):
     kept, node = check(world, KeptLease), world.nodes[0]
     stored, reading = node.replica.map, node.reading()
-    stored.counters.add("hits", 1, 0, reading)
+    counter_writes.add(stored, "hits", 1, 0, reading)
     register = stored.counters.counting["hits"]
     untouched = stored.table.entries[register]
     kept.sample()

@@ -1,0 +1,93 @@
+"""K1 and K5: the increments of this process, and the folding of idle registers.
+
+Registers that were idle for `fold_ms` are folded. This is right if no write is unknown for half of `fold_ms`. So a
+process folds only if it is not new.
+
+Decision: a process begins another register if its own one has been idle for half of `fold_ms`, or if it was cut off for
+long. The old one may have been folded, or removed by a delete that is forgotten already.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtcache.core.clock import COUNTER_BITS, Reading
+from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, STAMP, STATE, TOUCH, VALUE, Entry, Key, key_bytes
+from crdtcache.core.map.counter_value import amount, fits, number_of, sum_of, with_later_expiry
+from crdtcache.core.map.internal_keys import FOLDED, register_key
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.errors import CounterError
+
+_MASK: Final = (1 << 64) - 1
+
+
+def add(lwwmap: LWWMap, key: Key, delta: int, expires_at: int, reading: Reading, since: int = 0) -> int:
+    """Add `delta`, and return the sum that is known here. A new counter expires at `expires_at` (0: never).
+
+    `since`: the stamp at which a follower made the increment. It goes to no register that was begun later, so each
+    removal since then takes it along.
+    Raises `CounterError`, the caller's fault, if `key` holds no whole number, and beyond 64 bits.
+    """
+    own, whole = lwwmap.counters.counting.get(key), lwwmap.table.sums.get(key)
+    if own is not None and whole is not None and not 0 < whole[EXPIRES] <= reading.wall_ms:
+        before = lwwmap.table.entries[own]
+        value, total = amount(before) + delta, amount(whole) + delta
+        rested = (reading.wall_ms - lwwmap.tuning.fold_ms // 2) << COUNTER_BITS
+        counts = before[STATE] == COUNT and before[AS_OF] >= whole[AS_OF] and before[STAMP] > rested
+        if 0 < since < before[AS_OF]:
+            counts = False
+        if (whole[EXPIRES] and not before[EXPIRES]) or 0 < before[EXPIRES] <= reading.wall_ms:
+            counts = False  # it has ended, perhaps with another part
+        if counts and fits(value) and fits(total):
+            _write(lwwmap, own, value, whole[TOUCH:AS_OF], before[AS_OF], reading)
+            return total
+    return _begin(lwwmap, key, delta, expires_at, reading, since)
+
+
+def _begin(lwwmap: LWWMap, key: Key, delta: int, expires_at: int, reading: Reading, since: int) -> int:
+    """Add `delta` in a new register, and return the sum. See `add` for the arguments."""
+    tally = lwwmap.counters.tally(key)
+    found = tally.parts(reading.wall_ms)
+    if key in found and number_of(found[key][VALUE]) is None:
+        raise CounterError(f"{key!r} holds no whole number of 64 bits, so nothing can be added to it")
+    total, expiry = delta, (since, 0, expires_at)
+    if found:
+        whole = sum_of(found.values())
+        total, expiry = total + amount(whole), whole[TOUCH:AS_OF]
+    if not (fits(total) and fits(delta)):
+        raise CounterError(f"{key!r} would be {total}: a counter has 64 bits")
+    key_bytes(register_key(key, 1))  # raises for a key that is nested too deeply, before anything has changed
+    removal = tally.last_removal()
+    ended = max(removal, tally.last_expiry(removal, reading.wall_ms))
+    if since and (since, lwwmap.origin) <= ended:
+        return total - delta
+    lwwmap.clock.accept(max(ended[0], since))  # so that the new register is newer
+    own = lwwmap.counters.counting[key] = register_key(key, (lwwmap.origin + lwwmap.clock.last) & _MASK or 1)
+    _write(lwwmap, own, delta, expiry, since, reading)
+    return total
+
+
+def fold(lwwmap: LWWMap, key: Key, reading: Reading) -> None:
+    """Fold the idle registers of `key` into one. The replica must have all writes older than `fold_ms`."""
+    found, common = lwwmap.counters.tally(key).parts(reading.wall_ms), register_key(key, FOLDED)
+    until = (reading.wall_ms - lwwmap.tuning.fold_ms) << COUNTER_BITS
+    resting = [entry for part, entry in found.items() if part not in (key, common) and entry[STAMP] <= until]
+    total = sum(map(amount, resting)) + (amount(found[common]) if common in found else 0)
+    if resting and fits(total):
+        expiry = sum_of(found.values())[TOUCH:AS_OF]
+        _write(lwwmap, common, total, expiry, max([entry[STAMP] for entry in resting]), reading)
+
+
+def _write(
+    lwwmap: LWWMap, register: Key, value: int, expiry: tuple[int, int, int], as_of: int, reading: Reading
+) -> None:
+    """Write one register.
+
+    `expiry` is the counter's (touch, toucher, expiry), or (0, 0, expiry) for a new counter. `as_of` is 0 for a new
+    register. The register keeps its own expiry if that has a later stamp, as it does on all other nodes.
+    """
+    touch, toucher, expires = expiry
+    stamp, origin = lwwmap.clock.issue(reading.wall_ms), lwwmap.origin
+    entry: Entry = (stamp, origin, touch or stamp, toucher or origin, expires, as_of or stamp, COUNT, value)
+    old = lwwmap.table.entries.get(register)
+    lwwmap.write(register, entry if old is None else with_later_expiry(entry, old), old, reading)
