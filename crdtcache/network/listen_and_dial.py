@@ -34,8 +34,9 @@ from crdtcache.network.advertise import first_address, learn_own_address
 from crdtcache.network.conditions import Conditions
 from crdtcache.network.control_client import nodes
 from crdtcache.network.handshake import check_hello
+from crdtcache.network.seed_lookup import Seeds, SeedSource
 from crdtcache.network.tls import NONE, CredentialSource
-from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken, Seeds, SeedSource
+from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.fork_hooks import rng
 from crdtcache.process.platforms import close_here

@@ -1,91 +1,27 @@
-"""Turns text into addresses, and addresses into sockets: for seeds, for listening, and for the advertised address.
-
-A seed is an address in text (`addresses`). A name stands for all its A and AAAA records. A node is identified by the
-origin in its handshake, never by its address. So all nodes can have the same list of seeds, with their own address in
-it. 0.0.0.0 is never advertised.
-
-Decision: names are resolved in a worker thread. It is abandoned when its task is cancelled or times out, so a dead name
-server delays neither start nor end. A list without names needs no thread. Refused: to resolve only at the start,
-because pods behind a name come and go.
-"""
+"""Opens TCP sockets: to call an address, and to listen. A wildcard such as 0.0.0.0 is never advertised."""
 
 from __future__ import annotations
 
-import encodings.idna  # noqa: F401 - `getaddrinfo` asks for it; a fork in the middle of its import would never have it
 import errno
 import ipaddress
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Sequence
 from contextvars import ContextVar
-from typing import NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import NamedTuple, Protocol
 
 import trio
 
-from crdtcache.config.addresses import ANY, DEFAULT_PORT, Address, parse, parse_peers
+from crdtcache.config.addresses import ANY, DEFAULT_PORT, Address, parse
 from crdtcache.errors import ConfigError
+from crdtcache.network.seed_lookup import RESOLVE_S, hosts_of, in_thread, reason_of
 from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.platforms import bind_alone
 
-SeedSource: TypeAlias = "str | Iterable[str] | Callable[[], Iterable[str]] | None"
-
-_RESOLVE_S = 5.0  # for one round of lookups; late answers are dropped
 _BACKLOG = 128
-_MOST_ADDRESSES = 10_000
 #: The errors of a system that is short of file descriptors or memory for a moment
 FULL = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 VACANT = "Connection refused"
 """The result of `call` if the host is there, and no process listens."""
-_T = TypeVar("_T")
-
-
-class Seeds:
-    """The configured peers: a text (commas allowed), several texts, or a callable that returns them.
-
-    Raises `ConfigError` for a text that cannot be an address. The callable runs in a worker thread.
-    """
-
-    def __init__(self, source: SeedSource) -> None:
-        self._ask: Callable[[], Iterable[str]] | None = None
-        self.given: list[Address] = []
-        if callable(source):
-            self._ask = source
-        elif source is not None:
-            self.given = parse_peers(source)
-        self._last: dict[str, list[str]] = {}
-
-    def __bool__(self) -> bool:
-        return self._ask is not None or bool(self.given)
-
-    @property
-    def loopback(self) -> bool:
-        """Whether all seeds are on this machine. False for a callable, because its result is not known."""
-        return self._ask is None and all(seed.loopback for seed in self.given)
-
-    @property
-    def changing(self) -> bool:
-        """Whether another lookup can give another result."""
-        return self._ask is not None or any(seed.ip is None for seed in self.given)
-
-    async def resolve(self, limiter: trio.CapacityLimiter) -> tuple[list[str], dict[str, str]]:
-        """All addresses of all seeds as "ip:port", and the reason for each seed without an answer.
-
-        A seed without an answer this time keeps its last one. `limiter` limits the threads, including those that wait
-        for a dead name server. No error of the network or of the callable is raised.
-        """
-        failures: dict[str, str] = {}
-        seeds = self.given
-        if self._ask is not None:
-            asked = await _asked(self._ask, limiter, failures)
-            seeds = self.given = self.given if asked is None else asked
-        found: dict[str, list[str]] = {str(seed): self._last.get(str(seed), []) for seed in seeds}
-        async with trio.open_nursery() as nursery:
-            for seed in seeds:
-                if seed.ip is not None:
-                    found[str(seed)] = [str(seed)]
-                else:
-                    nursery.start_soon(_look_up, seed, limiter, found, failures)
-        self._last = found
-        return list(dict.fromkeys(a for some in found.values() for a in some))[:_MOST_ADDRESSES], failures
 
 
 async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) -> trio.abc.Stream | str:
@@ -95,16 +31,16 @@ async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) ->
     with trio.move_on_after(timeout_s):
         try:
             to = parse(address, "address")
-            hosts = [to.host] if to.ip else await _in_thread(lambda: _hosts(to.host), limiter)
+            hosts = [to.host] if to.ip else await in_thread(lambda: hosts_of(to.host), limiter)
             why = "no address"
             for host in hosts:
                 with trio.move_on_after(timeout_s / len(hosts)):
                     try:
                         return await _connected(host, to.port)
                     except OSError as error:
-                        why = VACANT if isinstance(error, ConnectionRefusedError) else _words(error)
+                        why = VACANT if isinstance(error, ConnectionRefusedError) else reason_of(error)
         except (OSError, UnicodeError, ConfigError, RuntimeError) as error:
-            return _words(error)  # RuntimeError: the interpreter is ending, and starts no more threads
+            return reason_of(error)  # RuntimeError: the interpreter is ending, and starts no more threads
         else:
             return why
     return f"no answer within {timeout_s:g} s"
@@ -120,43 +56,6 @@ async def _connected(host: str, port: int) -> trio.SocketStream:
         sock.close()
         raise
     return trio.SocketStream(sock)
-
-
-async def _asked(
-    ask: Callable[[], Iterable[str]], limiter: trio.CapacityLimiter, failures: dict[str, str]
-) -> list[Address] | None:
-    with trio.move_on_after(_RESOLVE_S) as scope:
-        try:
-            return await _in_thread(lambda: parse_peers(ask()), limiter)
-        except Exception as error:  # noqa: BLE001 - the user's code may raise anything; the background may not
-            failures["peers()"] = f"{type(error).__name__}: {error}"
-    if scope.cancelled_caught:
-        failures["peers()"] = f"no answer within {_RESOLVE_S:g} s"
-    return None
-
-
-async def _look_up(
-    seed: Address, limiter: trio.CapacityLimiter, found: dict[str, list[str]], failures: dict[str, str]
-) -> None:
-    with trio.move_on_after(_RESOLVE_S) as scope:
-        try:
-            hosts = await _in_thread(lambda: _hosts(seed.host), limiter)
-            found[str(seed)] = [str(Address(host, seed.port)) for host in hosts]
-        except (OSError, UnicodeError) as error:
-            failures[str(seed)] = _words(error)
-        except RuntimeError as error:  # the interpreter is ending, and starts no more threads
-            failures[str(seed)] = str(error)
-    if scope.cancelled_caught:
-        failures[str(seed)] = f"no answer within {_RESOLVE_S:g} s"
-
-
-async def _in_thread(work: Callable[[], _T], limiter: trio.CapacityLimiter) -> _T:
-    return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=limiter)
-
-
-def _hosts(name: str) -> list[str]:
-    answers = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(str(answer[4][0]) for answer in answers))
 
 
 class Listening(NamedTuple):
@@ -252,12 +151,12 @@ def inherit(hosts: Sequence[str], taken: Address) -> Sequence[trio.abc.Listener[
 
 
 async def _own_addresses(wanted: Address, what: str) -> list[str]:
-    with trio.move_on_after(_RESOLVE_S):
+    with trio.move_on_after(RESOLVE_S):
         try:
-            return await _in_thread(lambda: _hosts(wanted.host), trio.CapacityLimiter(1))
+            return await in_thread(lambda: hosts_of(wanted.host), trio.CapacityLimiter(1))
         except (OSError, UnicodeError) as error:
-            raise ConfigError(f"{what}: {wanted.host!r} cannot be resolved: {_words(error)}") from None
-    raise ConfigError(f"{what}: {wanted.host!r} was not resolved within {_RESOLVE_S:g} s")
+            raise ConfigError(f"{what}: {wanted.host!r} cannot be resolved: {reason_of(error)}") from None
+    raise ConfigError(f"{what}: {wanted.host!r} was not resolved within {RESOLVE_S:g} s")
 
 
 def _bind_all(hosts: Sequence[str], port: int, taken: Address | None) -> Listening:
@@ -318,7 +217,7 @@ def _why_not(wanted: Address, error: OSError) -> str:
         return "IPv6 is off on this machine; listen on 0.0.0.0 or 127.0.0.1"
     if error.errno == errno.EADDRNOTAVAIL:
         return f"no interface of this machine has the address {wanted.host}"
-    return f"{wanted} cannot be bound: {_words(error)}"
+    return f"{wanted} cannot be bound: {reason_of(error)}"
 
 
 def callable_host(sockname: tuple[object, ...]) -> str | None:
@@ -355,7 +254,3 @@ def remote(stream: trio.abc.Stream) -> str:
         return str(stream.socket.getpeername()[0])
     except OSError:
         return "a caller that has gone"
-
-
-def _words(error: BaseException) -> str:
-    return (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__

@@ -12,8 +12,9 @@ import trio
 
 from crdtcache.config.addresses import Address, parse
 from crdtcache.errors import ConfigError
-from crdtcache.network import transport as discovery
-from crdtcache.network.transport import Seeds, bind, call, callable_host
+from crdtcache.network import seed_lookup, transport
+from crdtcache.network.seed_lookup import Seeds
+from crdtcache.network.transport import bind, call, callable_host
 from tests.ports import free_port
 
 WHY = "anybody there could write: give secret="  # as `config.security.exposed` has it
@@ -39,7 +40,7 @@ def ipv6_off(monkeypatch):
                 raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
             super().__init__(family, *args, **kwargs)
 
-    monkeypatch.setattr(discovery.socket, "socket", WithoutIPv6)
+    monkeypatch.setattr(transport.socket, "socket", WithoutIPv6)
 
 
 @pytest.fixture
@@ -58,7 +59,7 @@ def names(monkeypatch):
             raise answer
         return [(socket.AF_INET6 if ":" in ip else socket.AF_INET, 1, 6, "", (ip, 0)) for ip in answer]
 
-    monkeypatch.setattr(discovery.socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(transport.socket, "getaddrinfo", look_up)
     return table
 
 
@@ -227,7 +228,7 @@ async def test_what_goes_wrong_in_a_callable_is_a_failure_and_the_last_answer_st
 
 
 async def test_a_dead_name_server_is_waited_for_only_so_long_and_holds_few_threads(names, monkeypatch):
-    monkeypatch.setattr(discovery, "_RESOLVE_S", 0.2)
+    monkeypatch.setattr(seed_lookup, "RESOLVE_S", 0.2)
     release = threading.Event()
     asked = []
 
@@ -249,7 +250,7 @@ async def test_a_dead_name_server_is_waited_for_only_so_long_and_holds_few_threa
 
 
 async def test_resolving_is_cancelled_at_once(names, monkeypatch):
-    monkeypatch.setattr(discovery, "_RESOLVE_S", 60)
+    monkeypatch.setattr(seed_lookup, "RESOLVE_S", 60)
     release = threading.Event()
     names["slow"] = lambda: release.wait(60) and ["10.0.0.1"]
     began = time.monotonic()
@@ -297,7 +298,7 @@ def close(listening):
 def default_port(monkeypatch):
     """A default port that nobody else on this machine uses."""
     port = free_port()
-    monkeypatch.setattr(discovery, "DEFAULT_PORT", port)
+    monkeypatch.setattr(transport, "DEFAULT_PORT", port)
     return port
 
 
@@ -402,6 +403,6 @@ async def test_a_privileged_port_says_so(monkeypatch):
         def bind(self, address):
             raise OSError(errno.EACCES, "Permission denied")
 
-    monkeypatch.setattr(discovery.socket, "socket", Denied)
+    monkeypatch.setattr(transport.socket, "socket", Denied)
     with pytest.raises(ConfigError, match=r"may not use port 80; those below 1024"):
         await bind("127.0.0.1:80", local=True, exposed=WHY)
