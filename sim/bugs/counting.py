@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crdtcache.core import entry as entries
 from crdtcache.core.entry import STATE, TOUCH, Entry, Key
-from crdtcache.core.map import counter_value, counters, lwwmap
+from crdtcache.core.map import counter_value, counter_writes, counters, lwwmap
 from crdtcache.core.map.counter_value import Tally
 from sim.bugs import Patch, bug
 
@@ -16,7 +16,7 @@ def i18_one_register_for_all() -> list[Patch]:
     def broken(key: Key, number: int) -> Key:
         return (b"count", key, min(number, 1))
 
-    return [Patch(counters, "register_key", broken)]
+    return [Patch(counter_writes, "register_key", broken)]
 
 
 @bug("reset-in-a-cut", "counting")
@@ -36,7 +36,7 @@ def i18_an_increment_takes_back_a_touch() -> list[Patch]:
     def broken(entry: Entry, _other: Entry) -> Entry:
         return entry
 
-    return [Patch(counters, "with_later_expiry", broken), Patch(lwwmap, "with_later_expiry", broken)]
+    return [Patch(counter_writes, "with_later_expiry", broken), Patch(lwwmap, "with_later_expiry", broken)]
 
 
 @bug("late-touch")
