@@ -81,8 +81,8 @@ class Assembly:
         self.port_counts = PortCounts()
         self._condition_log = ConditionLog(self._computed_conditions)
         run = Run()
-        parts = Components(self.state, run, self._tick, self.control, self.client_ports)
-        self.roles = Roles(settings, parts, core)
+        components = Components(self.state, run, self._tick, self.control, self.client_ports)
+        self.roles = Roles(settings, components, core)
         self.lifecycle = Lifecycle(self.roles, self.state, run, self.flights)
         self.waiting = Waiting(self.state, self.loads, self.lifecycle, self.roles)
         self.state.voters = lambda: self.roles.cluster.voters()  # noqa: PLW0108 - that of the role at the time

@@ -87,7 +87,7 @@ else:
     K = TypeVar("K")
     V = TypeVar("V")
 
-__all__ = ["MISSING", "Node", "parts_of"]
+__all__ = ["MISSING", "Node", "assembly_of"]
 
 
 P = ParamSpec("P")
@@ -179,13 +179,13 @@ class Node(MutableMapping[K, V]):
     __slots__ = (
         "__dict__",
         "__weakref__",
+        "_assembly",
         "_fast_path",
         "_flights",
         "_lifecycle",
         "_loads",
         "_names",
         "_pace",
-        "_parts",
         "_reader",
         "_readers",
         "_state",
@@ -236,10 +236,15 @@ class Node(MutableMapping[K, V]):
         tuning: Tuning | None = None,
     ) -> None:
         settings = Settings.of(locals())  # its fields are the names of the signature above
-        self._parts = parts = Assembly(self, settings)
-        self._state, self._reader, self._writer, self._waiting = parts.state, parts.reader, parts.writer, parts.waiting
-        self._lifecycle, self._loads, self._flights = parts.lifecycle, parts.loads, parts.flights
-        self._fast_path = parts.state.fast_path
+        self._assembly = assembly = Assembly(self, settings)
+        self._state, self._reader, self._writer, self._waiting = (
+            assembly.state,
+            assembly.reader,
+            assembly.writer,
+            assembly.waiting,
+        )
+        self._lifecycle, self._loads, self._flights = assembly.lifecycle, assembly.loads, assembly.flights
+        self._fast_path = assembly.state.fast_path
         self._names = Names()
         self._readers = Readers()
         self._pace = Pace()
@@ -255,7 +260,7 @@ class Node(MutableMapping[K, V]):
 
         >>> app = cache.web_app("UYSXvRbEYBgbIbGoXAxWv9tUkHj0lkNU")
         """
-        return self._parts.web_app(read_token(token), local=False)
+        return self._assembly.web_app(read_token(token), local=False)
 
     @classmethod
     def from_env(cls, prefix: str = "CRDTCACHE_", **overrides: Any) -> Self:
@@ -338,7 +343,7 @@ class Node(MutableMapping[K, V]):
         if value is MISSING:
             return self.__missing__(key)
         loader = self._usual_loader
-        if loader.renews and (load := self._parts.settings.loader) and loader.is_due(key) and event_loop() is None:
+        if loader.renews and (load := self._assembly.settings.loader) and loader.is_due(key) and event_loop() is None:
             value = loader.load(key, plainly(source(MISSING, load, key)), value)
         return value  # type: ignore[return-value]
 
@@ -622,7 +627,7 @@ class Node(MutableMapping[K, V]):
         (1, 1)
         """
         value: object = self.get(key, MISSING)
-        stored = self._parts.forms.encoded(default, key=key) if value is MISSING else None
+        stored = self._assembly.forms.encoded(default, key=key) if value is MISSING else None
         if self._state.interrupts():
             self.set(key, default, ttl, if_absent=True)
         while value is MISSING and not (self._state.disabled or self._state.interrupts()):
@@ -851,7 +856,7 @@ class Node(MutableMapping[K, V]):
         """
         refuse_loop("wait_ready()", "await node.aready()")
         self._state.use()
-        ready = self._parts.roles.cluster.ready(min_peers, coverage)
+        ready = self._assembly.roles.cluster.ready(min_peers, coverage)
         return self._waiting.wait(ready, timeout)
 
     async def aready(
@@ -863,7 +868,7 @@ class Node(MutableMapping[K, V]):
     ) -> bool:
         """Wait in trio or asyncio until this node is ready. See `wait_ready`."""
         self._state.use()
-        ready = self._parts.roles.cluster.ready(min_peers, coverage)
+        ready = self._assembly.roles.cluster.ready(min_peers, coverage)
         return await self._waiting.await_(ready, timeout)
 
     async def aset(
@@ -973,7 +978,7 @@ class Node(MutableMapping[K, V]):
 
     def __missing__(self, key: K) -> V:
         """Load a missing key for `[]`. Raises KeyError without a loader, and `WouldBlock` inside an event loop."""
-        if self._parts.settings.loader is None:
+        if self._assembly.settings.loader is None:
             raise KeyError(key)
         refuse_loop("the loader of [], for a key that is not here,", "await node.aget_or_set(key)")
         return self.get_or_set(key)
@@ -1002,7 +1007,7 @@ class Node(MutableMapping[K, V]):
         """
         refuse_loop("get_or_set()", "await node.aget_or_set(...)")
         loader = self._loader(ttl, stale_ttl, stale_on, single_flight=single_flight)
-        produce = source(default_or_factory, self._parts.settings.loader, key)
+        produce = source(default_or_factory, self._assembly.settings.loader, key)
         return cast("V", loader.get(key, plainly(produce), listed(tags)))
 
     async def aget_or_set(
@@ -1018,7 +1023,7 @@ class Node(MutableMapping[K, V]):
     ) -> V:
         """Get or load the value of `key` in trio or asyncio; the function may be async. See `get_or_set`."""
         loader = self._loader(ttl, stale_ttl, stale_on, single_flight=single_flight)
-        produce = source(default_or_factory, self._parts.settings.loader, key)
+        produce = source(default_or_factory, self._assembly.settings.loader, key)
         return cast("V", await loader.aget(key, awaited(produce), listed(tags)))
 
     def _loader(self, ttl: Ttl, stale_ttl: Seconds | Default, stale_on: Errors, *, single_flight: bool) -> Loader:
@@ -1026,7 +1031,7 @@ class Node(MutableMapping[K, V]):
         return self._usual_loader if usual else self._make_loader(ttl, stale_ttl, stale_on, single_flight=single_flight)
 
     def _make_loader(self, ttl: Ttl, stale_ttl: Seconds | Default, stale_on: Errors, *, single_flight: bool) -> Loader:
-        settings = self._parts.settings
+        settings = self._assembly.settings
         stale_ms = span_ms(settings.stale_ttl if isinstance(stale_ttl, Default) else stale_ttl, "stale_ttl")
         errors = checked_errors(stale_on, stale_ms)
         rule = Rule("get_or_set", ttl, stale_ms, settings.negative_ttl, None, single_flight, errors)
@@ -1062,7 +1067,7 @@ class Node(MutableMapping[K, V]):
         self._readers.add_namespace(name, rule)
         if regional:
             with self._state.lock:
-                self._parts.forms.note_regional(name)
+                self._assembly.forms.note_regional(name)
         return space
 
     # ---- functions and events -------------------------------------------------------------------------------------
@@ -1349,7 +1354,7 @@ class Node(MutableMapping[K, V]):
         >>> Node(name="web-1").name
         'web-1'
         """
-        return self._parts.settings.name
+        return self._assembly.settings.name
 
     @property
     def cluster(self) -> str:
@@ -1358,7 +1363,7 @@ class Node(MutableMapping[K, V]):
         >>> Node(cluster="shop").cluster
         'shop'
         """
-        return self._parts.settings.cluster
+        return self._assembly.settings.cluster
 
     @property
     def region(self) -> str:
@@ -1367,7 +1372,7 @@ class Node(MutableMapping[K, V]):
         >>> Node(region="eu").region
         'eu'
         """
-        return self._parts.settings.region
+        return self._assembly.settings.region
 
     @property
     def running(self) -> bool:
@@ -1386,10 +1391,10 @@ class Node(MutableMapping[K, V]):
         []
         """
         self._state.use()
-        return self._parts.roles.cluster.peers(fresh=not self._state.interrupts())
+        return self._assembly.roles.cluster.peers(fresh=not self._state.interrupts())
 
     def _members(self) -> list[Peer]:
-        return self._parts.roles.cluster.peers(fresh=False)
+        return self._assembly.roles.cluster.peers(fresh=False)
 
     @property
     def regions(self) -> dict[str, Region]:
@@ -1398,7 +1403,7 @@ class Node(MutableMapping[K, V]):
         >>> cache.regions
         {'default': Region(peers=0, connected=0, lag_ms=None)}
         """
-        return regions_of(self._parts.settings.region, self.peers)
+        return regions_of(self._assembly.settings.region, self.peers)
 
     def repair(self, peer: str | None = None, timeout: Seconds = 30.0) -> RepairReport:
         """Compare with `peer` (a name; None: all that are connected) and exchange the differences.
@@ -1467,13 +1472,13 @@ class Node(MutableMapping[K, V]):
         """
         refuse_loop("wait_seen()", "await node.aseen()")
         self._state.use()
-        seen = self._parts.roles.cluster.seen(as_version(version), seconds(timeout))
+        seen = self._assembly.roles.cluster.seen(as_version(version), seconds(timeout))
         return self._waiting.wait(seen, timeout)
 
     async def aseen(self, version: Version | str, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
         """Wait in trio or asyncio until the write of `version` is here. See `wait_seen`."""
         self._state.use()
-        seen = self._parts.roles.cluster.seen(as_version(version), seconds(timeout))
+        seen = self._assembly.roles.cluster.seen(as_version(version), seconds(timeout))
         return await self._waiting.await_(seen, timeout)
 
     def digest(self) -> int:
@@ -1486,7 +1491,7 @@ class Node(MutableMapping[K, V]):
         """
         self._state.refuse_interrupt("digest()")
         self._state.use()
-        return self._parts.roles.cluster.digest()
+        return self._assembly.roles.cluster.digest()
 
     def inspect(self, key: K) -> str:
         """One sentence that explains why `key` is here or missing: the node that wrote or deleted it, when, and how far
@@ -1496,17 +1501,17 @@ class Node(MutableMapping[K, V]):
         >>> cache.inspect("user:42")
         "'user:42' is here: written ... ago by this node, expires in ... s, no peer is connected, version ..."
         """
-        own_key = self._parts.forms.as_key(key)
+        own_key = self._assembly.forms.as_key(key)
         self._state.fetch_entry(own_key)
         reading = self._state.clock.reading()
-        entry, mark, seen, peers, evicted, here = self._parts.roles.cluster.trace(own_key)
-        if entry is None and self._parts.roles.cluster.readiness() is Readiness.SILENT:
+        entry, mark, seen, peers, evicted, here = self._assembly.roles.cluster.trace(own_key)
+        if entry is None and self._assembly.roles.cluster.readiness() is Readiness.SILENT:
             return f"{key!r} is not here, and the replica that this node follows does not answer"
-        filling = not self._parts.roles.cluster.can_serve()
+        filling = not self._assembly.roles.cluster.can_serve()
         unreadable = ""
         try:
             if entry is not None and isinstance(entry[VALUE], Packed):
-                self._parts.forms.unpack(entry[VALUE], own_key)
+                self._assembly.forms.unpack(entry[VALUE], own_key)
         except EncodeError as error:
             unreadable = str(error)
         if self._loads.is_guard(key):
@@ -1527,11 +1532,11 @@ class Node(MutableMapping[K, V]):
             seen,
             peers,
             own=self._state.backend.origin,
-            cluster=self._parts.settings.cluster,
+            cluster=self._assembly.settings.cluster,
             region=self.region,
             evicted=evicted,
             here=here,
-            largest=self._parts.forms.largest,
+            largest=self._assembly.forms.largest,
             unreadable=unreadable,
             filling=filling,
             refused=refused[-1][1:] if refused else None,
@@ -1557,7 +1562,7 @@ class Node(MutableMapping[K, V]):
             "unreadable": self._reader.unreadable,
         }
         for name in "hits", "misses", "writes":
-            own[name] += getattr(self._parts.port_counts, name)
+            own[name] += getattr(self._assembly.port_counts, name)
         own |= {"unstored": self._loads.unstored, "unstored_in_transaction": self._loads.unstored_in_transaction}
         own |= {"handlers_failed": self._state.subscriptions.failed}
         return {**own, **counts}
@@ -1584,7 +1589,7 @@ class Node(MutableMapping[K, V]):
         """
         self._state.refuse_interrupt("conflicts()")
         reading = self._state.clock.reading()
-        noted = self._parts.roles.cluster.conflicts()
+        noted = self._assembly.roles.cluster.conflicts()
         return conflicts_of(noted, self.name, self._state.backend.origin, self._members(), reading.wall_ms)
 
     def cache_info(self) -> CacheInfo:
@@ -1605,7 +1610,7 @@ class Node(MutableMapping[K, V]):
         ('new', [])
         """
         self._state.use()
-        driver, roles = self._lifecycle.driver, self._parts.roles
+        driver, roles = self._lifecycle.driver, self._assembly.roles
         replica, host = roles.replica, roles.replica_status()
         return portrait(
             name=self.name,
@@ -1621,7 +1626,7 @@ class Node(MutableMapping[K, V]):
             disk=host["disk"],
             conditions=self._conditions(),
             clock=self._state.backend.correction,
-            settings=self._parts.settings.shown(),
+            settings=self._assembly.settings.shown(),
             peers=self.peers,
             traffic=driver.traffic if driver is not None else {},
             digest=self.digest(),
@@ -1633,18 +1638,18 @@ class Node(MutableMapping[K, V]):
     def _conditions(self) -> list[str]:
         driver, handlers = (
             self._lifecycle.driver,
-            self._state.subscriptions.thread.conditions() + self._parts.settings.conditions,
+            self._state.subscriptions.thread.conditions() + self._assembly.settings.conditions,
         )
         faults = [(name, fault) for name, fault in list(self._loads.faults.items()) if fault]
         handlers += [f"results of {name} are never cached: {fault}; the log says more" for name, fault in faults]
-        handlers += self._parts.roles.conditions()
+        handlers += self._assembly.roles.conditions()
         if self._loads.has_regional:
-            handlers += self._parts.regional_conditions()
+            handlers += self._assembly.regional_conditions()
         if (disk := self._lifecycle.disk) is not None:
             handlers += disk.conditions.texts()
         if driver is None:
             alone = (
-                self._lifecycle.began or not self._parts.settings.peers
+                self._lifecycle.began or not self._assembly.settings.peers
             )  # it has been closed, or is for this process only
             reason = self._lifecycle.refusal or ("" if alone else "not started: call start(), or use `with`")
             return [*handlers, reason] if reason else handlers
@@ -1658,7 +1663,7 @@ class Node(MutableMapping[K, V]):
         return page(self.status())
 
     def __repr__(self) -> str:
-        settings = self._parts.settings
+        settings = self._assembly.settings
         return summary(
             self.name,
             settings.cluster,
@@ -1688,6 +1693,6 @@ def _confirms(confirm: object) -> bool:
 fast_path.install(Node, "_fast_path")
 
 
-def parts_of(node: Node[Any, Any]) -> Assembly:
+def assembly_of(node: Node[Any, Any]) -> Assembly:
     """The components of `node`, for the adapters and test tools of this package."""
-    return node._parts  # noqa: SLF001
+    return node._assembly  # noqa: SLF001

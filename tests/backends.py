@@ -29,16 +29,16 @@ _LEASE_MS = 10**11  # a test's clock jumps by days, which is no frozen process
 
 def storing(node: Node) -> Node:
     """The replica that stores the entries of `node`: itself, or its upstream."""
-    if node._parts.settings.one_copy_per_host == "process":
+    if node._assembly.settings.one_copy_per_host == "process":
         pytest.skip("the replica is another process")
     return getattr(node, "upstream", node)
 
 
 def checked(node: Node) -> None:
     """Raise AssertionError unless the accounts of that replica are exact."""
-    parts = storing(node)._parts
-    with parts.state.lock:
-        parts.roles.replica.check()
+    assembly = storing(node)._assembly
+    with assembly.state.lock:
+        assembly.roles.replica.check()
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -72,7 +72,7 @@ def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
                     own = {"zone": secrets.token_hex(8), "listen": None, "one_copy_per_host": "process"}
                     super().__init__(**{**settings, **own})
                     running.callback(self.start(60).close)
-                    assert self._parts.waiting.wait(self._parts.roles.cluster.ready(None, 1.0), 20)
+                    assert self._assembly.waiting.wait(self._assembly.roles.cluster.ready(None, 1.0), 20)
                     return
                 shared = {name: settings[name] for name in _UPSTREAM & settings.keys()}
                 upstream = Node(listen="127.0.0.1:0", control=False, **shared).start(60)
@@ -80,9 +80,9 @@ def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
                 super().__init__([upstream.status()["address"]], **{**settings, "follow": True, "control": False})
                 self.upstream = upstream
                 running.callback(self.start(60).close)
-                assert self._parts.waiting.wait(self._parts.roles.cluster.ready(None, 1.0), 20)
+                assert self._assembly.waiting.wait(self._assembly.roles.cluster.ready(None, 1.0), 20)
                 if tick := getattr(settings.get("clock"), "tick", None):  # no write is on its way for hours
-                    settings["clock"].tick = lambda seconds: (self._parts.state.rpc("sync"), tick(seconds))
+                    settings["clock"].tick = lambda seconds: (self._assembly.state.rpc("sync"), tick(seconds))
 
         if kind == "follower":
             monkeypatch.setattr(request.module, "Node", Follower)

@@ -36,7 +36,7 @@ from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.followers.spawn_replica import LOCK_FILE
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.process.log import HarmlessFormatter
 from crdtcache.process.pids import ProcessId, is_alive
 from crdtcache.process.platforms import now, other_user
@@ -90,7 +90,7 @@ class ReplicaProcess:
         given |= {"tls": given["tls"] and TLS(*given["tls"])}
         given |= {"peers": self._ask_for_seeds} if given["peers"] is True else {}
         self._node: Node = Node(**given, name=f"{order['name']}-{os.getpid()}", one_copy_per_host=True)
-        self._roles, self._lock = parts_of(self._node).roles, parts_of(self._node).state.lock
+        self._roles, self._lock = assembly_of(self._node).roles, assembly_of(self._node).state.lock
         self._order, self._records, self._fingerprint = order, records, order["worker"][1]
         self._workers: dict[int, _User] = {}  # by the number of their identity
         self._supervisors: dict[ProcessId, _User] = {}
@@ -160,7 +160,7 @@ class ReplicaProcess:
     async def _pass_entries(self, lock_file: int) -> None:
         """Free the host lock, and send all entries to the successor that a worker starts."""
         path, end_s = self._roles.host_lock.handover_socket, now() + _DRAIN_S
-        replica, state = self._roles.replica, parts_of(self._node).state
+        replica, state = self._roles.replica, assembly_of(self._node).state
         assert replica is not None
         state.keep_house()  # finishes the clears
         with suppress(OSError), listen_at(path) as listener:  # a successor that has ended meanwhile takes nothing
@@ -179,7 +179,7 @@ class ReplicaProcess:
 
     def _take_entries(self) -> None:
         """Before the first start: receive the entries of a predecessor that waits in `_pass_entries`."""
-        replica, clock = self._roles.replica, parts_of(self._node).state.clock
+        replica, clock = self._roles.replica, assembly_of(self._node).state.clock
         assert replica is not None
         with suppress(OSError), socket.socket(socket.AF_UNIX) as predecessor:
             predecessor.settimeout(_DRAIN_S)
@@ -230,7 +230,7 @@ class ReplicaProcess:
     def _has_peers(self) -> bool:
         replica = self._roles.replica
         assert replica is not None
-        reading = parts_of(self._node).state.clock.reading()
+        reading = assembly_of(self._node).state.clock.reading()
         dialling = replica.handover.owes() and replica.handover.expects(reading)
         return dialling or any(peer.connected for peer in replica.report.peers())
 

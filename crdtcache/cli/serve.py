@@ -20,7 +20,7 @@ from crdtcache.cluster.control_requests import answer, changes
 from crdtcache.config.settings import ARGUMENTS
 from crdtcache.errors import ConfigError
 from crdtcache.network.control_socket import Control
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.process.log import HarmlessFormatter
 from crdtcache.process.platforms import unix_user
 from crdtcache.process.socket_folder import check_own, is_stale
@@ -33,7 +33,7 @@ def serve(options: argparse.Namespace) -> int:
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     given = {name: value for name, value in vars(options).items() if name in ARGUMENTS and value is not None}
     node: Node = Node.from_env(**given)
-    if parts_of(node).settings.one_copy_per_host == "process":  # this is that process
+    if assembly_of(node).settings.one_copy_per_host == "process":  # this is that process
         node = Node.from_env(**{**given, "one_copy_per_host": True})
     trio.run(_serving, node, options.socket)
     return 0

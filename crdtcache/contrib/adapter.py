@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from crdtcache import ConfigError, CounterError, EncodeError, ValueTooLarge
 from crdtcache.config.units import MAX_MS, seconds
 from crdtcache.contrib.first_use import FirstUse
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.values.pickled import Pickles, in_use
 
 __all__ = ["WAIT_S", "Adapter", "Uncacheable", "may_pickle", "pickles_of", "time_to_live", "wait_of"]
@@ -53,11 +53,11 @@ class Adapter:
         """`value` if it has an encoding or can be pickled, else `plain(value)`. Raises `Uncacheable`."""
         node = self._first_use.node()
         try:
-            parts_of(node).forms.encoded(value, key=key)
+            assembly_of(node).forms.encoded(value, key=key)
         except EncodeError:
             value = plain(value)
             try:
-                parts_of(node).forms.encoded(value, key=key)
+                assembly_of(node).forms.encoded(value, key=key)
             except EncodeError as error:
                 raise Uncacheable(str(error)) from error
         return value
@@ -91,7 +91,7 @@ class Adapter:
             value = self._prepared(key, value)  # a `set` without a condition is many times as fast
             return (node.set(key, value, ttl, if_present=True) if if_present else node.set(key, value, ttl)) is not None
         except (ValueTooLarge, Uncacheable) as error:
-            parts_of(node).loads.not_stored(self._title, key, error)
+            assembly_of(node).loads.not_stored(self._title, key, error)
         finally:
             in_use.reset(before)
         node.delete(key)
@@ -119,10 +119,10 @@ class Adapter:
         if _is_over(ttl):
             return node.version(key) is None
         with self._storing(key):
-            won = parts_of(node).waiting.elect(
+            won = assembly_of(node).waiting.elect(
                 key, self._prepared(key, value), ttl, self._wait_s, counter=guards and _begins(value), pin=guards
             )
-            return won or parts_of(node).loads.is_disabled  # as a dummy cache answers; a log-in insists on it
+            return won or assembly_of(node).loads.is_disabled  # as a dummy cache answers; a log-in insists on it
         return False
 
     async def _aadd(self, key: str, value: Any, ttl: float | None, *, guards: bool = True) -> bool:
@@ -132,8 +132,8 @@ class Adapter:
         node, counter = self._first_use.node(), guards and _begins(value)
         with self._storing(key):
             value = self._prepared(key, value)
-            won = await parts_of(node).waiting.aelect(key, value, ttl, self._wait_s, counter=counter, pin=guards)
-            return won or parts_of(node).loads.is_disabled
+            won = await assembly_of(node).waiting.aelect(key, value, ttl, self._wait_s, counter=counter, pin=guards)
+            return won or assembly_of(node).loads.is_disabled
         return False
 
     def _incr(self, key: str, value: Any, delta: Any, ttl: float | None) -> Any:
@@ -153,13 +153,13 @@ class Adapter:
     def _wait(self) -> None:
         """Wait until the processes of the region show all writes of this one."""
         if self._wait_s is not None:
-            parts_of(self._first_use.node()).waiting.wait_region(self._wait_s)
+            assembly_of(self._first_use.node()).waiting.wait_region(self._wait_s)
 
     def _confirmed(self, write: Callable[[], T]) -> T:
         """The result of `write`, after a `_wait`. It is faster than the two calls."""
         if self._wait_s is None:
             return write()
-        return parts_of(self._first_use.node()).waiting.write_confirmed(write, self._wait_s)
+        return assembly_of(self._first_use.node()).waiting.write_confirmed(write, self._wait_s)
 
     async def _await(self) -> None:
         if self._wait_s is not None:
@@ -180,7 +180,7 @@ class Adapter:
             with self._signing():
                 yield
         except (ValueTooLarge, Uncacheable) as error:
-            parts_of(self._first_use.node()).loads.not_stored(self._title, key, error)
+            assembly_of(self._first_use.node()).loads.not_stored(self._title, key, error)
 
 
 def may_pickle(options: Mapping[str, Any]) -> bool:
@@ -197,7 +197,7 @@ def may_pickle(options: Mapping[str, Any]) -> bool:
 def pickles_of(options: Mapping[str, Any], keys: Callable[[], Iterable[str | bytes]]) -> Pickles | None:
     """The value for `Adapter._pickles`. `keys` returns the SECRET_KEY of the application and its fallbacks."""
     if options.get("node") is not None:
-        given = options["node"]._parts.settings  # noqa: SLF001 - `status()` would start the node of a forked child
+        given = options["node"]._assembly.settings  # noqa: SLF001 - `status()` would start the node of a forked child
         options = {"codec": given.codec, "pickle_key": given.pickle_key, **options}
     if not may_pickle(options):
         return Pickles(tuple, "the option PICKLE=True allows signed pickles")

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from crdtcache.contrib.adapter import Adapter
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.server.redis.glob import matcher
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ class DjangoRedisMethods(Adapter):
         if not found:
             raise ValueError("keys cannot be searched, because the KEY_FUNCTION of this cache does not keep their text")
         node, matches = self._first_use.node(), matcher(pattern.encode())
-        known: list[Any] = parts_of(node).reader.known_keys(before)
+        known: list[Any] = assembly_of(node).reader.known_keys(before)
         named = {
             key: key[len(before) :].removesuffix(after)
             for key in known

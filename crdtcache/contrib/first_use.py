@@ -21,7 +21,7 @@ from weakref import WeakValueDictionary
 from crdtcache import JoinRefused, Node
 from crdtcache.config.units import MISSING
 from crdtcache.contrib.locations import Location, inherited, moved
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.fork_hooks import noticed_pid, same_process
 from crdtcache.process.wait import await_until
@@ -47,9 +47,9 @@ class FirstUse:
 
     def __init__(self, node: Node[str, Any], timeout: float) -> None:
         self._node = node
-        self._is_behind = parts_of(node).waiting.is_behind
+        self._is_behind = assembly_of(node).waiting.is_behind
         _adapted[id(node)] = node
-        parts_of(node).roles.adapted = True
+        assembly_of(node).roles.adapted = True
         self._timeout = timeout
         self._end: float | None = None  # monotonic s
         self._begun = self._over = False
@@ -73,7 +73,7 @@ class FirstUse:
         """
         if self._begun or self._node.running:
             return self.node()
-        parts_of(self._node).lifecycle.start_later(self.node)
+        assembly_of(self._node).lifecycle.start_later(self.node)
         return self._node
 
     async def aready(self) -> None:
@@ -100,24 +100,28 @@ class FirstUse:
         Another region is not asked: the application's own source is probably quicker.
         """
         node = self._node if self._over and same_process[0] and self._process == noticed_pid[0] else self.node()
-        left_s = parts_of(node).waiting.catch_up(_FETCH_S) if self._is_behind() and event_loop() is None else _FETCH_S
+        left_s = (
+            assembly_of(node).waiting.catch_up(_FETCH_S) if self._is_behind() and event_loop() is None else _FETCH_S
+        )
         value = node.get(key, MISSING)
         if value is not MISSING:
             return value
-        return parts_of(node).waiting.fetch_missing(key, default, left_s, far_s=0) if event_loop() is None else default
+        return (
+            assembly_of(node).waiting.fetch_missing(key, default, left_s, far_s=0) if event_loop() is None else default
+        )
 
     def fetch_session(self, key: str, default: object) -> Any:
         """As `fetch`, for a key whose miss logs a user out. So other regions are asked, too.
 
         Raises TimeoutError if the replica does not answer.
         """
-        waiting = parts_of(self.node()).waiting
+        waiting = assembly_of(self.node()).waiting
         return waiting.fetch_missing(key, default, _SESSION_S if waiting.can_wait() else 0, strict=True)
 
     async def afetch_session(self, key: str, default: object) -> Any:
         """As `fetch_session`, in an event loop."""
         await self.aready()
-        return await parts_of(self._node).waiting.afetch_missing(key, default, _SESSION_S, strict=True)
+        return await assembly_of(self._node).waiting.afetch_missing(key, default, _SESSION_S, strict=True)
 
     def request(self, keys: Iterable[str]) -> None:
         """Begin to fetch the evicted values of `keys`, so that a `fetch` of each waits for one answer in all."""
@@ -125,12 +129,12 @@ class FirstUse:
         with sealed():  # or each pickle would be loaded twice
             missing = [key for key in keys if key not in node]
         for key in missing:
-            parts_of(node).loads.begin_fetch(key, 0)
+            assembly_of(node).loads.begin_fetch(key, 0)
 
     async def afetch(self, key: str, default: object) -> Any:
         """As `fetch`, in an event loop."""
         await self.aready()
-        waiting = parts_of(self._node).waiting
+        waiting = assembly_of(self._node).waiting
         left_s = await waiting.acatch_up(_FETCH_S) if self._is_behind() else _FETCH_S
         value = self._node.get(key, MISSING)
         return await waiting.afetch_missing(key, default, left_s, far_s=0) if value is MISSING else value
@@ -180,6 +184,6 @@ def shared(url: str | None, options: Mapping[str, Any], timeout: float, beside: 
         arguments = {**inherited((url, options), beside), **options, **moved((url, options), beside)}
         made = Node.from_url(url, **arguments) if url else Node.from_env(**arguments)
         first_use = FirstUse(made, timeout)
-        parts_of(made).roles.adapted = arguments.get("one_copy_per_host") is not False
+        assembly_of(made).roles.adapted = arguments.get("one_copy_per_host") is not False
         _shared.setdefault(name, first_use)
     return _shared[name]

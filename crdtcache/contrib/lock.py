@@ -16,7 +16,7 @@ from typing import Any, Self
 from crdtcache import CrdtCacheError
 from crdtcache.contrib.adapter import time_to_live
 from crdtcache.contrib.first_use import FirstUse
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.process.wait import now
 
 _Error: Any = ValueError
@@ -78,8 +78,8 @@ class Lock:
         end = now() + (float("inf") if longest is None else longest)
         node, ttl = self._first_use.node(), time_to_live(self.timeout or None)
         while not (
-            parts_of(node).waiting.elect(self.name, token, ttl, self._wait_s, counter=False)
-            or parts_of(node).loads.is_disabled
+            assembly_of(node).waiting.elect(self.name, token, ttl, self._wait_s, counter=False)
+            or assembly_of(node).loads.is_disabled
         ):
             if not (self.blocking if blocking is None else blocking) or now() + pause > end:
                 return False
@@ -96,7 +96,7 @@ class Lock:
         node = self._first_use.node()
         node.delete(self.name)
         if self._wait_s is not None:
-            parts_of(node).waiting.wait_region(self._wait_s)
+            assembly_of(node).waiting.wait_region(self._wait_s)
 
     def locked(self) -> bool:
         """Whether any process holds the lock."""
@@ -126,7 +126,7 @@ class Lock:
     def _check_owned(self) -> None:
         if getattr(self.local, "token", None) is None:
             raise LockError(f"the lock {self.name!r} was not acquired")
-        if not (self.owned() or parts_of(self._first_use.node()).loads.is_disabled):
+        if not (self.owned() or assembly_of(self._first_use.node()).loads.is_disabled):
             raise LockNotOwnedError(f"the lock {self.name!r} has expired")
 
     def __enter__(self) -> Self:

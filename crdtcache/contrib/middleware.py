@@ -19,7 +19,7 @@ from crdtcache import Node
 from crdtcache.config.units import Seconds, seconds
 from crdtcache.contrib.adapter import WAIT_S
 from crdtcache.contrib.first_use import adapted_nodes
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 
 __all__ = ["ReadYourWritesASGI", "ReadYourWritesWSGI"]
 
@@ -39,7 +39,7 @@ class Writes:
     def wait(self) -> None:
         """Wait for the region, if there are writes that were not waited for."""
         for node in self._writers():
-            parts_of(node).waiting.wait_region(self._wait_s)
+            assembly_of(node).waiting.wait_region(self._wait_s)
 
     async def await_(self) -> None:
         """As `wait`, in an event loop."""
@@ -48,7 +48,7 @@ class Writes:
 
     def _writers(self) -> list[Node[Any, Any]]:
         before = self._seen
-        self._seen = {node: parts_of(node).state.written().stamp for node in self._nodes() if node is not None}
+        self._seen = {node: assembly_of(node).state.written().stamp for node in self._nodes() if node is not None}
         return [node for node, stamp in self._seen.items() if stamp != before.get(node, 0)]
 
 

@@ -78,8 +78,8 @@ class Batch(NamedTuple):
 class Batches:
     """Issues the permits of one replica, and accounts for the writes that were made under them."""
 
-    def __init__(self, state: ReplicaState, parts: Components) -> None:
-        self._state, self._map, self._memory = state, state.map, parts.memory
+    def __init__(self, state: ReplicaState, components: Components) -> None:
+        self._state, self._map, self._memory = state, state.map, components.memory
         self._forgets = False  # as in the last permit
         self._is_interrupted = False
 

@@ -42,14 +42,14 @@ class Operations:
     It is as wide as `cache.backend.Backend`, which a follower implements as well: one method for each call of a user.
     """
 
-    def __init__(self, state: ReplicaState, parts: Components, seed: int) -> None:
+    def __init__(self, state: ReplicaState, components: Components, seed: int) -> None:
         self.origin, self.seed = state.map.origin, seed  # no properties, because each `set` reads them
         self.table, self.tuning, self.correction = state.map.table, state.tuning, state.correction
         #: Called by `take_events` with its result, under the lock. So the events are in the order of the changes.
         self.emit: Callable[[list[Event]], None] | None = None
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
-        self._memory, self._awaited, self._sessions = parts.memory, parts.awaited, parts.sessions
-        self._loaders, self._acks, self._sweeper = parts.relay.loaders, parts.acks, parts.sweeper
+        self._memory, self._awaited, self._sessions = components.memory, components.awaited, components.sessions
+        self._loaders, self._acks, self._sweeper = components.relay.loaders, components.acks, components.sweeper
 
     @property
     def listening(self) -> bool:

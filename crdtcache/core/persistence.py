@@ -24,9 +24,9 @@ _MOST_COPIED = 8_192  # entries
 class Persistence:
     """The persistence interface of one replica."""
 
-    def __init__(self, state: ReplicaState, parts: Components) -> None:
+    def __init__(self, state: ReplicaState, components: Components) -> None:
         self._state, self._map, self._members = state, state.map, state.members
-        self._memory, self._sessions = parts.memory, parts.sessions
+        self._memory, self._sessions = components.memory, components.sessions
 
     def shared(self) -> None:
         """This process is about to fork. The child will have all entries that are here now."""

@@ -73,9 +73,9 @@ def row_of(peer: Peer) -> tuple[object, ...]:
 class Report:
     """The reporting interface of one replica. No call changes an entry or sends anything."""
 
-    def __init__(self, state: ReplicaState, parts: Components) -> None:
+    def __init__(self, state: ReplicaState, components: Components) -> None:
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
-        self._memory, self._awaited = parts.memory, parts.awaited
+        self._memory, self._awaited = components.memory, components.awaited
 
     @property
     def last_stamp(self) -> int:

@@ -32,11 +32,16 @@ class Timers:
     """The timed work of one replica."""
 
     def __init__(
-        self, state: ReplicaState, parts: Components, links: Links, operations: Operations, reading: Reading
+        self, state: ReplicaState, components: Components, links: Links, operations: Operations, reading: Reading
     ) -> None:
         self.state, self.lwwmap, self.links, self.operations = state, state.map, links, operations
-        self.sweeper, self.memory, self.rounds, self.joining = parts.sweeper, parts.memory, parts.rounds, parts.joining
-        self.forwarding, self.sessions, self.outbox = parts.forwarding, parts.sessions, parts.outbox
+        self.sweeper, self.memory, self.rounds, self.joining = (
+            components.sweeper,
+            components.memory,
+            components.rounds,
+            components.joining,
+        )
+        self.forwarding, self.sessions, self.outbox = components.forwarding, components.sessions, components.outbox
         self.gossip_ns = reading.mono_ns
         self._expected_ns = 0  # when `advance` was due; shows whether this process was stalled
         self._ran_ns = 0  # when the last frame or timer was handled

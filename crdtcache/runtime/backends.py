@@ -108,7 +108,7 @@ def credentials_of(settings: Settings) -> CredentialSource | None:
 def replica_driver(
     replica: Replica,
     settings: Settings,
-    parts: Components,
+    components: Components,
     parent: str,
     tick: Callable[[], None],
     take_follower: Callable[[Admitted], None],
@@ -117,15 +117,15 @@ def replica_driver(
     from crdtcache.network.driver import Driver
 
     def both_ticks() -> None:
-        parts.tick()
+        components.tick()
         tick()
 
     replica.profile.advertise = settings.advertise  # not where it was before, nor where the parent of a fork is
     return Driver(
         replica,
-        parts.state.lock,
-        parts.state.clock,
-        lambda _: wake_handlers(parts),
+        components.state.lock,
+        components.state.clock,
+        lambda _: wake_handlers(components),
         listen=settings.listen,
         peers=settings.peers,
         credentials=credentials_of(settings),
@@ -133,23 +133,23 @@ def replica_driver(
         compress=settings.compress,
         tuning=settings.tuning,
         parent=parent,
-        control=parts.control(replica.origin),
-        clients=parts.clients(),
+        control=components.control(replica.origin),
+        clients=components.clients(),
         tick=both_ticks,
-        waiters=parts.state.waiters,
+        waiters=components.state.waiters,
         take_follower=take_follower,
         has_disk=settings.path is not None,
     )
 
 
-def wake_handlers(parts: Components) -> None:
+def wake_handlers(components: Components) -> None:
     """Wake the thread of the event handlers, because events may have arrived."""
-    if (thread := parts.state.subscriptions.thread).asleep:
+    if (thread := components.state.subscriptions.thread).asleep:
         thread.wake()
 
 
 def follower_driver(
-    connection: Connection, settings: Settings, parts: Components, role: RoleMachine, host_lock: HostLock | None
+    connection: Connection, settings: Settings, components: Components, role: RoleMachine, host_lock: HostLock | None
 ) -> FollowerDriver:
     """The driver of a follower: of the replica with `host_lock`, else of the nearest. Raises as `replica_driver`."""
     if host_lock is None:
@@ -162,5 +162,5 @@ def follower_driver(
         source = ProcessSource(connection, host_lock, settings, sys.modules["crdtcache"].__version__)
     else:
         source = HostSource(connection, host_lock)
-    control = parts.control(connection.attachment.identity.number)  # its siblings and its replica know it by that
-    return FollowerDriver(connection, source, role, parts.state.waiters, control, parts.tick)
+    control = components.control(connection.attachment.identity.number)  # its siblings and its replica know it by that
+    return FollowerDriver(connection, source, role, components.state.waiters, control, components.tick)

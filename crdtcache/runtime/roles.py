@@ -69,8 +69,8 @@ class Roles:
     Exactly one of `replica` and `connection` is set. `cluster` is the view of that one.
     """
 
-    def __init__(self, settings: Settings, parts: Components, backend: Replica | Follower) -> None:
-        self.settings, self._parts, self._state = settings, parts, parts.state
+    def __init__(self, settings: Settings, components: Components, backend: Replica | Follower) -> None:
+        self.settings, self._components, self._state = settings, components, components.state
         self.replica: Replica | None = None
         self.connection: Connection | None = None
         self.disk: Saver | None = None
@@ -139,7 +139,7 @@ class Roles:
         connection, host_lock = self.connection, self._host_lock
         if connection is None and not self.sharing:
             return None
-        role = "stopped" if self._parts.run.driver is None else "partial" if connection is not None else "full"
+        role = "stopped" if self._components.run.driver is None else "partial" if connection is not None else "full"
         view = connection.attachment.upstream_name if connection is not None else ""
         asked = {
             "asked": connection.asked if connection else 0,
@@ -149,7 +149,7 @@ class Roles:
 
     def replica_status(self) -> dict[str, Any]:
         """The addresses of `resp` and `http`, and the state of the `disk`: here, or in the host's replica process."""
-        driver, connection, disk, local = self._parts.run.driver, self.connection, self.disk, self._local
+        driver, connection, disk, local = self._components.run.driver, self.connection, self.disk, self._local
         ports = driver.clients if driver is not None else None
         status = {name: ports.address(name) if ports is not None else "" for name in ("resp", "http")}
         refused = driver.refusal if driver is not None and local is not None and local.progress.is_refused() else ""
@@ -164,7 +164,7 @@ class Roles:
 
     def _use_replica(self, replica: Replica, killed: str = "", *, was_ready: bool = False) -> ReplicaView:
         """Make `replica` the backend. After a takeover, the other arguments go to `ReplicaReadiness.take_over`."""
-        state, run, settings, saver = self._state, self._parts.run, self.settings, None
+        state, run, settings, saver = self._state, self._components.run, self.settings, None
         if settings.path is not None:
             from crdtcache.storage.saver import Saver
 
@@ -187,7 +187,7 @@ class Roles:
         self._state.waiters.wake_all()
 
     def _use_follower(self, follower: Follower, writes: Sequence[QueuedWrite] = ()) -> None:
-        parts, state = self._parts, self._state
+        components, state = self._components, self._state
 
         def arrived() -> None:
             if connection.missed and connection.attachment.welcomed:
@@ -195,12 +195,12 @@ class Roles:
                 state.subscriptions.notify_gap()
             followed.note_frames()
             state.waiters.wake_all()
-            wake_handlers(parts)
+            wake_handlers(components)
 
         follower.inherit(writes)
         identity = identity_of(self.settings, state.clock.reading())
         self.connection = connection = Connection(follower, identity, state.lock, state.clock, arrived)
-        self.cluster = followed = FollowerView(connection, parts.run, state.change)
+        self.cluster = followed = FollowerView(connection, components.run, state.change)
         self.replica, self._local = None, None
         self._adopt(follower, connection, None)
 
@@ -337,8 +337,8 @@ class Roles:
         """A driver for the current backend. That of a replica calls `tick` often. Raises `ConfigError`."""
         driver: Driver | FollowerDriver
         if self.connection is not None:
-            driver = follower_driver(self.connection, self.settings, self._parts, self.machine, self._host_lock)
-            driver.clients = self._parts.clients() if self.needs_trio else None
+            driver = follower_driver(self.connection, self.settings, self._components, self.machine, self._host_lock)
+            driver.clients = self._components.clients() if self.needs_trio else None
             self.machine.become_follower()
         else:
             assert self.replica is not None
@@ -347,7 +347,9 @@ class Roles:
                 with self._state.lock:
                     self.upstream.barriers.expect(self._expected, self._state.clock.reading())
             self._local.progress.restart()
-            driver = replica_driver(self.replica, self.settings, self._parts, self.parent, tick, self._take_follower)
+            driver = replica_driver(
+                self.replica, self.settings, self._components, self.parent, tick, self._take_follower
+            )
             self.machine.become_replica(_now_ns())
         return driver
 
@@ -459,7 +461,7 @@ class Roles:
         self.host_lock.inherit(lock_file, self.settings.name)
         with self._state.lock:
             self._meet(self.replica, peers, killed, siblings)
-            if self._parts.run.phase is Phase.NEW:
+            if self._components.run.phase is Phase.NEW:
                 self._use_replica(self.replica, killed, was_ready=was_ready)
             elif self._local is not None:
                 self._local.progress.take_over(killed, was_ready=was_ready)
@@ -481,7 +483,7 @@ class Roles:
 
     def update_upstream(self) -> None:
         """Update the upstream's copy of the replica's readiness and address."""
-        local, driver = self._local, self._parts.run.driver
+        local, driver = self._local, self._components.run.driver
         if local is not None and local.upstream is not None:
             state = local.readiness() if driver is not None else Readiness.BOOTSTRAPPING
             local.upstream.authoritative = state.is_authoritative

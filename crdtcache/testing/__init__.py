@@ -33,7 +33,7 @@ import trio
 from crdtcache import Node, Tuning
 from crdtcache.config.units import Seconds, moment_ms, seconds, span_ms
 from crdtcache.core.clock import Reading
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.process.event_loops import refuse_loop
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.testing.proxy import Relay
@@ -84,7 +84,7 @@ class _ClusterClock(FakeClock):
         self._nodes = nodes
 
     def tick(self, seconds: Seconds) -> None:
-        states = [parts_of(node).state for node in self._nodes]
+        states = [assembly_of(node).state for node in self._nodes]
         with ExitStack() as locks:
             for state in states:
                 locks.enter_context(state.lock)
@@ -253,8 +253,8 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         if len({node.digest() for node in running}) > 1:
             return False
         # A digest does not tell whether a large value is still on its way, or the delete of a counter.
-        last = [parts_of(node).state.written() for node in running]
-        return all(parts_of(node).roles.cluster.seen(each, 0).result() for node in running for each in last)
+        last = [assembly_of(node).state.written() for node in running]
+        return all(assembly_of(node).roles.cluster.seen(each, 0).result() for node in running for each in last)
 
     @overload
     def __getitem__(self, number: int) -> Node[Any, Any]: ...

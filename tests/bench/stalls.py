@@ -19,7 +19,7 @@ from crdtcache import Node
 from crdtcache.cache import state
 from crdtcache.core.gc import evicted_keys
 from crdtcache.native import compiled
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from tests.waiting import eventually
 
 PATIENCE_S = 900
@@ -56,14 +56,14 @@ def row(title: str) -> Iterator[None]:
 
 
 def swept(node: Node) -> None:
-    while parts_of(node).state.replica.map.clears.pending:
+    while assembly_of(node).state.replica.map.clears.pending:
         time.sleep(0.1)
 
 
 def begin_round(node: Node) -> None:
     """A round over all keys, although no ghosts fill the memory."""
-    cache = parts_of(node).state
-    rounds, span = cache.replica._parts.rounds, evicted_keys._SPAN.pack(0, cache.replica.map.clock.last)
+    cache = assembly_of(node).state
+    rounds, span = cache.replica._components.rounds, evicted_keys._SPAN.pack(0, cache.replica.map.clock.last)
     cache.change_now(lambda reading: rounds._write(evicted_keys._ROUND, span, reading), None)
 
 
@@ -103,7 +103,7 @@ def main() -> None:
         new.close()
         with row("a start from the file"):
             old = Node(path=folder, max_disk_bytes=None, **limits).start(PATIENCE_S)
-            eventually(lambda: parts_of(old).roles.disk.state == "saving", PATIENCE_S)
+            eventually(lambda: assembly_of(old).roles.disk.state == "saving", PATIENCE_S)
             assert len(old) == chosen.values
         with row("`clear`, and the sweep after it"):
             old.clear()

@@ -106,7 +106,7 @@ def what_the_peer_learned_during_a_session_is_not_taken_for_compared() -> bool:
             world.put("a", "late", 1)
             world.carry(("a", "p"))
             [link] = [link for link in world["p"]._state.links.values() if link.hello.name == "b"]
-            world["p"]._parts.outbox.send_context(link, world.reading("p"))
+            world["p"]._components.outbox.send_context(link, world.reading("p"))
             world.pump("p", "b")
         while world.deliver("p", "b"):
             pass

@@ -161,14 +161,14 @@ def test_a_node_that_asks_and_does_not_read_loses_the_link(flood: str) -> None:
 def test_of_invented_members_nothing_is_kept_beyond_the_bound_and_the_view_is_not_computed_for_each() -> None:
     world = linked()
     views = 0
-    see = world["a"]._parts.forwarding._spread.see
+    see = world["a"]._components.forwarding._spread.see
 
     def counted(members: object) -> None:
         nonlocal views
         views += 1
         see(())
 
-    world["a"]._parts.forwarding._spread.see = counted  # type: ignore[method-assign, assignment]
+    world["a"]._components.forwarding._spread.see = counted  # type: ignore[method-assign, assignment]
     for start in range(0, 12_000, 100):
         rows = [MemberRow(i, i, f"m{i}", "r", "", f"m{i}:1", 0) for i in range(start + 10, start + 110)]
         world.inject("b", "a", ContextMessage([], 0, (0, 0), rows, 0))
@@ -185,7 +185,7 @@ def test_of_more_origins_than_fit_a_message_those_are_sent_that_write() -> None:
     world.link("a", "c")
     world.inject("b", "a", ContextMessage([Row(i + 10, 0, WALL_MS << 16) for i in range(8_000)], 0, (0, 0), [], 0))
     world.run(100)
-    rows, *_ = world["a"]._parts.outbox.position(world.reading("a"), {})
+    rows, *_ = world["a"]._components.outbox.position(world.reading("a"), {})
     assert len(rows) <= 8_000
     assert {world[name].origin for name in "abc"} <= {row.origin for row in rows}
 

@@ -54,7 +54,7 @@ def test_the_reads_of_a_cache_that_fits_take_the_lock_once():
     cache = Node(listen=None, maxsize=4_000)
     cache.update(dict.fromkeys(range(3_000), True))
     assert len(cache.get_many(range(3_000))) == 3_000
-    assert len(cache._parts.state.table.young) == 3_000
+    assert len(cache._assembly.state.table.young) == 3_000
 
 
 @pytest.mark.parametrize("policy", POLICIES)

@@ -88,7 +88,7 @@ def test_an_endless_stream_stays_within_the_limit_and_keeps_what_each_node_uses(
 def test_a_round_is_carried_out_although_its_last_answer_comes_together_with_the_next_round():
     world = Cluster("ab", tuning=replace(TUNING, log_records=4_096, frame_bytes=65_536))
     world.stream("a", 200)
-    while not world["a"]._parts.rounds._round:
+    while not world["a"]._components.rounds._round:
         world.pages += 1
         world.put("a", f"page:{world.pages}", "x")
         world.step(1)
@@ -108,11 +108,11 @@ def test_a_round_does_not_undo_a_touch():
     world = Cluster()
     world.put("a", "session", 1, HOUR_MS)
     world.hot["b"] = ["session"]
-    while not any(node._parts.rounds._round for node in world.nodes.values()):
+    while not any(node._components.rounds._round for node in world.nodes.values()):
         world.pages += 1
         world.put("c", f"page:{world.pages}", "x")
         world.step(100)
-        if not world["c"]._parts.rounds._round:
+        if not world["c"]._components.rounds._round:
             world.carry()
             world["b"].table.promote("session")
     assert world.touch("a", "session", 24 * HOUR_MS)
@@ -137,7 +137,7 @@ def test_a_member_that_is_cut_off_in_the_middle_of_a_round_keeps_its_values():
     world = Cluster()
     world.write("c", FLAGS, "c")
     world.stream("b", 200)
-    while not world["b"]._parts.rounds._round:
+    while not world["b"]._components.rounds._round:
         world.pages += 1
         world.put("b", f"page:{world.pages}", "x")
         world.step(5)
@@ -168,7 +168,7 @@ def test_rounds_end_although_members_have_lost_another_one_at_different_times():
 def test_a_member_that_does_not_answer_is_spared_and_holds_up_no_round(monkeypatch):
     world = Cluster()
     world.write("c", FLAGS, "c")
-    monkeypatch.setattr(world["c"]._parts.rounds, "due_ns", lambda: 1 << 63)
+    monkeypatch.setattr(world["c"]._components.rounds, "due_ns", lambda: 1 << 63)
     world.stream("a", 1_000)
     assert world["a"].table.budget.bytes <= LIMIT
     monkeypatch.undo()

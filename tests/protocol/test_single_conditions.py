@@ -75,14 +75,14 @@ def begun_round():
     world = Cluster("ab")
     world.write("b", FLAGS, "b", value="hot")
     world.stream("a", 100)
-    while world["a"]._parts.rounds._round is None:
+    while world["a"]._components.rounds._round is None:
         world.pages += 1
         world.put("a", f"page:{world.pages}", "x")
         for key in FLAGS:
             world["b"].table.promote(key)
-        world["b"]._parts.rounds.may_begin = False
+        world["b"]._components.rounds.may_begin = False
         world.step(10)
-        if world["a"]._parts.rounds._round is None and not world["a"].map.journal.notes:
+        if world["a"]._components.rounds._round is None and not world["a"].map.journal.notes:
             world.carry()
     return world
 
@@ -97,7 +97,7 @@ def test_a_round_waits_for_the_writes_before_the_last_part_of_an_answer():
         world["a"].map.offer(key, world.held("b", key), world.reading("a"), None)
     for _ in range(8):
         world.step(FAST.sweep_ms)
-    assert world["b"].origin in world["a"]._parts.rounds._round.done
+    assert world["b"].origin in world["a"]._components.rounds._round.done
     assert world["a"].report.stats()["forgotten"] == 0
     world.run(200)
     assert world["a"].report.stats()["forgotten"] > 0
@@ -106,7 +106,7 @@ def test_a_round_waits_for_the_writes_before_the_last_part_of_an_answer():
 def test_a_key_that_is_touched_during_a_round_is_named():
     """Another member may not have the touch yet, and then finds the key in the span."""
     world = begun_round()
-    rounds, current = world["b"]._parts.rounds, world["a"]._parts.rounds._round
+    rounds, current = world["b"]._components.rounds, world["a"]._components.rounds._round
     world.step(5)
     assert world.touch("b", FLAGS[0], HOUR_MS)
     assert rounds._is_at_stake(current, FLAGS[0])
@@ -262,9 +262,9 @@ def test_a_rebuild_logs_an_own_touch_that_was_interrupted():
 
 def test_a_member_that_answers_a_round_late_is_not_absent_from_the_next():
     world = Cluster("ab")
-    rounds, member = world["a"]._parts.rounds, world["a"].members.known[world["b"].origin]
+    rounds, member = world["a"]._components.rounds, world["a"].members.known[world["b"].origin]
     rounds._unanswered[member.row.origin] = 5, 0
     assert rounds._absent_since(member, world.reading("a")) == 5
-    world["b"]._parts.rounds._write((b"crdtcache names", member.row.origin, 0), bytes(17), world.reading("b"))
+    world["b"]._components.rounds._write((b"crdtcache names", member.row.origin, 0), bytes(17), world.reading("b"))
     world.run(50)
     assert not rounds._absent_since(member, world.reading("a"))

@@ -139,8 +139,8 @@ def put_to_work(node, peer, told):
         with node.on("evicted", "expired", "overwritten", call=lambda event: told.add(event.kind)):
             time.sleep(0.2)
         time.sleep(0.2)  # nobody listens: a `set` takes its shortest way
-        with node._parts.state.lock:
-            node._parts.roles.replica.check()
+        with node._assembly.state.lock:
+            node._assembly.roles.replica.check()
     assert failures == []
     return [*in_threads, *itertools.chain(*loops.values())]
 
@@ -185,8 +185,8 @@ def test_every_key_ends_as_its_greatest_version_and_every_byte_is_accounted_for(
                 if found is not MISSING:
                     assert found == value
                     seen += 1
-            with where._parts.state.lock:
-                where._parts.roles.replica.check()  # sums against entries, among much else
+            with where._assembly.state.lock:
+                where._assembly.roles.replica.check()  # sums against entries, among much else
         assert seen > 100
         assert {"evicted", "expired", "overwritten"} <= reported
         assert [record for record in caplog.records if record.levelname in ("ERROR", "CRITICAL")] == []

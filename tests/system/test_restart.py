@@ -81,7 +81,7 @@ def test_a_safe_node_saves_each_change_in_threads_and_loops(tmp_path):
         asyncio.run(write())
         trio.run(write)
         del node["thread"]
-        assert node._parts.roles.replica.map.journal.unsaved == {}
+        assert node._assembly.roles.replica.map.journal.unsaved == {}
 
 
 def test_a_safe_node_needs_a_path():

@@ -184,7 +184,7 @@ class _Worker:
             key = f"{prefix}{rng.randrange(spread)}"
             if rng.random() < 0.4:
                 self._cache.delete(key)
-                entry = self._cache._parts.roles.replica.report.trace(key)[0]
+                entry = self._cache._assembly.roles.replica.report.trace(key)[0]
                 assert entry is not None
                 self._ledger[key] = [*entry[:2], None]
             else:
@@ -207,7 +207,7 @@ class _Worker:
                 self._write(key, f"{seed} {rng.random()}")
             elif dice < 0.75:
                 cache.delete(key)
-                entry = cache._parts.roles.replica.report.trace(key)[0]
+                entry = cache._assembly.roles.replica.report.trace(key)[0]
                 assert entry is not None
                 self._wrote.append([key, "deleted", str(Version(*entry[:2]))])
             elif dice < 0.85:
@@ -307,7 +307,7 @@ class _Worker:
             "marks": self._marks,
             "counted": self._counted,
             "backwards": self._trail.backwards,
-            "origin": self._cache._parts.roles.replica.origin,
+            "origin": self._cache._assembly.roles.replica.origin,
             "digest": f"{self._cache.digest():016x}",
             "conditions": self._cache.status()["conditions"],
             "up": sum(peer.connected for peer in self._cache.peers),
@@ -317,7 +317,7 @@ class _Worker:
     async def contents(self) -> Order:
         """[version, hash of the value] of each visible key; evicted values are fetched."""
         found = {}
-        for key in self._cache._parts.reader.known_keys():
+        for key in self._cache._assembly.reader.known_keys():
             version = self._cache.version(key)
             if version is not None:
                 value = repr(await self._cache.afetch(key)).encode()

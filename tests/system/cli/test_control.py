@@ -256,7 +256,7 @@ def test_changes_can_be_watched_until_the_node_ends():
     environment = {**os.environ, "TMPDIR": tempfile.gettempdir()}
     with Node(listen=None) as node:
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment) as watching:
-            eventually(lambda: node._parts.state.listening)
+            eventually(lambda: node._assembly.state.listening)
             node["other"] = 1
             node["user:42"] = ["Ada"]
             del node["user:42"]
@@ -265,9 +265,9 @@ def test_changes_can_be_watched_until_the_node_ends():
             assert changes[1]["kind"] == "deleted"
             watching.send_signal(signal.SIGINT)
             assert watching.wait() == 130
-        eventually(lambda: not node._parts.state.listening)  # the node does not go on telling nobody
+        eventually(lambda: not node._assembly.state.listening)  # the node does not go on telling nobody
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment) as watching:
-            eventually(lambda: node._parts.state.listening)
+            eventually(lambda: node._assembly.state.listening)
             node.close()
             assert watching.wait() == 1
             assert b"the node has ended" in watching.stderr.read()
@@ -294,11 +294,11 @@ def test_a_watcher_that_goes_is_no_error(caplog):
     with Node(listen="127.0.0.1:0") as node:
         [path] = directory().glob("*.sock")
         for _ in range(20):
-            eventually(lambda: not node._parts.state.listening)
+            eventually(lambda: not node._assembly.state.listening)
             with socket.socket(socket.AF_UNIX) as watcher:
                 watcher.connect(str(path))
                 watcher.sendall(b'{"do": "watch"}\n')
-                eventually(lambda: node._parts.state.listening)
+                eventually(lambda: node._assembly.state.listening)
                 node.update(dict.fromkeys(range(100), 1))
                 watcher.recv(1)
     assert [record for record in caplog.records if record.levelname == "ERROR"] == []

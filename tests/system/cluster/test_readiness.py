@@ -134,7 +134,7 @@ def test_a_stranger_at_a_former_address_is_left_alone(site, caplog, staging):
         assert leaving.wait_ready(20)
     successor = site.node(reused, **{"secret": "hush", **staging})
     successor["flag"] = "test"
-    eventually(lambda: reused not in production._parts.roles.replica.links.directory.book.addresses)
+    eventually(lambda: reused not in production._assembly.roles.replica.links.directory.book.addresses)
     assert ("flag" in production, successor.peers, successor.status()["conditions"]) == (False, [], [])
     assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []
 
@@ -164,7 +164,7 @@ def test_a_node_that_is_being_filled_does_not_call_a_key_unknown():
     with Node(listen="127.0.0.1:0") as old:
         old.update((number, number) for number in range(10_000))
         new = Node([old.status()["address"]], listen=None)
-        with old._parts.state.lock:  # so that it sends nothing yet
+        with old._assembly.state.lock:  # so that it sends nothing yet
             said = new.start().inspect("a")
         with new:
             assert "perhaps not yet: this node does not have all entries of its peers" in said

@@ -21,14 +21,14 @@ def test_an_ack_that_overtakes_the_rival_s_write_does_not_decide():
     with LocalCluster(2) as cluster:
         early, late = cluster
         with (
-            late._parts.state.lock
+            late._assembly.state.lock
         ):  # its network thread then finds the request for a receipt and all these writes together
             adding = ThreadPoolExecutor(1).submit(early.add, "lock", "early", **PATIENT)
             eventually(lambda: "lock" in early)
-            reading = late._parts.state.clock.reading()
+            reading = late._assembly.state.clock.reading()
             for number in range(300):
-                late._parts.roles.replica.operations.put(number, os.urandom(30_000), 0, reading)
-            late._parts.roles.replica.operations.put("lock", "late", 0, reading)
+                late._assembly.roles.replica.operations.put(number, os.urandom(30_000), 0, reading)
+            late._assembly.roles.replica.operations.put("lock", "late", 0, reading)
         assert adding.result() is False
         assert early["lock"] == "late"
 
@@ -48,7 +48,7 @@ def test_workers_that_share_one_copy_have_one_winner(counter):
 def test_a_stalled_node_delays_one_wait_and_is_awaited_again_when_it_answers():
     with LocalCluster(3, tuning=Tuning(silent_ms=120_000)) as cluster:
         writer, healthy, stalled = cluster
-        with stalled._parts.state.lock:
+        with stalled._assembly.state.lock:
             writer["k"] = 1
             assert writer.wait_replicated(to="one", timeout=20).ok
             assert writer.wait_replicated(to="region", timeout=0.3, skip_stalled=True).elapsed >= 0.3
@@ -84,6 +84,6 @@ def test_the_ack_wakes_the_writer(monkeypatch):
     with LocalCluster(2) as (writer, peer):
         began = wait.now()
         for number in range(10):
-            writer._parts.waiting.write_confirmed(lambda number=number: writer.set("k", number), LONG_S)
+            writer._assembly.waiting.write_confirmed(lambda number=number: writer.set("k", number), LONG_S)
             assert peer["k"] == number
         assert wait.now() - began < LONG_S

@@ -135,7 +135,7 @@ def test_djangos_add_says_whether_it_has_stored_the_value_though_the_former_one_
 
     clock = FakeClock()
     cache._first_use = FirstUse(Node(listen=None, clock=clock), timeout=0)
-    waiting = cache.node._parts.waiting
+    waiting = cache.node._assembly.waiting
     own = waiting.elect
 
     def elect_late(*args, **named):

@@ -23,7 +23,7 @@ from crdtcache.core.members.clock_correction import Correction
 from crdtcache.followers.channel import Channel
 from crdtcache.followers.protocol.calls import Calls
 from crdtcache.network.run_phase import Run
-from crdtcache.node import Node, parts_of
+from crdtcache.node import Node, assembly_of
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 from crdtcache.runtime.waiting import Waiting
@@ -53,7 +53,7 @@ def test_a_lookup_has_its_entry_as_soon_as_it_is_done(monkeypatch):
 def test_a_fetch_goes_on_if_another_thread_finds_the_follower_ready(monkeypatch):
     with led() as (replica, follower):
         replica["session"] = "Ada"
-        cluster, now, back = parts_of(follower).roles.cluster, follower_view.now, threading.Event()
+        cluster, now, back = assembly_of(follower).roles.cluster, follower_view.now, threading.Event()
 
         def come_back():
             back.set()
@@ -67,7 +67,7 @@ def test_a_fetch_goes_on_if_another_thread_finds_the_follower_ready(monkeypatch)
 
 def test_the_wait_for_an_upstream_does_not_count_from_an_earlier_loss(monkeypatch):
     with led() as (_, follower):
-        cluster, fresh, at_s = parts_of(follower).roles.cluster, False, 1.0
+        cluster, fresh, at_s = assembly_of(follower).roles.cluster, False, 1.0
         monkeypatch.setattr(cluster, "_is_fresh", lambda: fresh)
         monkeypatch.setattr(follower_view, "now", lambda: at_s)
         assert not cluster.readiness().is_settled
@@ -148,14 +148,14 @@ def test_no_key_counts_as_missing_while_a_small_node_begins_to_follow(monkeypatc
     [
         (Lifecycle, "disk", lambda node: node.status()),
         (Lifecycle, "disk", lambda node: node._conditions()),
-        (State, "overflow", lambda node: parts_of(node).loads.begin_fetch("key")),
-        (State, "overflow", lambda node: parts_of(node).loads.is_fetching("key")),
+        (State, "overflow", lambda node: assembly_of(node).loads.begin_fetch("key")),
+        (State, "overflow", lambda node: assembly_of(node).loads.is_fetching("key")),
     ],
     ids=["status", "conditions", "begin_fetch", "is_fetching"],
 )
 def test_a_small_node_may_give_up_its_disk_between_two_reads(tmp_path, monkeypatch, owner, name, call):
     node = Node(listen=None, path=tmp_path)
-    part = getattr(parts_of(node).lifecycle if owner is Lifecycle else parts_of(node).state, name)
+    part = getattr(assembly_of(node).lifecycle if owner is Lifecycle else assembly_of(node).state, name)
     reads = itertools.chain([part], itertools.repeat(None))
     with monkeypatch.context() as patch:
         patch.setattr(owner, name, property(lambda _: next(reads)), raising=False)
@@ -172,7 +172,7 @@ def test_a_replica_that_is_descheduled_before_it_reads_a_request_does_not_move_t
         return receive(channel)
 
     with led() as (_, follower):
-        connection, judged = parts_of(follower).roles.connection, []
+        connection, judged = assembly_of(follower).roles.connection, []
         judge = Correction.judge
         monkeypatch.setattr(Correction, "judge", lambda *given: judged.append(judge(*given)) or judged[-1])
         monkeypatch.setattr(Channel, "receive", stall_and_receive)

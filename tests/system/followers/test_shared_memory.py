@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.slow,
 ]
 
-ASKED = "cache._parts.roles.connection.asked"
+ASKED = "cache._assembly.roles.connection.asked"
 ROUNDS = int(os.environ.get("ROUNDS", "40"))
 
 

@@ -41,8 +41,8 @@ def found(worker: Worker, count: int) -> int:
 
 def await_disk(worker: Worker) -> None:
     """Wait until the saver has taken all changes by itself, and has written them."""
-    eventually(lambda: worker("not cache._parts.roles.replica.map.journal.unsaved"))
-    assert worker("cache._parts.lifecycle.disk.wait()") is None
+    eventually(lambda: worker("not cache._assembly.roles.replica.map.journal.unsaved"))
+    assert worker("cache._assembly.lifecycle.disk.wait()") is None
 
 
 def test_a_write_in_one_worker_is_read_in_all(host):
@@ -219,7 +219,9 @@ def test_no_key_counts_as_missing_while_a_follower_builds_its_replica(host, monk
         with Node([far.address], listen="127.0.0.1:0", one_copy_per_host=True) as second:
             assert second.wait_ready(20, min_peers=2)
             settled, build = [], roles.new_replica
-            asking = threading.Thread(target=lambda: settled.append(second._parts.roles.cluster.readiness().is_settled))
+            asking = threading.Thread(
+                target=lambda: settled.append(second._assembly.roles.cluster.readiness().is_settled)
+            )
             monkeypatch.setattr(roles, "new_replica", build_slowly)
             far.freeze()
             first.process.kill()

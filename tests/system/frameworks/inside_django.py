@@ -249,10 +249,10 @@ def test_a_delete_returns_when_the_other_worker_shows_it(workers, how):
 
 def test_the_waits_can_be_switched_off(cluster):
     own = backend(cluster[0], WAIT=False)
-    with cluster[1]._parts.state.lock:
+    with cluster[1]._assembly.state.lock:
         assert own.add("k", 1)
         assert own.delete("k")
-    assert not cluster[0]._parts.roles.cluster._stalled
+    assert not cluster[0]._assembly.roles.cluster._stalled
 
 
 def test_the_middleware_waits_for_any_write(workers):

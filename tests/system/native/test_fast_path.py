@@ -13,7 +13,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.cache import fast_path
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.testing import LocalCluster
 from tests.pages import TOP
 from tests.unit.native import needs_extension
@@ -68,7 +68,7 @@ def test_a_follower_hits_in_c_while_its_lease_lasts():
         replica["k"] = "old"
         address, cluster = replica.status()["address"], replica.cluster
         with Node(address, cluster=cluster, follow=True, control=False) as follower:
-            state = parts_of(follower).state
+            state = assembly_of(follower).state
             eventually(lambda: follower.get("k") == "old" and state.fast_path.hits)
             with state.lock:  # as after a freeze. The lock keeps the lease from being renewed.
                 state.backend.lease_ms, hits = 1, state.fast_path.hits

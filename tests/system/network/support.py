@@ -126,7 +126,7 @@ class Party:
 def node_of(driver):
     """A node whose lifecycle runs `driver` in place of its own."""
     node = Node(listen=None, control=False)
-    node._parts.roles.make_driver = lambda _: driver
+    node._assembly.roles.make_driver = lambda _: driver
     return node
 
 

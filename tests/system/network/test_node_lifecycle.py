@@ -211,14 +211,14 @@ def test_a_joiner_that_may_serve_with_a_part_is_ready_before_it_has_all():
     count = 30_000
     with make(tuning=Tuning(log_records=1_000)) as donor:  # what it wrote can only come in a session
         donor.set_many({f"k{number}": "x" * 100 for number in range(count)})
-        joiner, counted, poll = make(address(donor)), threading.Event(), donor._parts.roles.replica.poll
+        joiner, counted, poll = make(address(donor)), threading.Event(), donor._assembly.roles.replica.poll
 
         def poll_a_part(*arguments):
             if not counted.is_set() and len(joiner) > count // 3:  # less than another third is on its way
                 counted.wait(30)
             return poll(*arguments)
 
-        donor._parts.roles.replica.poll = poll_a_part
+        donor._assembly.roles.replica.poll = poll_a_part
         with joiner:
             try:
                 assert joiner.wait_ready(coverage=0.1, min_peers=1)
@@ -273,7 +273,7 @@ def test_a_service_of_one_replica_is_ready_and_says_so_and_the_next_one_joins():
             first.start()  # the port that was its own may be the other's now, or not yet
             eventually(lambda: any(peer.connected for peer in first.peers))
     with make([own, "127.0.0.1:1"], listen=own) as lonely:
-        eventually(lambda: len(lonely._parts.roles.replica.links.directory.book.seeds()) == 1)
+        eventually(lambda: len(lonely._assembly.roles.replica.links.directory.book.seeds()) == 1)
         assert lonely.wait_ready(0.1) is False
 
 
@@ -294,7 +294,7 @@ def test_a_successor_on_a_lone_host_does_not_miss_its_predecessor():
     with make([own], listen=own) as first, make([own], listen=own) as predecessor:
         assert predecessor.wait_ready()
         successor = make([own], listen=own)
-        successor._parts.roles.parent = address(predecessor)
+        successor._assembly.roles.parent = address(predecessor)
         with successor:
             assert successor.wait_ready()
             predecessor.close()
@@ -378,9 +378,9 @@ def test_an_async_loader_is_recognized_by_its_argument():
 def test_there_is_no_lag_of_whom_nothing_is_known_yet():
     with make() as one, make([address(one)], name="two") as two:
         assert two.wait_ready()
-        with two._parts.state.lock:
-            [peer] = two._parts.roles.replica.report.peers()
-            frontier = two._parts.roles.replica.map.context.frontier
+        with two._assembly.state.lock:
+            [peer] = two._assembly.roles.replica.report.peers()
+            frontier = two._assembly.roles.replica.map.context.frontier
             before, frontier[peer.origin] = frontier[peer.origin], 0
             try:
                 assert two.peers[0].lag_ms is two.regions["default"].lag_ms is None
@@ -890,7 +890,7 @@ def test_a_network_that_fails_is_started_again_and_the_block_never_notices(threa
     async def main():
         async with make(thread=thread, name="one") as one, make([address(one)], name="two") as two:
             assert await two.aready()
-            real, failures = one._parts.roles.replica.advance, [MemoryError()]
+            real, failures = one._assembly.roles.replica.advance, [MemoryError()]
 
             def advance(reading):
                 if failures:
@@ -898,7 +898,7 @@ def test_a_network_that_fails_is_started_again_and_the_block_never_notices(threa
                 return real(reading)
 
             monkeypatch.setattr(Driver, "run", run_later)
-            one._parts.roles.replica.advance = advance
+            one._assembly.roles.replica.advance = advance
             await aeventually(lambda: not one.running and one.status()["conditions"])
             status = one.status()
             assert (status["state"], status["ready"]) == ("restarting", False)
@@ -920,11 +920,11 @@ def test_a_block_that_is_closed_while_its_network_waits_for_the_next_start_stays
 
     async def main():
         async with make() as node:
-            node._parts.roles.replica.advance = lambda _: 1 // 0
+            node._assembly.roles.replica.advance = lambda _: 1 // 0
             node.set("a", 1, ttl=0.01)
             await aeventually(lambda: not node.running)
             await node.aclose()
-            del node._parts.roles.replica.advance
+            del node._assembly.roles.replica.advance
             await trio.sleep(0.3)
             assert not node.running
             assert node.status()["state"] == "closed"
@@ -1117,9 +1117,9 @@ def test_refreshing_ahead_by_an_event():
 
 def lose(node: Node, key: str) -> None:
     """As a bug would: the entry is gone, and the context says that it was accounted for."""
-    with node._parts.state.lock:
-        replica = node._parts.roles.replica
-        replica.map.replace(key, None, replica.table.entries[key], node._parts.state.clock.reading(), remote=True)
+    with node._assembly.state.lock:
+        replica = node._assembly.roles.replica
+        replica.map.replace(key, None, replica.table.entries[key], node._assembly.state.clock.reading(), remote=True)
 
 
 def test_repair_brings_back_what_only_a_comparison_can_find():

@@ -130,7 +130,7 @@ exit_hooks.at_exit(threading.Event().wait)
 exit_hooks._EXIT_S = 3600
 """
 AT_ONCE = {
-    "in the middle of a change": "with cache._parts.state.lock:\n    os._exit(7)",
+    "in the middle of a change": "with cache._assembly.state.lock:\n    os._exit(7)",
     "in a watchdog": "threading.Thread(target=os._exit, args=(7,)).start()\ntime.sleep(3600)",
     "in a child that used no node": "status = fork(lambda: os._exit(7))\nexit_hooks._calls.clear()\nsys.exit(status)",
     "after its time limit": "exit_hooks._EXIT_S = 0.05\nos._exit(7)",

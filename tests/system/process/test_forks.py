@@ -59,8 +59,8 @@ PRELUDE = """
         return pid
 
     def check(node):
-        with node._parts.state.lock:
-            node._parts.roles.replica.check()
+        with node._assembly.state.lock:
+            node._assembly.roles.replica.check()
 
     def joined(pid):
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
@@ -342,8 +342,8 @@ def test_a_fork_beside_a_thread_that_serves_postponed_calls_serves_its_own():
             assert forked.wait(10)
 
         def work():
-            with node._parts.state.lock:  # as from a finalizer in the middle of a change
-                node._parts.state.postpone(serve)
+            with node._assembly.state.lock:  # as from a finalizer in the middle of a change
+                node._assembly.state.postpone(serve)
                 node.delete("of the parent")
             node["other"] = [1]
 
@@ -352,7 +352,7 @@ def test_a_fork_beside_a_thread_that_serves_postponed_calls_serves_its_own():
         assert busy.wait(10)
 
         def use():
-            with node._parts.state.lock:
+            with node._assembly.state.lock:
                 node.delete("of the child")
             node["other"] = [2]
             say(keys=sorted(node))
@@ -516,7 +516,7 @@ def test_a_lock_held_by_a_thread_that_a_fork_without_hooks_has_lost_is_free_agai
         held, go_on = threading.Event(), threading.Event()
 
         def change():
-            with node._parts.state.lock:
+            with node._assembly.state.lock:
                 held.set()
                 go_on.wait(20)
 
@@ -609,8 +609,8 @@ def test_a_child_collects_no_changes_for_the_redis_clients_of_its_parent():
         node = Node(listen=None, resp="127.0.0.1:0").start()
         with socket.create_connection(node.status()["resp"].split(":")) as client:
             client.sendall(b"SUBSCRIBE __keyevent@0__:set\\r\\n")
-            until(lambda: node._parts.roles.replica.operations.listening)
-            assert joined(fork(lambda: say(listens=node._parts.roles.replica.operations.listening))) == 0
+            until(lambda: node._assembly.roles.replica.operations.listening)
+            assert joined(fork(lambda: say(listens=node._assembly.roles.replica.operations.listening))) == 0
         """)
     assert reported == [{"listens": False}]
 
@@ -693,7 +693,7 @@ def test_a_signal_handler_may_fork_while_a_fork_waits_for_a_lock():
         node, begun = Node(), threading.Event()
 
         def work():
-            with node._parts.state.lock:
+            with node._assembly.state.lock:
                 begun.set()
                 time.sleep(0.5)
 
@@ -740,7 +740,7 @@ def test_a_finalizer_may_use_a_node_in_the_middle_of_encryption_while_another_th
 
 
 @pytest.mark.parametrize(
-    "lock", ["node._flights.fork_lock", "node._lifecycle.disk._fork_lock", "other._parts.state.lock"]
+    "lock", ["node._flights.fork_lock", "node._lifecycle.disk._fork_lock", "other._assembly.state.lock"]
 )
 def test_a_fork_holds_no_lock_while_it_waits_for_another_one(lock, tmp_path):
     """A slow disk would stop all writes. And a finalizer of the thread that is waited for may use any node."""

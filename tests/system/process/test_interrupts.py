@@ -23,7 +23,7 @@ SCRIPT = """
             self.me = self
         def __del__(self):
             n = Session.gone = Session.gone + 1
-            Session.inside += node._parts.state.lock._is_owned()
+            Session.inside += node._assembly.state.lock._is_owned()
             {calls}
 
     def then_here(phase, _, here=threading.get_ident()):
@@ -53,9 +53,9 @@ SCRIPT = """
         node.close()
     node["last"] = [2]
     assert Session.inside > {rounds} / 50, (Session.inside, Session.gone)
-    assert not node._parts.state.postponed
-    with node._parts.state.lock:
-        node._parts.roles.replica.check()
+    assert not node._assembly.state.postponed
+    with node._assembly.state.lock:
+        node._assembly.roles.replica.check()
     assert node["last"] == [2]
     print("done")
 """
@@ -83,7 +83,7 @@ def test_what_a_finalizer_changes_is_changed_right_after():
     node = Node()
     node["victim"] = 1
     said = []
-    with node._parts.state.lock:  # as in the middle of a change of this thread
+    with node._assembly.state.lock:  # as in the middle of a change of this thread
         said.append(node.set("k", [1]))
         said.append(node.delete("victim"))
         said.append(node.get("victim"))
@@ -98,8 +98,8 @@ def test_what_a_finalizer_changes_is_changed_right_after():
 
 def test_what_fails_later_is_logged(caplog):
     node = Node()
-    with node._parts.state.lock:
-        node._parts.state.postpone(lambda: 1 / 0)
+    with node._assembly.state.lock:
+        node._assembly.state.postpone(lambda: 1 / 0)
     node["other"] = [2]
     assert "ZeroDivisionError" in caplog.text
 
@@ -107,7 +107,7 @@ def test_what_fails_later_is_logged(caplog):
 def test_a_close_that_interrupts_a_change_does_not_wait_for_it():
     """A handler of SIGTERM did so in most processes that wrote without a pause. All of the timeout went by in vain."""
     node = Node(listen="127.0.0.1:0").start()
-    with node._parts.state.lock:  # as in the middle of a change of this thread
+    with node._assembly.state.lock:  # as in the middle of a change of this thread
         node.close()
         assert node.running
     node["other"] = 1

@@ -86,11 +86,11 @@ def test_on_macos_entries_expire_while_the_lid_is_closed(monkeypatch):
     )
     with Node(listen="127.0.0.1:0") as peer, Node([peer.status()["address"]], listen="127.0.0.1:0") as node:
         eventually(
-            lambda: node._parts.roles.replica.correction.holds
+            lambda: node._assembly.roles.replica.correction.holds
         )  # a jump of the wall clock alone is not believed now
         node.set("brief", 1, ttl=60)
         node.set("lasting", 1, ttl="2h")
-        with peer._parts.state.lock:  # it cannot confirm the time
+        with peer._assembly.state.lock:  # it cannot confirm the time
             asleep_ns = 3_600 * 10**9
             assert (node.get("brief"), node.get("lasting")) == (None, 1)
 
@@ -114,7 +114,7 @@ def test_entries_that_expired_while_the_machine_was_suspended_are_gone_at_once(m
     hour_ns, boot, wall = 3_600_000_000_000, time.clock_gettime_ns, time.time_ns
     with Node(listen="127.0.0.1:0") as peer, Node([peer.status()["address"]], listen="127.0.0.1:0") as node:
         assert node.wait_ready()
-        eventually(lambda: node._parts.roles.replica.correction.holds)
+        eventually(lambda: node._assembly.roles.replica.correction.holds)
         node.set("brief", 1, ttl=60)
         node["lasting"] = 1
         assert node.wait_replicated(timeout=60).ok  # or these writes would have waited for an hour

@@ -28,11 +28,11 @@ def port_of(node: Node) -> int:
 
 def hear(node: Node, key: Key, state: int = GHOST, value: Value = (40_000, 0), *, ago_ms: int = -1) -> None:
     """Another node has written `key`. By default it is a large value, which is still on its way."""
-    reading = node._parts.state.clock.reading()
+    reading = node._assembly.state.clock.reading()
     stamp = reading.wall_ms - ago_ms << COUNTER_BITS
     entry: Entry = (stamp, 1, stamp, 1, 0, stamp, state, value)
-    with node._parts.state.lock:
-        node._parts.roles.replica.map.offer(key, entry, reading, None)
+    with node._assembly.state.lock:
+        node._assembly.roles.replica.map.offer(key, entry, reading, None)
 
 
 class Peer:

@@ -17,8 +17,8 @@ def mset(client, values):
 
 
 def check(cache):
-    with cache._parts.state.lock:
-        cache._parts.roles.replica.check()
+    with cache._assembly.state.lock:
+        cache._assembly.roles.replica.check()
 
 
 @needs_native
@@ -30,12 +30,12 @@ def test_mset_replaces_entries_of_every_kind_in_batches(monkeypatch):
         cache.set("expiring", "v", ttl=3_600)
         cache.delete("deleted")
         hear(cache, "foreign", LIVE, "v")
-        foreign = cache._parts.roles.replica.table.entries["foreign"][:2]
+        foreign = cache._assembly.roles.replica.table.entries["foreign"][:2]
         values = {key: f"new {key}" for key in ["own", "deleted", "expiring", "foreign", *map(str, range(300))]}
         assert mset(client, values) == b"OK"
         assert (dict(cache.items()), sizes) == (values, [256, 48])
         assert client.ask("TTL", "expiring") == -1
-        assert cache._parts.roles.replica.map.context.covers(*foreign)
+        assert cache._assembly.roles.replica.map.context.covers(*foreign)
         check(cache)
 
 
@@ -58,8 +58,8 @@ def test_the_writes_reach_a_peer_and_replace_a_counter():
 
 @needs_native
 def test_writes_before_an_exception_are_accounted_for(monkeypatch):
-    with door() as (cache, _), cache._parts.state.lock:
-        replica, replace = cache._parts.roles.replica, cache._parts.roles.replica.table.replace
+    with door() as (cache, _), cache._assembly.state.lock:
+        replica, replace = cache._assembly.roles.replica, cache._assembly.roles.replica.table.replace
 
         def fail_at_the_fourth(key, *rest):
             if key == 3:
@@ -69,7 +69,7 @@ def test_writes_before_an_exception_are_accounted_for(monkeypatch):
         with monkeypatch.context() as patch:
             patch.setattr(replica.table, "replace", fail_at_the_fourth)
             with pytest.raises(MemoryError):
-                replica.batches.write_all(dict.fromkeys(range(20), ("v", 0)), cache._parts.state.clock.reading())
+                replica.batches.write_all(dict.fromkeys(range(20), ("v", 0)), cache._assembly.state.clock.reading())
         assert {key: entry[VALUE] for key, entry in replica.table.entries.items()} == dict.fromkeys(range(3), "v")
         assert list(replica.map.log.records(replica.origin)[1]) == [0, 1, 2]
         replica.check()

@@ -115,7 +115,7 @@ def test_the_sizes_of_a_large_cache_need_no_scan_of_database_0(monkeypatch):
         cache["redis-db11:a"] = 1
         assert client.dbsize() == 6_001
         assert len(one) == 3  # it waits for the index
-        monkeypatch.setattr(type(cache._parts.state.table), "keys", None)
+        monkeypatch.setattr(type(cache._assembly.state.table), "keys", None)
         assert client.dbsize() == 6_001
         sizes = {name: facts["keys"] for name, facts in client.info("keyspace").items()}
         assert sizes == {"db0": 6_001, "db1": 3, "db11": 1}

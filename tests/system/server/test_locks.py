@@ -24,7 +24,7 @@ def two_nodes(resp=CONFIRMING):
 
 def race(cluster, clients, command):
     """The replies if each client sends `command` with its own value, before its node hears of the other one."""
-    with cluster[0]._parts.state.lock, cluster[1]._parts.state.lock:
+    with cluster[0]._assembly.state.lock, cluster[1]._assembly.state.lock:
         for client, value in zip(clients, (b"one", b"two"), strict=True):
             client.send([value if part is None else part for part in command])
     return [client.read() for client in clients]
@@ -61,7 +61,7 @@ def test_a_lock_can_be_taken_again_after_it_was_released_or_has_expired():
 
 
 def test_other_clients_go_on_while_one_waits_for_a_stalled_node():
-    with two_nodes() as (cluster, waiter, _), Peer(port_of(cluster[0])) as other, cluster[1]._parts.state.lock:
+    with two_nodes() as (cluster, waiter, _), Peer(port_of(cluster[0])) as other, cluster[1]._assembly.state.lock:
         waiter.send([b"SET", b"a", b"1", b"NX"], [b"INCR", b"n"])
         eventually(lambda: other.ask("GET", "a") == b"1")
         waiter.send([b"INCR", b"n"])
@@ -70,7 +70,7 @@ def test_other_clients_go_on_while_one_waits_for_a_stalled_node():
 
 
 def test_a_loser_at_the_same_node_hears_after_the_winner():
-    with two_nodes() as (cluster, winner, _), Peer(port_of(cluster[0])) as loser, cluster[1]._parts.state.lock:
+    with two_nodes() as (cluster, winner, _), Peer(port_of(cluster[0])) as loser, cluster[1]._assembly.state.lock:
         winner.send([b"SET", b"a", b"1", b"NX"])
         eventually(lambda: loser.ask("GET", "a") == b"1")
         assert loser.ask("SET", "a", 2, "NX") is None
@@ -80,7 +80,7 @@ def test_a_loser_at_the_same_node_hears_after_the_winner():
 
 def test_a_client_may_leave_while_it_waits():
     with two_nodes() as (cluster, one, _):
-        with cluster[1]._parts.state.lock, Peer(port_of(cluster[0])) as leaver:
+        with cluster[1]._assembly.state.lock, Peer(port_of(cluster[0])) as leaver:
             leaver.send([b"SET", b"a", b"1", b"NX"])
             eventually(lambda: one.ask("GET", "a") == b"1")
         eventually(lambda: b"connected_clients:1\r\n" in one.ask("INFO", "clients"))

@@ -111,8 +111,8 @@ class TestValues:
             cache["a"] = "old"
             hear(cache, "a")
             client.ask_all([[b"WATCH", b"a"], [b"GET", b"a"]])
-            with cache._parts.state.lock:
-                cache._parts.roles.replica.map.fill("a", "new", cache._parts.state.clock.reading())
+            with cache._assembly.state.lock:
+                cache._assembly.roles.replica.map.fill("a", "new", cache._assembly.state.clock.reading())
             assert client.ask_all([[b"MULTI"], [b"SET", b"a", b"older"], [b"EXEC"]])[-1] is None
             assert cache["a"] == "new"
 
@@ -599,7 +599,7 @@ class TestSafety:
             stranger = stack.enter_context(socket.create_connection(place))
             eventually(lambda: len(door_._connections) == 2)
             with (
-                node._parts.state.lock
+                node._assembly.state.lock
             ):  # the network waits, and then finds both at once: a new client, and bytes of the stranger
                 member.send([b"GET", b"a"])
                 time.sleep(0.1)
@@ -633,7 +633,7 @@ class TestSafety:
             client = redis.Redis(port=port, password="hush", ssl=True, ssl_cert_reqs="none")
             assert client.ping()
             for _ in range(20):
-                with node._parts.state.lock, socket.create_connection(("127.0.0.1", port)) as probe:
+                with node._assembly.state.lock, socket.create_connection(("127.0.0.1", port)) as probe:
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             assert client.ping()
             client.close()

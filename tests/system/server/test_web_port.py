@@ -137,8 +137,8 @@ class TestKeys:
         cache["a"] = "old"
         hear(cache, "a")
         old = ask("/keys/a")
-        with cache._parts.state.lock:
-            cache._parts.roles.replica.map.fill("a", "new", cache._parts.state.clock.reading())
+        with cache._assembly.state.lock:
+            cache._assembly.roles.replica.map.fill("a", "new", cache._assembly.state.clock.reading())
         assert (old.body, ask("/keys/a", If_None_Match=old.headers["etag"]).body) == (b"old", b"new")
 
     def test_a_counter_has_another_tag_after_an_increment_that_comes_late(self):

@@ -46,7 +46,7 @@ import sys
 from crdtcache import Node
 from crdtcache.core.entry import Packed
 from crdtcache import MISSING
-assert Node()._parts.reader.open(Packed({bytes(encode(np.arange(3)))!r})) is MISSING
+assert Node()._assembly.reader.open(Packed({bytes(encode(np.arange(3)))!r})) is MISSING
 assert "numpy" not in sys.modules
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)

@@ -70,8 +70,8 @@ def test_only_whole_numbers_are_added_and_only_to_whole_numbers() -> None:
 def test_the_parts_of_a_counter_are_hidden() -> None:
     cache = Node()
     cache.incr("hits")
-    (register,) = cache._parts.state.table.entries
-    assert cache._parts.reader.known_keys() == ["hits"]
+    (register,) = cache._assembly.state.table.entries
+    assert cache._assembly.reader.known_keys() == ["hits"]
     with pytest.raises(KeyTypeError, match=r"use incr\('hits'\)"):
         cache[register] = 5
 

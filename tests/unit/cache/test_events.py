@@ -154,7 +154,7 @@ def test_subscription_as_a_decorator_and_closed(node):
     subscription.close()
     node["a2"] = 1
     assert got == ["a1"]
-    assert node._parts.state.backend.listening is False
+    assert node._assembly.state.backend.listening is False
     with node.on("set", call=handler):
         node["a3"] = 1
         assert node.wait_handled()
@@ -175,13 +175,13 @@ def test_two_handlers_of_one_subscription(node):
 
 def test_nothing_is_collected_while_nobody_listens(node):
     node["a"] = 1
-    assert node._parts.state.backend.take_events() == []
+    assert node._assembly.state.backend.take_events() == []
     node.on("peer_up", call=print)
-    assert node._parts.state.backend.listening is False
+    assert node._assembly.state.backend.listening is False
     subscription = node.on("set", call=lambda event: None)
-    assert node._parts.state.backend.listening is True
+    assert node._assembly.state.backend.listening is True
     subscription.close()
-    assert node._parts.state.backend.listening is False
+    assert node._assembly.state.backend.listening is False
 
 
 def test_mistakes_in_on(node):
@@ -262,8 +262,8 @@ def test_peers_come_and_go(node):
     hello = Hello(1, 1, "c", 1, "web-2", "us", "", 7, 1, "", 0, False)
     others = [Dial("1.2.3.4:5"), LinkBroken(1, "x")]
     gone = PeerGone(MemberRow(7, 1, "web-2", "us", "", "", 0), "down")
-    with node._parts.state.lock:
-        node._parts.state.subscriptions.emit([PeerUp(1, hello), *others, PeerDown(hello, "silent"), gone])
+    with node._assembly.state.lock:
+        node._assembly.state.subscriptions.emit([PeerUp(1, hello), *others, PeerDown(hello, "silent"), gone])
     assert node.wait_handled()
     assert [(e.kind, e.peer, e.region, e.key, e.version, e.reason) for e in got] == [
         ("peer_up", "web-2", "us", None, None, ""),

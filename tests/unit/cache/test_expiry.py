@@ -194,8 +194,8 @@ def test_all_that_is_due_expires_in_steps(clock):
     """One step for 100,000 keys kept all other threads waiting for a second."""
     node = Node(clock=clock, tuning=Tuning(step_entries=8))
     held = []
-    step = node._parts.roles.replica.operations.expire_step
-    node._parts.roles.replica.operations.expire_step = lambda reading: held.append(step(reading)) or held[-1]
+    step = node._assembly.roles.replica.operations.expire_step
+    node._assembly.roles.replica.operations.expire_step = lambda reading: held.append(step(reading)) or held[-1]
     for call in (node.check_expiry, lambda: len(node), lambda: list(node)):
         node.update({str(number): number for number in range(30)})
         for key in node:

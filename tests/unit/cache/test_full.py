@@ -18,7 +18,7 @@ def test_a_cache_that_is_merely_full_has_no_condition(backend):
     for number in range(3_000):
         cache.set(number, "x" * 100, ttl="1d")
     assert conditions(cache) == ""
-    table = cache._parts.state.table  # a follower also holds keys whose values its upstream has evicted
+    table = cache._assembly.state.table  # a follower also holds keys whose values its upstream has evicted
     assert len(table.expiring) == len(cache) if backend == "replica" else len(table.expiring) <= len(table.entries)
 
 
@@ -95,7 +95,7 @@ def test_a_call_about_a_few_keys_does_not_look_at_the_others(call):
     assert lines < 5_000
     assert len(tenant) == {"clear": 0, "popitem": 2}.get(call, 3)
     assert double.cache_info().currsize == (0 if call == "cache_clear" else 2)
-    cache._parts.roles.replica.check()
+    cache._assembly.roles.replica.check()
 
 
 def test_a_namespace_is_emptied_by_popitem_without_a_listing_for_each_item():

@@ -70,7 +70,7 @@ def test_events_with_large_values_take_bounded_memory_and_lost_ones_are_a_condit
         for number in range(20):
             node[f"k{turn}.{number}"] = "x" * 4_000
     assert (
-        node._parts.state.subscriptions.thread._calls.qsize() <= 1 + 23
+        node._assembly.state.subscriptions.thread._calls.qsize() <= 1 + 23
     )  # those of the events that were dropped are used again
     [*_, condition] = [line for line in node.status()["conditions"] if "dropped" in line]
     blocked.set()
@@ -177,7 +177,9 @@ def test_the_thread_ends_when_it_is_idle_and_when_the_node_is_closed(node, monke
     monkeypatch.setattr(handlers, "_IDLE_S", 0.05)
 
     def alive():
-        return [thread for thread in threading.enumerate() if thread is node._parts.state.subscriptions.thread._thread]
+        return [
+            thread for thread in threading.enumerate() if thread is node._assembly.state.subscriptions.thread._thread
+        ]
 
     reported = []
     node.on("set", call=lambda event: reported.append(event.key))
@@ -197,7 +199,7 @@ def test_a_write_looks_at_no_subscription_that_does_not_concern_it(node, prefix,
     """20,000 subscriptions made each `set` take 19 ms. Counted: how often a subscription is asked anything."""
     reported = []
     made = [node.on("set", prefix=prefix(n), call=lambda event: reported.append(event.key)) for n in range(2_000)]
-    table = node._parts.state.subscriptions._tables["set"]
+    table = node._assembly.state.subscriptions._tables["set"]
     key = (*prefix(77), 1) if isinstance(prefix(77), tuple) else prefix(77) + prefix(1)
     assert table.find(key) == [made[77]]
     assert [len(same) for lengths in table.by_prefix.values() for same in lengths.values()] == [2_000]
@@ -208,7 +210,7 @@ def test_a_write_looks_at_no_subscription_that_does_not_concern_it(node, prefix,
         subscription.close()
     assert not table.to_all
     assert not any(table.by_prefix.values())
-    assert node._parts.state.backend.listening is False
+    assert node._assembly.state.backend.listening is False
 
 
 def test_handlers_go_on_after_a_signal_has_interrupted_the_start_of_their_thread(monkeypatch):
@@ -234,7 +236,7 @@ def test_a_process_may_end_while_the_thread_of_the_handlers_is_started(monkeypat
 
     def slow(thread):
         monkeypatch.setattr(threading.Thread, "start", start)
-        end = threading.Thread(target=node._parts.state.subscriptions.thread._at_exit)
+        end = threading.Thread(target=node._assembly.state.subscriptions.thread._at_exit)
         ends.append(end)
         end.start()
         end.join(0.05)
@@ -250,7 +252,7 @@ def test_a_process_may_end_while_the_thread_of_the_handlers_is_started(monkeypat
 def test_a_signal_in_the_middle_of_an_event_makes_no_later_one_wait(monkeypatch):
     node, seen = Node(), []
     node.on("set", call=lambda event: seen.append(event.key))
-    thread = node._parts.state.subscriptions.thread
+    thread = node._assembly.state.subscriptions.thread
     put = thread.put
 
     def interrupted(call):

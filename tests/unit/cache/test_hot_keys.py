@@ -23,8 +23,8 @@ def cache():
 
 def tick(cache):
     """What the driver does several times a second."""
-    cache._parts.reader.hot_keys._period_s -= 1
-    cache._parts.reader.sample_lookups()
+    cache._assembly.reader.hot_keys._period_s -= 1
+    cache._assembly.reader.sample_lookups()
 
 
 @pytest.mark.replica_only("the driver of a follower ticks by itself, so the sample is not repeatable")
@@ -52,7 +52,7 @@ def test_a_sample_changes_no_answer(cache):
 def test_a_busy_process_takes_few_samples(cache):
     for _ in range(20_000):
         cache.get("popular")
-    assert cache._parts.reader.hot_keys._samples < 1_000
+    assert cache._assembly.reader.hot_keys._samples < 1_000
 
 
 def test_a_long_key_does_not_stay_in_memory(cache):

@@ -146,7 +146,7 @@ class AgainstModel(RuleBasedStateMachine):
         assert len(self.reported) == self.expired
 
     def teardown(self):
-        self.node._parts.roles.replica.check()
+        self.node._assembly.roles.replica.check()
 
 
 TestAgainstModel = AgainstModel.TestCase

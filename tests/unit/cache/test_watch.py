@@ -119,8 +119,8 @@ def test_a_watch_that_nobody_has_any_more_takes_no_events(node):
             assert event.key == number
             break
     node["last"] = 1
-    assert len(node._parts.state.subscriptions._all) == 0
-    assert not node._parts.state.listening
+    assert len(node._assembly.state.subscriptions._all) == 0
+    assert not node._assembly.state.listening
 
 
 def keys_of(node, number):

@@ -31,15 +31,15 @@ def hasty() -> Iterator[None]:
 def test_popitem_deletes_no_value_that_only_other_nodes_can_read() -> None:
     with MemoryCluster(2) as (one, two):
         for number in range(3):
-            with two._parts.state.lock:
-                two._parts.roles.replica.operations.put(
-                    number, Packed(b"\xc8 of a codec"), 0, two._parts.state.clock.reading()
+            with two._assembly.state.lock:
+                two._assembly.roles.replica.operations.put(
+                    number, Packed(b"\xc8 of a codec"), 0, two._assembly.state.clock.reading()
                 )
         two["last"] = 1
         assert one.wait_seen(two.version("last"), 10)
         assert one.popitem() == ("last", 1)
         assert one.wait_replicated(to="all").ok
-        assert two._parts.reader.known_keys() == [0, 1, 2]
+        assert two._assembly.reader.known_keys() == [0, 1, 2]
 
 
 def test_popitem_meets_a_write_that_came_after_its_housekeeping() -> None:
@@ -71,9 +71,9 @@ def test_pop_takes_the_value_that_is_shown_while_a_large_one_is_on_its_way(take:
     version = node.set("page", "old")
     assert version is not None
     stamp, origin = version.stamp + 1, 7
-    with node._parts.state.lock:
+    with node._assembly.state.lock:
         announced = (stamp, origin, stamp, origin, 0, stamp, GHOST, (100_000, 1))
-        node._parts.roles.replica.map.offer("page", announced, node._parts.state.clock.reading(), None)
+        node._assembly.roles.replica.map.offer("page", announced, node._assembly.state.clock.reading(), None)
     assert node["page"] == "old"
     assert take(node) == "old"
     assert "page" not in node
@@ -134,7 +134,7 @@ def test_an_exception_of_a_signal_handler_loses_no_write_that_returned() -> None
             except Limit:
                 pass
             checked(node)
-            logged = set(node._parts.roles.replica.map.log.column(node._parts.roles.replica.origin).keys)
+            logged = set(node._assembly.roles.replica.map.log.column(node._assembly.roles.replica.origin).keys)
             assert done.keys() <= logged
             # The write that was interrupted may have happened.
             assert sum(node.get(key) != value for key, value in done.items()) <= 1

@@ -52,6 +52,6 @@ def test_a_deferred_write_is_sent_although_the_call_fails():
             raise KeyError
 
         with pytest.raises(KeyError):
-            writer._parts.waiting.write_confirmed(write, LONG_S)
+            writer._assembly.waiting.write_confirmed(write, LONG_S)
         eventually(lambda: "k" in peer)
-        assert not writer._parts.waiting._waiters.deferring
+        assert not writer._assembly.waiting._waiters.deferring

@@ -107,7 +107,7 @@ def test_several_secrets_are_the_same_in_a_variable_in_python_and_in_a_url(envir
         Node(secret=["old", "new"]),
         Node.from_url("crdtcache://:old,new@a"),
     ]
-    assert [node._parts.settings.secret for node in given] == [(b"old", b"new")] * 4
+    assert [node._assembly.settings.secret for node in given] == [(b"old", b"new")] * 4
 
 
 @pytest.mark.parametrize("name", ["peers", "secret", "zone", "name", "advertise", "listen", "ttl", "switch_interval"])
@@ -139,7 +139,7 @@ def test_a_url():
     assert node.name == "web-1"
     assert shown["peers"] == ["10.0.0.1", "[2001:db8::1]:99"]
     assert (shown["cluster"], shown["region"], shown["ttl"], shown["maxsize"]) == ("shop", "eu", 90, 7)
-    assert node._parts.settings.secret == (b"hu/sh",)
+    assert node._assembly.settings.secret == (b"hu/sh",)
     assert "hu/sh" not in json.dumps(node.status())
 
 

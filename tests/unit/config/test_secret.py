@@ -15,7 +15,7 @@ SECRET = "k3Jx-Qw9_Lm2ZpRt7VbN4sYd8HfGc1Ae"
 
 
 def secrets_of(node):
-    return tuple(secret.decode() for secret in node._parts.settings.secret)
+    return tuple(secret.decode() for secret in node._assembly.settings.secret)
 
 
 @pytest.mark.parametrize("typed", ["{}\n", " {}\r\n", '"{}"', "'{}'\n", "{} # new, since May", "\ufeff{}"])
@@ -47,7 +47,7 @@ def test_the_spelling_that_former_releases_used_is_accepted_too(given, accepted)
 def test_files_of_powershell_and_of_random_bytes(tmp_path):
     (tmp_path / "wide").write_bytes(f"{SECRET}\r\n".encode("utf-16"))
     (tmp_path / "raw").write_bytes(b"\xc3\x28,\x80")
-    assert Node(secret=[tmp_path / "wide", tmp_path / "raw"])._parts.settings.secret[:2] == (
+    assert Node(secret=[tmp_path / "wide", tmp_path / "raw"])._assembly.settings.secret[:2] == (
         SECRET.encode(),
         b"\xc3\x28,\x80",
     )

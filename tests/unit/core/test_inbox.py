@@ -33,14 +33,14 @@ def test_a_write_of_a_new_origin_is_taken_although_the_context_is_full(monkeypat
 def test_a_running_session_learns_of_a_write_behind_a_gap():
     """C3: its peer may know that the value was deleted."""
     world, link = pair()
-    world["a"]._parts.sessions.open(link, world.reading("a"), differs=True)
+    world["a"]._components.sessions.open(link, world.reading("a"), differs=True)
     world.inject("b", "a", one_write(world, lo=5))
     assert list(link.session.comparison.found) == ["k"]
 
 
 def test_a_comparison_that_has_left_out_a_branch_stays_limited():
     world, link = pair()
-    world["a"]._parts.sessions.open(link, world.reading("a"), differs=True)
+    world["a"]._components.sessions.open(link, world.reading("a"), differs=True)
     comparison = link.session.comparison
     assert [comparison._within(leaves) for leaves in (1_000, 1)] == [False, True]
     assert comparison.limited
@@ -56,7 +56,7 @@ def test_the_next_pull_from_a_partial_member_begins_behind_its_offers():
 def test_the_answer_equal_hands_on_the_prune_mark():
     world, link = pair()
     link.prune_mark = mark = origins.youngest(world["a"].map, world.wall_ms("a"))
-    world["a"]._parts.sessions.open(link, world.reading("a"), differs=True)
+    world["a"]._components.sessions.open(link, world.reading("a"), differs=True)
     world["a"]._state.ready[link.number] = None
     world.carry()
     assert world["a"].map.context.prune_mark == mark

@@ -108,7 +108,7 @@ def test_a_load_without_a_result_is_not_waited_for_although_another_one_was_quic
             load("missing")
 
     def quick():
-        eventually(lambda: "missing" in one._parts.state.table.entries)  # it is announced
+        eventually(lambda: "missing" in one._assembly.state.table.entries)  # it is announced
         load.refresh("quick")
 
     in_threads(missing, quick)
@@ -122,7 +122,7 @@ def test_a_task_that_is_cancelled_before_its_load_begins_is_not_waited_for(nodes
     async def impatient():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(one.aget_or_set, "k", trio.sleep_forever)
-            await aeventually(lambda: "k" in one._parts.state.table.entries)  # it is announced
+            await aeventually(lambda: "k" in one._assembly.state.table.entries)  # it is announced
             nursery.cancel_scope.cancel()
 
     trio.run(impatient)

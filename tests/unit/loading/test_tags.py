@@ -202,4 +202,4 @@ def test_long_tags(cache):
 
 @pytest.mark.parametrize("body", [[], 5, [1, True, []], [1, False, [[1, 2, 3]]], [1, False, 5], [b"\x03", True, []]])
 def test_a_damaged_envelope_is_a_miss(cache, body):
-    assert cache._parts.reader.open(Packed(b"\x03" + msgpack.packb(body))) is MISSING
+    assert cache._assembly.reader.open(Packed(b"\x03" + msgpack.packb(body))) is MISSING

@@ -39,7 +39,7 @@ def test_a_disk_that_fails_prevents_no_invalidation(node, caplog):
         raise NotSaved("the disk is full")
 
     node.update(a=1, b=2, c=3)
-    node._parts.state.saved = fail
+    node._assembly.state.saved = fail
     node.invalidates("a", "b", "c")(lambda: None)()
     assert list(node) == []
     with pytest.raises(NotSaved):

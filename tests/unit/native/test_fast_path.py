@@ -20,7 +20,7 @@ import pytest
 
 from crdtcache import MISSING, MsgpackCodec, Node
 from crdtcache.cache import fast_path
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.process.fork_hooks import same_process
 from tests.unit.native import needs_extension
 from tests.waiting import eventually
@@ -48,7 +48,7 @@ def frames(call):
 
 def logged(node):
     """The keys in the log of the own writes."""
-    state = parts_of(node).state
+    state = assembly_of(node).state
     with state.lock:
         state.replica.map.check()
         return [key for _, key, _, _ in state.replica.map.log.after(state.replica.origin, 0)]
@@ -182,7 +182,7 @@ class TestAnOrdinaryObject:
         node = Node(maxsize=2)
         for key in range(5):
             node[key] = "text"
-        references = weakref.ref(node), weakref.ref(parts_of(node).state.lock)
+        references = weakref.ref(node), weakref.ref(assembly_of(node).state.lock)
         del node
         gc.collect()
         assert [each() for each in references] == [None, None]
@@ -202,7 +202,7 @@ class TestAnOrdinaryObject:
                 node.set((key, "é"), (value,))
             node.clear()
             gc.collect()
-            return [sys.getrefcount(each) for each in (key, value, ttl, node, parts_of(node).state.fast_path)]
+            return [sys.getrefcount(each) for each in (key, value, ttl, node, assembly_of(node).state.fast_path)]
 
         assert counts() == counts()
 
@@ -227,7 +227,7 @@ class TestClocks:
     def test_the_correction_by_peers_counts_at_once(self):
         node = Node()
         node.set("k", 1, 60), node.get("k")
-        state = parts_of(node).state
+        state = assembly_of(node).state
         with state.lock:
             state.backend.correction.state = state.backend.correction.state[0], 61_000
         assert node.get("k") is None
@@ -255,7 +255,7 @@ class TestWritesGetEverywhere:
     def test_a_write_in_the_middle_of_a_change_is_postponed(self):
         node = Node()
         node["a"] = 1
-        with parts_of(node).state.lock:
+        with assembly_of(node).state.lock:
             assert node.set("b", 1) is None
             assert "b" not in node
         node["c"] = 1
@@ -264,7 +264,7 @@ class TestWritesGetEverywhere:
     def test_a_change_by_a_finalizer_while_a_permit_is_made_precedes_the_next_writes(self, monkeypatch):
         node = Node()
         node["session"] = "old"
-        batches, deletes = parts_of(node).state.replica.batches, ["session"]
+        batches, deletes = assembly_of(node).state.replica.batches, ["session"]
         permit = batches.permit
         monkeypatch.setattr(
             batches, "permit", lambda **asked: (deletes and node.delete(deletes.pop()), permit(**asked))[1]
@@ -300,7 +300,7 @@ class TestWritesGetEverywhere:
                     raise KeyboardInterrupt
                 return interrupt
 
-            lock, tracer = parts_of(node).state.lock, sys.gettrace()
+            lock, tracer = assembly_of(node).state.lock, sys.gettrace()
             sys.settrace(interrupt)
             try:
                 with lock:
@@ -340,19 +340,19 @@ class TestLookups:
     def test_each_is_counted_once_and_samples_are_taken(self):
         node = Node()
         node["hot"] = 1
-        parts_of(node).reader.sample_lookups()
+        assembly_of(node).reader.sample_lookups()
         for _ in range(100):
             node.get("hot"), node.get("absent", MISSING), "hot" in node
         assert node.cache_info()[:2] == (100, 100)
         assert node.stats()["hits"] == 100
-        assert 0 < parts_of(node).state.hits < 100  # Python takes the samples, at random gaps
-        assert dict(parts_of(node).reader.hot_keys.top(5)).keys() == {"hot", "absent"}
+        assert 0 < assembly_of(node).state.hits < 100  # Python takes the samples, at random gaps
+        assert dict(assembly_of(node).reader.hot_keys.top(5)).keys() == {"hot", "absent"}
 
     @pytest.mark.parametrize("lookup", [lambda node: node.get("k"), lambda node: node["k"], lambda node: "k" in node])
     def test_a_key_that_is_hidden_in_the_middle_of_a_change_is_no_miss(self, lookup):
         node, found = Node(), []
         node["k"] = 1
-        state, python_runs = parts_of(node).state, threading.Event()
+        state, python_runs = assembly_of(node).state, threading.Event()
 
         def look():
             sys.setprofile(lambda frame, *_: frame.f_code.co_name in ("find", "shown") and python_runs.set())
@@ -370,7 +370,7 @@ class TestLookups:
     def test_the_first_one_starts_a_lazy_node(self):
         node, begun = Node(), []
         node["k"] = 1
-        parts_of(node).lifecycle.start_later(lambda: begun.append(True))
+        assembly_of(node).lifecycle.start_later(lambda: begun.append(True))
         assert (node.get("k"), begun) == (1, [True])
 
     def test_a_disabled_node(self):
@@ -392,7 +392,7 @@ def fail_each_allocation(peers):
         testcapi.set_nomemory(allocation, allocation + 1)
         try:
             node.set(("key", allocation), {"a": [1.5, "text"]}), node.get(("key", allocation))
-            with parts_of(node).state.lock:
+            with assembly_of(node).state.lock:
                 pass
         except MemoryError:
             failures += 1

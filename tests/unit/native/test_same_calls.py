@@ -21,7 +21,7 @@ from crdtcache.cache import fast_path
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE
 from crdtcache.core.map.load_order import beginning
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.process import fork_hooks
 from crdtcache.runtime import backends
 from crdtcache.testing import FakeClock
@@ -63,7 +63,7 @@ class Twin:
         self.node = Node(listen=None, clock=clock, **settings)
         if not native:
             self.node._fast_path = None
-        self.state = parts_of(self.node).state
+        self.state = assembly_of(self.node).state
         self.map = self.state.replica.map
         self.events, self.spilled, self.runs = [], [], 0
         self.functions = [
@@ -233,7 +233,7 @@ def test_the_same_with_cached_functions(seed, monkeypatch):
 
 def test_uncontended_misses_are_stored_in_c():
     node, batches = Node(listen=None), []
-    replica, square = parts_of(node).state.replica, node.cached(ttl="1h")(lambda number: [number**2])
+    replica, square = assembly_of(node).state.replica, node.cached(ttl="1h")(lambda number: [number**2])
     square._loader.pace = SimpleNamespace(took_s=0, note=bool, outages=square._loader.pace.outages)
     flush = replica.batches.flush
     replica.batches.flush = lambda batch: (batches.append(len(batch.loads)), flush(batch))
@@ -248,7 +248,7 @@ def test_writes_stay_in_c_after_a_namespace_was_used_and_when_the_memory_is_full
     node, batches = Node(listen=None, peers=peers, maxsize=None, max_bytes=2_000_000), []
     node.delete("gone")
     before(node.namespace("user"))
-    replica = parts_of(node).state.replica
+    replica = assembly_of(node).state.replica
     flush = replica.batches.flush
     replica.batches.flush = lambda batch: (batches.append(len(batch.keys)), flush(batch))
     for number in range(3_000):

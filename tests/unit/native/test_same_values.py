@@ -26,7 +26,7 @@ import pytest
 
 from crdtcache import MISSING, EncodeError, Node, register
 from crdtcache.core.entry import VALUE, Packed
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.values import format as values
 from crdtcache.values.registry import read_data
 from tests.unit.native import needs_extension, rich_values
@@ -225,7 +225,7 @@ def test_a_value_is_encoded_once_although_it_could_be_pickled():
 def fuzz_envelopes(seed):
     """Returns how many lookups of whole and of damaged values with tags were hits."""
     rng, node, hits = Random(seed), Node(), 0
-    state = parts_of(node).state
+    state = assembly_of(node).state
     for _ in range(100):
         with suppress(EncodeError):
             node.set(

@@ -9,7 +9,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.core.entry import GHOST, live_entry
 from crdtcache.core.table import new_table
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from sim.engine.manual import World
 from tests.tables import POLICIES_IN_C, needs_native
 
@@ -64,7 +64,7 @@ def test_a_node_misses_at_once_and_counts_no_cleared_key():
     node = Node()
     node.set_many({f"n:{number}": "old" for number in range(COUNT)} | {"other": 1})
     node.incr("n:counter", 5)
-    state = parts_of(node).state
+    state = assembly_of(node).state
     state.change(lambda reading: state.backend.clear_space("n", reading), None)  # as the clear of a peer, with no sweep
     assert state.table.scans
     assert not any(node.get(key) or key in node for key in ("n:0", "n:5000", "n:counter"))

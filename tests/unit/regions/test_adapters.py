@@ -1,7 +1,7 @@
 """The lookups of the framework adapters: a plain one stays in the region, and that of a session goes further."""
 
 from crdtcache.contrib.first_use import FirstUse
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from tests.unit.regions.test_misses import asked, evicted
 
 
@@ -23,5 +23,5 @@ def test_a_session_goes_on_waiting_if_the_replica_answers_only_for_a_moment(worl
     node = world(4)[0]
     adapter, answers = FirstUse(node, timeout=0), iter([False, True, False])
     adapter.node().set("session", "row")
-    monkeypatch.setattr(parts_of(node).waiting, "_is_sure", lambda strict: next(answers, True))
+    monkeypatch.setattr(assembly_of(node).waiting, "_is_sure", lambda strict: next(answers, True))
     assert adapter.fetch_session("session", None) == "row"

@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 from crdtcache.process.wait import now
 from tests.waiting import eventually
 
@@ -59,7 +59,7 @@ def test_a_slower_function_asks_the_regions_that_can_answer_in_its_time(world):
 @pytest.mark.parametrize("size", [10, 100_000])
 def test_fetch_asks_all_other_regions_at_once(world, size):
     cluster = world(9)
-    eu, keeper, loads = cluster[0], cluster[8], parts_of(cluster[0]).loads
+    eu, keeper, loads = cluster[0], cluster[8], assembly_of(cluster[0]).loads
     evicted(cluster, ["row"], but=[keeper], value=b"x" * size)
     before = [asked(node) for node in cluster]
     assert loads.begin_fetch("row")
@@ -106,7 +106,7 @@ def test_a_far_load_is_awaited_only_as_long_as_the_function_takes_here(world):
     cluster = world(4)
     eu, _, ap, neighbour = cluster
     load = function_of(cluster, eu, 0.02)
-    assert parts_of(ap).loads.announce("row:1", 10_000)
+    assert assembly_of(ap).loads.announce("row:1", 10_000)
     cluster.advance("100ms")
     began = now()
     assert load(1) == "loaded"
@@ -119,7 +119,7 @@ def test_a_near_load_is_awaited_to_its_end(world):
     cluster = world(4)
     eu, neighbour = cluster[0], cluster[3]
     load, results = function_of(cluster, eu, 0.02), []
-    assert parts_of(neighbour).loads.announce("row:1", 10_000)
+    assert assembly_of(neighbour).loads.announce("row:1", 10_000)
     cluster.advance()
     caller = threading.Thread(target=lambda: results.append(load(1)))
     began = now()

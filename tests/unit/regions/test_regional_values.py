@@ -7,7 +7,7 @@ import pytest
 from crdtcache import MISSING, ConfigError, Node
 from crdtcache.core.entry import VALUE
 from crdtcache.core.value_bytes import announced
-from crdtcache.node import parts_of
+from crdtcache.node import assembly_of
 
 
 def profile_of(node, runs, **options):
@@ -96,7 +96,7 @@ def test_no_byte_of_a_value_crosses_through_partitions_restarts_rounds_and_takeo
         users = node.namespace("user", regional=True)
         for number, size in enumerate((0, 100, 5_000, 40_000), first):
             users[number] = b"PRIVATE" * (1 + size // 7)
-            hashes.append(announced(parts_of(node).state.table.entries[users.key(number)][VALUE])[1])
+            hashes.append(announced(assembly_of(node).state.table.entries[users.key(number)][VALUE])[1])
         assert users.get_or_set(f"loaded{first}", "PRIVATE") == "PRIVATE"
         users.touch(first + 2, "1h")
 

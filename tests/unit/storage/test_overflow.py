@@ -149,13 +149,13 @@ def test_the_index_of_evicted_keys_leaves_half_of_the_memory_for_values(tmp_path
         eventually(lambda: node.stats()["bytes"] <= 1_000_000)
         assert len(node) > 500
         assert node.stats()["visible"] < 5_000
-        evicted = sorted(key for key in node._parts.reader.known_keys() if key not in node)
+        evicted = sorted(key for key in node._assembly.reader.known_keys() if key not in node)
     with Node(listen=None, control=False, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
         assert sum(node.fetch(key) is not None for key in evicted[-200:]) > 150, "the old values are still on disk"
         node.update(dict.fromkeys(range(20_000, 25_000), "x" * 200))
         eventually(lambda: node.stats()["bytes"] <= 1_000_000)
         assert len(node) > 500
-        evicted = sorted(key for key in node._parts.reader.known_keys() if key not in node)
+        evicted = sorted(key for key in node._assembly.reader.known_keys() if key not in node)
         assert evicted[0] >= 20_000, "the keys of an earlier process go first"
         assert sum(node.fetch(key) is not None for key in evicted[-200:]) > 150
 

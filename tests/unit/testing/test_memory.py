@@ -47,7 +47,7 @@ def test_no_time_passes_while_a_node_cannot_run():
     with MemoryCluster(2) as cluster:
         before = cluster.clock.reading()
         advancing = threading.Thread(target=cluster.advance, args=(10,))
-        with cluster[0]._parts.state.lock:
+        with cluster[0]._assembly.state.lock:
             advancing.start()
             advancing.join(0.05)
             assert cluster.clock.reading().wall_ms - before.wall_ms <= 100  # until its next timer

@@ -21,13 +21,13 @@ def test_a_lookalike_finds_what_is_in_the_old_generation_and_leaves_it_there() -
     for i in range(1_010):
         node[i] = "v"
     assert len(node) == 1_001
-    key = next(iter(node._parts.roles.replica.table.old))
+    key = next(iter(node._assembly.roles.replica.table.old))
     assert node.get(float(key)) == "v"
     assert {each.__class__ for each in node} == {int}
     for i in range(2_000, 4_000):
         node[i] = "w"
     assert node.digest()
-    node._parts.roles.replica.check()
+    node._assembly.roles.replica.check()
 
 
 @pytest.mark.parametrize("change", [Node.pop, Node.evict, Node.delete, Node.touch], ids=lambda act: act.__name__)

@@ -50,7 +50,7 @@ def test_a_row_that_was_announced_is_issued() -> None:
         world.run(60)
         announced = world["a"].map.context.frontier[world["a"].origin]
         assert announced >> 16 <= world.wall_ms("a")
-        world["a"]._parts.outbox.send_context(next(iter(world["a"]._state.links.values())), world.reading("a"))
+        world["a"]._components.outbox.send_context(next(iter(world["a"]._state.links.values())), world.reading("a"))
         announced = world["a"].map.context.frontier[world["a"].origin]
         world.offset_ms["a"] -= back
         assert world.put("a", "k", 1).stamp > announced

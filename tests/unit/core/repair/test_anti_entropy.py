@@ -208,7 +208,7 @@ def test_what_comes_from_another_peer_meanwhile_is_not_covered_by_what_is_adopte
     assert session.rows is not None
     row = next(row for row in session.rows if row.origin in session.own.adopts)
     entry = live_entry(row.now - 1 if covered else row.now + 1, row.origin, 0, "v")
-    world["b"]._parts.sessions._offers(None, [("from another", entry)], world.reading("b"), None)
+    world["b"]._components.sessions._offers(None, [("from another", entry)], world.reading("b"), None)
     assert world.held("b", "from another") is not None
     assert session.comparison.limited == covered
 
@@ -240,7 +240,7 @@ def test_what_a_phase_does_not_expect_is_ignored() -> None:
     world = away_beyond_the_log()
     link = next(iter(world["b"]._state.links.values()))
     link.too_old[world["a"].origin] = 1 << 63
-    world["b"]._parts.sessions.open(link, world.reading("b"))
+    world["b"]._components.sessions.open(link, world.reading("b"))
     session = link.session
     assert session is not None
     assert session.rows is None

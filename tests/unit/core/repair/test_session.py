@@ -58,7 +58,7 @@ def messages_of(world: World) -> list[tuple[str, Message]]:
 def compare(world: World, name: str = "a") -> list[tuple[str, Message]]:
     """Let `name` open a session, and see what is sent until it is over."""
     sent = messages_of(world)
-    world[name]._parts.sessions._due_ns = [1, 0]
+    world[name]._components.sessions._due_ns = [1, 0]
     world.step(0)
     world.carry()
     assert all(link.session is None for replica in world.nodes.values() for link in replica._state.links.values())
@@ -450,7 +450,7 @@ def test_a_replica_of_another_digest_is_not_compared_with_but_filled_all_the_sam
         world.put("a", i, i)
     [link] = world["b"]._state.links.values()
     link.too_old[world["a"].origin] = 1 << 63
-    world["b"]._parts.sessions.open(link, world.reading("b"))
+    world["b"]._components.sessions.open(link, world.reading("b"))
     sent = messages_of(world)
     world.carry()
     assert (1,) in [message.streams for _, message in sent if isinstance(message, Turn)]
@@ -475,7 +475,7 @@ def test_what_expires_while_two_compare_is_listed_and_moved_by_neither() -> None
         world.put("a", number, number, ttl_ms=150 + 10 * number)
     world.run(650)
     sent = messages_of(world)
-    world["a"]._parts.sessions._due_ns = [1, 0]
+    world["a"]._components.sessions._due_ns = [1, 0]
     world.step(0)
     for _ in range(20):
         for direction in (("a", "b"), ("b", "a")):

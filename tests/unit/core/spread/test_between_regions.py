@@ -135,7 +135,7 @@ def test_a_regional_value_that_its_region_has_denied_is_not_asked_for_again(worl
 
 def test_a_loaded_guard_waits_for_a_batch_until_its_timer_or_a_pull(world):
     replica, reading = world["a"], world.reading("a")
-    deferral, far = replica._parts.outbox.deferral, link(world, "a", "b")
+    deferral, far = replica._components.outbox.deferral, link(world, "a", "b")
     replica.operations.put_loaded("k", GUARD, 0, replica.operations.began("k", reading), reading)
     assert deferral.holds(far, reading)
     assert deferral.due_ns == reading.mono_ns + FAST.max_drift_ms // 5 * MS

@@ -53,7 +53,7 @@ def test_it_keeps_what_the_published_algorithm_keeps(size: int, steps: list[tupl
             node[key] = key
         model.use(key)
         assert set(node) == set(model.queue)
-    node._parts.roles.replica.check()
+    node._assembly.roles.replica.check()
 
 
 def test_a_scan_does_not_evict_what_is_used_often() -> None:
@@ -74,7 +74,7 @@ def test_one_write_looks_at_few_keys_also_if_all_were_used() -> None:
         assert node[key] == key
     node["new"] = 1
     assert len(node) == 1_000
-    assert len(node._parts.state.table.young) > 900
+    assert len(node._assembly.state.table.young) > 900
 
 
 def test_it_follows_when_other_keys_become_popular() -> None:
@@ -97,7 +97,7 @@ def test_a_key_that_is_written_again_soon_after_its_eviction_outlasts_a_scan(bet
     for key in ("popular", *range(1_000, 1_150)):
         node[key] = 1
     assert ("popular" in node) is kept
-    node._parts.roles.replica.check()
+    node._assembly.roles.replica.check()
 
 
 def test_another_policy_is_refused() -> None:
