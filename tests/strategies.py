@@ -85,7 +85,7 @@ def load_time(stamp: int, origin: int) -> int:
 
 @st.composite
 def entries(draw: st.DrawFn, versions: st.SearchStrategy[tuple[int, int]] | None = None) -> Entry:
-    """An entry in any state, with a lease of its own or one that was touched."""
+    """An entry in any state, with an expiry of its own or one that was touched."""
     stamp, origin = draw(versions if versions is not None else st.tuples(stamps, origins))
     touch, toucher = draw(st.one_of(st.just((stamp, origin)), st.tuples(stamps, origins)))
     state = draw(st.sampled_from([LIVE, LIVE, LIVE, GHOST, DEAD, 3, 200]))

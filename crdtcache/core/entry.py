@@ -185,10 +185,10 @@ def merge(a: Entry, b: Entry) -> Entry:
     if ranks[0] == ranks[1]:  # only then are the values hashed: they may be large
         ranks = _content(a), _content(b)  # type: ignore[assignment]
     content = a if ranks[0] >= ranks[1] else b
-    lease = max(a, b, key=_ending if content[STATE] == DEAD else _lease)
-    if lease is content or lease[TOUCH:STATE] == content[TOUCH:STATE]:
+    latest = max(a, b, key=_ending if content[STATE] == DEAD else _expiry_order)
+    if latest is content or latest[TOUCH:STATE] == content[TOUCH:STATE]:
         return content
-    return content[:TOUCH] + lease[TOUCH:STATE] + content[STATE:]
+    return content[:TOUCH] + latest[TOUCH:STATE] + content[STATE:]
 
 
 def _rank(state: int) -> int:
@@ -196,7 +196,7 @@ def _rank(state: int) -> int:
     return 1 << 32 if state == DEAD else -1 if state == GHOST else state
 
 
-def _lease(entry: Entry) -> tuple[int, int, int, int]:
+def _expiry_order(entry: Entry) -> tuple[int, int, int, int]:
     return entry[TOUCH:STATE]
 
 

@@ -126,9 +126,9 @@ static uint64_t contribution(const Table *table, const Content *content, const E
     uint64_t version = hash64(content->bytes, content->size, entry->stamp ^ entry->origin ^ table->seed);
     if (entry->touch == entry->stamp)
         return version + entry->expires;
-    unsigned char lease[24];
-    write_number(write_number(write_number(lease, entry->touch, 8), entry->toucher, 8), entry->expires, 8);
-    return hash64(lease, sizeof lease, version);
+    unsigned char expiry[24];
+    write_number(write_number(write_number(expiry, entry->touch, 8), entry->toucher, 8), entry->expires, 8);
+    return hash64(expiry, sizeof expiry, version);
 }
 
 /* What it does to the tree if `entry` replaces `current`. Either may be NULL. It changes nothing yet. */

@@ -121,8 +121,8 @@ def _columns(entries: list[Entry]) -> list[object]:
     writers = map(places.__getitem__, origins)
     touched = None
     if (touches, touchers) != (stamps, origins):
-        leases = enumerate(zip(touches, touchers, strict=True))
-        touched = [(index, *lease) for index, lease in leases if lease != (stamps[index], origins[index])]
+        expiry_stamps = enumerate(zip(touches, touchers, strict=True))
+        touched = [(index, *pair) for index, pair in expiry_stamps if pair != (stamps[index], origins[index])]
     encoded = bytes([value.__class__ is Packed for value in values])
     numbers = struct.Struct(f">{len(entries)}Q")
     columns: list[object] = [

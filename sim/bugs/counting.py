@@ -31,7 +31,7 @@ def i18_removal_by_the_last_increment() -> list[Patch]:
 
 @bug("touched-counters")
 def i18_an_increment_takes_back_a_touch() -> list[Patch]:
-    """I18: the next version of a register keeps the lease that its writer knew, although it was touched."""
+    """I18: the next version of a register keeps the expiry that its writer knew, although it was touched."""
 
     def broken(entry: Entry, _other: Entry) -> Entry:
         return entry

@@ -12,7 +12,7 @@ from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.timeline import MS
 
-__all__ = ["Counted", "KeptLease"]
+__all__ = ["Counted", "KeptExpiry"]
 
 
 class Counted(Check):
@@ -106,8 +106,8 @@ class Counted(Check):
         return increment.version not in self.world.oracle.waived and _known(replicas, increment.version)
 
 
-class KeptLease(Check):
-    """I18: no increment takes back a touch. While a process holds a register, its lease there only gets later."""
+class KeptExpiry(Check):
+    """I18: no increment takes back a touch. While a process holds a register, its expiry there only gets later."""
 
     name = "I18"
 
@@ -125,7 +125,7 @@ class KeptLease(Check):
                 entry = self._map[node.full.origin, key] = node.full.table.entries[key]
                 was = before.get((node.full.origin, key), entry)
                 if was[STATE] == entry[STATE] == COUNT and was[AS_OF] == entry[AS_OF] and entry[TOUCH] < was[TOUCH]:
-                    raise self.fail("a register has lost the lease of a touch", node=node.index, key=key)
+                    raise self.fail("a register has lost the expiry of a touch", node=node.index, key=key)
 
 
 def _known(replicas: list[Replica], version: tuple[int, int]) -> bool:

@@ -10,7 +10,7 @@ from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text_of
 from sim.checks.clients import Clients
-from sim.checks.counters import Counted, KeptLease
+from sim.checks.counters import Counted, KeptExpiry
 from sim.checks.excuses import ENDS
 from sim.checks.followers import FOLLOWERS
 from sim.checks.history import overlaps
@@ -30,7 +30,7 @@ _LISTED_BYTES = 50  # of one entry in a session
 
 
 def shown_map(replica: Replica) -> Shown:
-    """Key -> version and lease of each visible entry."""
+    """Key -> version and expiry of each visible entry."""
     return {key: entry[:STATE] for key, entry in shown(replica)}
 
 
@@ -225,9 +225,9 @@ class NothingLost(Check):
     def _value(self, node: SimNode, key: str, best: Write) -> None:
         assert node.replica is not None
         entry = node.replica.table.entries[key]
-        left = [lease for lease in best.leases if self._runs(lease[1])]
+        left = [expiry for expiry in best.expiries if self._runs(expiry[1])]
         if left and entry[2:5] < max(left):
-            raise self.fail(f"the lease {entry[2:5]} is not the greatest, {max(left)}", node=node.index, key=key)
+            raise self.fail(f"the expiry {entry[2:5]} is not the greatest, {max(left)}", node=node.index, key=key)
         value = entry[VALUE]
         if entry[STATE] == LIVE and value != best.value:
             raise self.fail(f"value {value!r} under the version of {best.value!r}", node=node.index, key=key)
@@ -402,7 +402,7 @@ ENDING: tuple[type[Check], ...] = (
     Digests,
     NothingLost,
     Counted,
-    KeptLease,
+    KeptExpiry,
     Bounded,
     Quiet,
     Arrived,

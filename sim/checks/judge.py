@@ -218,12 +218,12 @@ class Judge:
         last = writes[-1] if writes else None
         if last is None or last.kind != "put" or not all(self._is_before(each, last) for each in writes[:-1]):
             return
-        given, leases = self._given, [last]
-        # The lease that each process knows for sure, and under None the one that all know in the end.
+        given, extensions = self._given, [last]
+        # The expiry that each process knows for sure, and under None the one that all know in the end.
         own: dict[Hashable, Call] = {last.process: last} | ({None: last} if last in lasting else {})
         for call in calls[calls.index(last) + 1 :]:
             if call.kind == "touch" and call.value:
-                leases.append(call)
+                extensions.append(call)
                 if call.process not in given.followers and (len(writes) == 1 or call.process in own):
                     own |= {call.process: call} | ({None: call} if given.is_safe(call) else {})
                 continue
@@ -233,7 +233,7 @@ class Judge:
             sure = own.get(None if call.kind == "final" or is_old else call.process)
             if sure is None or call.value or call.kind not in (*_READS, "touch") or call.process in given.followers:
                 continue
-            rivals = [each for each in leases if each is sure or not self._is_before(each, sure)]
+            rivals = [each for each in extensions if each is sure or not self._is_before(each, sure)]
             expiry_ms = min(each.begin_ms + each.ttl_ms if each.ttl_ms else inf for each in rivals)
             if call.end_ms + 2 * self._skew_ms < expiry_ms:
                 text = f"misses the put of {_when(last)}, although the {sure.kind} of {_when(sure)} lets it live"

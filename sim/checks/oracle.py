@@ -1,6 +1,6 @@
 """An independent model of the right result: the list of all writes, and last writer wins over that list.
 
-It shares no rule with the core: no contexts, no digests, no sessions. Each write is kept with its version, its leases,
+It shares no rule with the core: no contexts, no digests, no sessions. Each write is kept with its version, its expiries,
 and the version that its writer had seen. The winner of a key is the greatest version. That is all.
 
 Decision: versions come from the replicas, because only the clock of a writer can stamp a write. Everything that follows
@@ -40,7 +40,7 @@ class Write:
     at: int  # true time, ns
     seen: Version | None
     frontier: dict[int, int] = field(default_factory=dict)  # of deletes only
-    leases: list[tuple[int, int, int]] = field(default_factory=list)  # (touch stamp, toucher, expires Unix ms)
+    expiries: list[tuple[int, int, int]] = field(default_factory=list)  # (touch stamp, toucher, expires Unix ms)
     as_of: int = 0  # of a load; 0 for a plain write
     began: int = 0  # true time when the load began, ns; `at` for a plain write
     applied_at: int = 0  # true time when an upstream first applied it, if a follower has made it
@@ -69,17 +69,17 @@ class Write:
         return version == self.seen or version[0] <= self.frontier.get(version[1], 0)
 
     def expires_ms(self) -> int:
-        """The expiry of the greatest lease, in Unix ms; 0 for never."""
-        return max(self.leases)[2] if self.leases else 0
+        """The expiry of the greatest expiry, in Unix ms; 0 for never."""
+        return max(self.expiries)[2] if self.expiries else 0
 
     @property
     def may_expire(self) -> bool:
-        """Whether any of its leases ends."""
-        return any(expires for _, _, expires in self.leases)
+        """Whether any of its expiries ends."""
+        return any(expires for _, _, expires in self.expiries)
 
     def may_expire_by(self, unix_ms: int) -> bool:
-        """Whether any of its leases has ended by then. A touch that comes too late may be lost with the entry."""
-        return any(0 < expires <= unix_ms for _, _, expires in self.leases)
+        """Whether any of its expiries has ended by then. A touch that comes too late may be lost with the entry."""
+        return any(0 < expires <= unix_ms for _, _, expires in self.expiries)
 
 
 class Oracle:
@@ -136,10 +136,10 @@ class Oracle:
         self.last[version[1]] = version[0]
 
     def touched(self, base: Version, stamp: int, toucher: int, expires_ms: int) -> None:
-        """A lease was written."""
+        """An expiry was written."""
         write = self.by_version.get(base)
         if write is not None:
-            write.leases.append((stamp, toucher, expires_ms))
+            write.expiries.append((stamp, toucher, expires_ms))
         self.last[toucher] = stamp
 
     def take_back(
@@ -185,18 +185,18 @@ class Oracle:
         self.waived.update(v for v in self.by_version if mark < v <= latest and v not in stored)
 
     def stamp_again(self, before: Version, entry: Entry, who: tuple[int, int], stored: Collection[Version]) -> None:
-        """A write was stamped again. It continues as `entry`, with another version or lease, by `who`: (node, process).
+        """A write was stamped again. It continues as `entry`, with another version or expiry, by `who`: (node, process).
 
         Writes in between may be lost if no replica holds them any more. They had been beaten, as one of two concurrent
         writes always is, and no correction can bring them back. The same holds for the write itself under its old
         version.
         """
-        write, version, lease = self.by_version.get(before), entry[:2], entry[2:5]
+        write, version, expiry = self.by_version.get(before), entry[:2], entry[2:5]
         if write is None:
             return
-        leases = [*write.leases, lease] if write.leases or lease[2] else []
+        expiries = [*write.expiries, expiry] if write.expiries or expiry[2] else []
         if before == version:
-            write.leases = leases
+            write.expiries = expiries
             return
         if who == (write.node, write.process):
             self.again[before] = version
@@ -206,7 +206,7 @@ class Oracle:
         between = [w.version for w in self.writes.get(write.key, []) if now < w.order <= write.order]
         self.waived.update(w for w in between if w not in stored)
         as_of = entry[AS_OF] if write.as_of else 0
-        self.wrote(replace(write, version=version, leases=leases, node=who[0], process=who[1], as_of=as_of))
+        self.wrote(replace(write, version=version, expiries=expiries, node=who[0], process=who[1], as_of=as_of))
 
     def former(self, key: str) -> list[Write]:
         """The writes of a key that were stamped again, under their old versions. A disk or a frame may have these."""

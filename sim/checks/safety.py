@@ -49,7 +49,7 @@ __all__ = [
 ]
 
 Version = tuple[int, int]
-Lease = tuple[int, int]  # the stamp and the origin of a touch
+Touch = tuple[int, int]  # the stamp and the origin of a touch
 
 
 class NoResurrection(Check):
@@ -266,7 +266,7 @@ class Expiry(Check):
     The error of honest clocks is allowed. A wrong clock may hide the entries of its own node early, but those of no
     other node.
 
-    A touch may come too late: the old lease can still end an entry while a replica, or a frame in flight, does not know
+    A touch may come too late: the old expiry can still end an entry while a replica, or a frame in flight, does not know
     the touch. If two clocks are ahead, a node may have heard only the other one, so entries may die by the time that
     both have reached. One wrong clock can be enough for that, as the older of two replicas can mislead the younger.
     """
@@ -279,8 +279,8 @@ class Expiry(Check):
         self._travel = (tuning.max_frame_age_ms + tuning.silent_ms + 1_000) * MS
         self._turn = 0
         self._ahead_ms: set[float] = set()  # the samples at which entries may have died early
-        # For entries that all hold: the least lease that any replica has, since when, and the lease before it.
-        self._known: dict[Version, tuple[Lease, int, Lease]] = {}
+        # For entries that all hold: the least expiry that any replica has, since when, and the expiry before it.
+        self._known: dict[Version, tuple[Touch, int, Touch]] = {}
 
     def off_share(self, at_ms: float) -> float:
         """1 while two clocks have been ahead."""
@@ -315,7 +315,7 @@ class Expiry(Check):
                 if write.version in world.oracle.waived or self._has_died_alone(write):
                     continue
                 known = self._known.get(write.version, ((0, 0), 0, (0, 0)))[2]
-                if any(0 < lease[2] <= now_ms and lease[:2] >= known for lease in write.leases):
+                if any(0 < expiry[2] <= now_ms and expiry[:2] >= known for expiry in write.expiries):
                     continue
                 above = [w for w in world.oracle.writes[str(key)] if w.order > write.order]
                 if any(w.removal or w.may_expire or w.version in world.oracle.waived for w in above):
@@ -346,16 +346,16 @@ class Expiry(Check):
         stored = [node.replica.table.entries for node in self.world.nodes if node.replica is not None]
         for key, writes in self.world.oracle.writes.items():
             write = writes[-1]
-            if len(write.leases) < 2 or not stored:
+            if len(write.expiries) < 2 or not stored:
                 continue
             entries = [entries.get(key) for entries in stored]
             if any(e is None or e[:2] != write.version or e[STATE] == DEAD for e in entries):
                 continue
             least = min((e[TOUCH], e[TOUCHER]) for e in entries if e is not None)
-            lease, since, before = self._known.get(write.version, (least, now, (0, 0)))
+            expiry, since, before = self._known.get(write.version, (least, now, (0, 0)))
             if now - since >= self._travel:
-                lease, since, before = least, now, lease
-            self._known[write.version] = lease, since, before
+                expiry, since, before = least, now, expiry
+            self._known[write.version] = expiry, since, before
 
 
 class Monotonic(Check):

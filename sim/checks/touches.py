@@ -56,8 +56,8 @@ class Touched(Check):
     def _excuse(self, write: Write, origins: list[int]) -> str:
         """The reason why a replica may have let `write` die at an expiry that a touch has replaced; "" if none."""
         world = self.world
-        first_ms = min((expires for _, _, expires in write.leases if expires), default=inf)
-        touchers = {toucher for _, toucher, _ in write.leases}
+        first_ms = min((expires for _, _, expires in write.expiries if expires), default=inf)
+        touchers = {toucher for _, toucher, _ in write.expiries}
         nodes = [node for node in world.nodes if node.full is not None and node.index in world.core]
         clocks = [node.clock_errors for node, origin in zip(nodes, origins, strict=True) if origin in touchers]
         if any(overlaps(clock.spans, write.at / MS, world.now / MS) for clock in clocks):
@@ -73,9 +73,9 @@ class Touched(Check):
 
     def _lives(self, write: Write, origins: list[int]) -> bool:
         """Whether these processes have touched `write`, each in time, and its last expiry is still to come."""
-        leases = [] if write.removal else sorted(write.leases)  # N4 spreads a follower's delete as a touch
+        expiries = [] if write.removal else sorted(write.expiries)  # N4 spreads a follower's delete as a touch
         in_time = all(
             toucher in origins and not 0 < expires < stamp_ms(touch) + _IN_TIME_MS
-            for (_, _, expires), (touch, toucher, _) in pairwise(leases)
+            for (_, _, expires), (touch, toucher, _) in pairwise(expiries)
         )
-        return len(leases) > 1 and in_time and not 0 < write.expires_ms() <= latest_ms(self.world)
+        return len(expiries) > 1 and in_time and not 0 < write.expires_ms() <= latest_ms(self.world)

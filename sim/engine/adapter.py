@@ -66,7 +66,7 @@ class Observer(Protocol):
         """A put, load, delete or clear. `seen`: the entry that the writer had. `began`: the true time a load began."""
 
     def touched(self, node: SimNode, key: Key, base: Entry, entry: Entry) -> None:
-        """A touch replaced the lease of `base`, which gave `entry`."""
+        """A touch replaced the expiry of `base`, which gave `entry`."""
 
     def read(self, node: SimNode, key: Key, entry: Entry | None, reading: Reading) -> None:
         """A get, and the entry that it found."""
@@ -689,8 +689,8 @@ class SimNode:
         for stamp, register, _, _ in list(replica.map.log.after(replica.origin, before)):
             if register is not None and counter_of(register) is not None:
                 entry = replica.table.entries.get(register)  # None if the counter was dropped at once (F7)
-                lease = entry[EXPIRES] if entry is not None else expires
-                self._observer.wrote(self, "incr", register, Version(stamp, replica.origin), lease, None)
+                expiry = entry[EXPIRES] if entry is not None else expires
+                self._observer.wrote(self, "incr", register, Version(stamp, replica.origin), expiry, None)
 
     def _claim(self, replica: Replica, key: Key, until_ms: int, reading: Reading) -> None:
         """Tell the other nodes that this one loads `key`; a time that is over ends it."""

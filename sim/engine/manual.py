@@ -318,7 +318,7 @@ class World:
         return self[name].table.entries.get(key)
 
     def visible(self, name: str) -> dict[Key, tuple[int, ...]]:
-        """The entries that the digest covers: versions and leases of all that are not dead."""
+        """The entries that the digest covers: versions and expiries of all that are not dead."""
         return {k: e[:5] for k, e in self[name].table.entries.items() if e[STATE] != DEAD}
 
     def changes(self, name: str) -> list[Change]:

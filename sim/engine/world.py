@@ -152,7 +152,7 @@ class PlannedWorld:
             if kind != "put" and entry is not None:
                 write.as_of = entry[AS_OF]
             write.value = self._value
-            write.leases.append((version.stamp, version.origin, expires_at))
+            write.expiries.append((version.stamp, version.origin, expires_at))
             if entry is not None and entry[:2] != write.version:
                 raise Violation("I4", "an own write lost at once", now=self.now, node=node.index, key=key)
         elif node.full is not None:  # a partial member accounts for writes that it has never seen
@@ -171,7 +171,7 @@ class PlannedWorld:
             check.wrote(node, write)
 
     def touched(self, node: SimNode, key: Key, base: Entry, entry: Entry) -> None:  # noqa: ARG002
-        """A lease was written."""
+        """An expiry was written."""
         self.oracle.touched(base[:2], entry[2], entry[3], entry[4])
 
     def read(self, node: SimNode, key: Key, entry: Entry | None, reading: Reading) -> None:

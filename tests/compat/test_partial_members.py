@@ -139,7 +139,7 @@ def test_it_is_notified_of_removals_that_are_in_no_log() -> None:
 
 
 def test_it_is_notified_if_its_touch_came_too_late() -> None:
-    """The entry had died on all others. This node alone went on showing it, until the end of the new lease."""
+    """The entry had died on all others. This node alone went on showing it, until the end of the new expiry."""
     world = beside(gc_hold_ms=100)
     world.put("a", "k", 1, ttl_ms=100)
     world.run(50)

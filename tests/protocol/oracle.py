@@ -112,9 +112,9 @@ class Oracle:
                 assert (root_a == root_b) == (map_a == map_b), f"I2: digests and maps of {a} and {b}"
 
     def _check_dead(self, name: str, key: Key) -> None:
-        """I10: nothing is dead of expiry before a lease that it had is over, less the drift.
+        """I10: nothing is dead of expiry before an expiry that it had is over, less the drift.
 
-        A touch that comes after the old lease was over may be lost with its entry, so the shortest one counts.
+        A touch that comes after the old expiry was over may be lost with its entry, so the shortest one counts.
         What was removed in another way is dead at its version too, where a slice says that it is absent.
         """
         stored = self.world.held(name, key)
@@ -168,7 +168,7 @@ class Oracle:
         return reported and any(version <= mark for mark in self.clears)
 
     def _lapsed(self, version: Pair) -> bool:
-        """Whether the shortest lease that `version` ever had is over by the fastest clock."""
+        """Whether the shortest expiry that `version` ever had is over by the fastest clock."""
         ends = self.ends.get(version, 0)
         return bool(ends) and ends <= WALL_MS + self.world.now_ms + max(self.world.offset_ms.values())
 

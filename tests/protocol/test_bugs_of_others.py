@@ -312,12 +312,12 @@ def test_b13_of_equal_stamps_the_same_one_wins_whichever_arrives_first(first: st
 def test_b14_concurrent_expire_extend_and_set_end_the_same_in_every_order(
     order: tuple[str, ...], deliveries: tuple[str, ...]
 ) -> None:
-    """A set beats every lease of what it replaces; of two leases the one that was stamped later wins."""
+    """A set beats every expiry of what it replaces; of two expiries the one that was stamped later wins."""
     world = World("abcd", tuning=QUIET)
     for name in "abc":
         world.link(name, "d")
     world.put("d", "k", "old", ttl_ms=50_000)
-    world.put("d", "leases", "old", ttl_ms=50_000)
+    world.put("d", "expiries", "old", ttl_ms=50_000)
     world.run(100)
     for name in "abc":
         world.cut(name, "d")
@@ -327,10 +327,10 @@ def test_b14_concurrent_expire_extend_and_set_end_the_same_in_every_order(
             world.put("a", "k", "new", ttl_ms=20_000)
             expires = world.held("a", "k")[EXPIRES]
         else:
-            for key in ("k", "leases"):
+            for key in ("k", "expiries"):
                 world.touch(name, key, 10_000 if name == "b" else 90_000)
-    later = max("bc", key=lambda name: world.held(name, "leases")[TOUCH])
-    lease = world.held(later, "leases")[:STATE]
+    later = max("bc", key=lambda name: world.held(name, "expiries")[TOUCH])
+    expiry = world.held(later, "expiries")[:STATE]
     assert later == [name for name in order if name != "a"][-1]
     for name in deliveries:
         world.link(name, "d")
@@ -338,7 +338,7 @@ def test_b14_concurrent_expire_extend_and_set_end_the_same_in_every_order(
     world.calm()
     for name in "abcd":
         assert (world.get(name, "k"), world.held(name, "k")[EXPIRES]) == ("new", expires)
-        assert world.held(name, "leases")[:STATE] == lease
+        assert world.held(name, "expiries")[:STATE] == expiry
 
 
 @pytest.mark.parametrize("tuning", [FAST, BY_LOG], ids=["by session", "by log"])

@@ -158,7 +158,7 @@ def test_o4_a_dead_one_that_is_covered_is_stored_only_where_a_smaller_version_is
     stored.check()
 
 
-def test_o4_a_live_one_whose_lease_has_passed_by_all_clocks_is_stored_dead() -> None:
+def test_o4_a_live_one_whose_expiry_has_passed_by_all_clocks_is_stored_dead() -> None:
     for slowest, state in ((WALL_MS, DEAD), (WALL_MS - 1, LIVE), (None, LIVE)):
         stored = a_map()
         assert offer(stored, live(1, expires_at=WALL_MS), slowest_ms=slowest) is Verdict.TAKEN

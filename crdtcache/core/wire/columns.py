@@ -90,11 +90,13 @@ def decode_entries(keys: object, columns: object, limits: Limits) -> tuple[list[
     if states is not None and (states.__class__ is not bytes or len(states) != count):
         raise FrameError("a state column of the wrong length")
     begins = _load_times(loads, versions)
-    leases = {i: (as_number(touch), as_origin(toucher)) for i, touch, toucher in as_list(touched)} if touched else {}
+    expiry_stamps = (
+        {i: (as_number(touch), as_origin(toucher)) for i, touch, toucher in as_list(touched)} if touched else {}
+    )
     entries: list[Entry] = []
     for i, value in enumerate(values):
         stamp, origin = versions[i], origins[as_number(makers[i])]
-        touch, toucher = leases.get(i, (stamp, origin)) if leases else (stamp, origin)
+        touch, toucher = expiry_stamps.get(i, (stamp, origin)) if expiry_stamps else (stamp, origin)
         state = states[i] if states is not None else LIVE
         kind = value.__class__
         if kind is tuple:  # the version that a dead entry removed, or the size and hash of a ghost's value

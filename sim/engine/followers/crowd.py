@@ -235,7 +235,7 @@ class Crowd:
             write.applied_at = made.applied_at
             if made.is_value:
                 write.value = str(entry[VALUE])
-                write.leases.append((*version, entry[EXPIRES]))
+                write.expiries.append((*version, entry[EXPIRES]))
             elif isinstance(entry[VALUE], tuple):
                 write.seen = entry[VALUE]
             self.world.record(node, write, made.key)

@@ -256,7 +256,7 @@ class UpstreamProcess:
                 current = entry is not None and entry[STAMP] == stamp and entry[STATE] == LOADING
                 claim = self.crowd.write_of(self.node, version, "claim", key, world.now)
                 claim.as_of = base[0] if base is not None else 0
-                claim.leases.append((*version, entry[EXPIRES] if current and entry else 1))
+                claim.expiries.append((*version, entry[EXPIRES] if current and entry else 1))
                 assert not current or (entry is not None and entry[AS_OF] == claim.as_of)
                 world.record(self.node, claim, key)
         self._noted = replica.operations.written.stamp

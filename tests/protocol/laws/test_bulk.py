@@ -33,8 +33,8 @@ def offers(draw: st.DrawFn) -> tuple[Key, Entry]:
     state = draw(st.sampled_from([LIVE] * 6 + [DEAD]))
     far = draw(st.sampled_from([0] * 9 + [1 << 40]))  # its clock is ahead of this one
     stamp += far
-    lease = stamp + touch, origin, WALL_MS + expires if expires else 0
-    return KEYS[number], (stamp, origin, *lease, stamp - begin, state, "v" if state == LIVE else None)
+    expiry = stamp + touch, origin, WALL_MS + expires if expires else 0
+    return KEYS[number], (stamp, origin, *expiry, stamp - begin, state, "v" if state == LIVE else None)
 
 
 many = st.lists(offers(), max_size=6, unique_by=itemgetter(0))

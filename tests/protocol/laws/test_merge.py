@@ -41,13 +41,13 @@ from crdtcache.errors import EncodeError, KeyTypeError
 from tests import strategies as draw
 
 few = st.integers(1, 2)
-#: Few versions and few leases, so that most draws meet; every state, any value.
+#: Few versions and few expiries, so that most draws meet; every state, any value.
 entries = st.one_of(
     draw.entries(st.tuples(few, few)),
     st.builds(
-        lambda version, lease, expires, state, value: (
+        lambda version, expiry, expires, state, value: (
             *version,
-            *lease,
+            *expiry,
             expires,
             draw.load_time(*version),
             state,
@@ -72,7 +72,7 @@ def typed(entry: Entry) -> tuple[object, ...]:
     return (*entry[:VALUE], type(entry[VALUE]), repr(entry[VALUE]))
 
 
-def lease(entry: Entry) -> tuple[int, ...]:
+def expiry(entry: Entry) -> tuple[int, ...]:
     return entry[TOUCH], entry[TOUCHER], entry[EXPIRES]
 
 
@@ -97,13 +97,13 @@ def test_merge_is_idempotent_and_gives_back_what_it_was_given_where_nothing_is_a
 
 
 @given(entries, entries)
-def test_merge_is_monotone_in_version_state_and_lease(a: Entry, b: Entry) -> None:
+def test_merge_is_monotone_in_version_state_and_expiry(a: Entry, b: Entry) -> None:
     both = merge(a, b)
     assert order_of(both) == max(order_of(a), order_of(b))
     for entry in (a, b):
         if entry[:2] == both[:2]:
             if both[STATE] != DEAD:
-                assert lease(both) >= lease(entry)
+                assert expiry(both) >= expiry(entry)
             elif entry[STATE] == DEAD and entry[EXPIRES]:
                 assert 0 < both[EXPIRES] <= entry[EXPIRES]  # it ended with the first expiry
             assert (both[STATE] == DEAD) >= (entry[STATE] == DEAD)
@@ -111,14 +111,14 @@ def test_merge_is_monotone_in_version_state_and_lease(a: Entry, b: Entry) -> Non
 
 
 @given(entries, entries)
-def test_a_lease_never_outlives_its_version(a: Entry, b: Entry) -> None:
+def test_an_expiry_never_outlives_its_version(a: Entry, b: Entry) -> None:
     if order_of(a) > order_of(b):
         assert merge(a, b) is a
 
 
 #: The versions of one register: its writer has written each number once, and others may have touched any of them.
 registers = st.builds(
-    lambda stamp, lease, expires: (stamp, 1, *lease, expires, 1, COUNT, stamp),
+    lambda stamp, expiry, expires: (stamp, 1, *expiry, expires, 1, COUNT, stamp),
     st.integers(1, 3),
     st.tuples(st.integers(1, 3), few),
     st.sampled_from([0, 5, 9]),
@@ -132,16 +132,16 @@ def joined(a: Entry, b: Entry) -> Entry:
 
 
 @given(registers, registers, registers)
-def test_a_register_keeps_its_latest_number_and_its_latest_lease(a: Entry, b: Entry, c: Entry) -> None:
+def test_a_register_keeps_its_latest_number_and_its_latest_expiry(a: Entry, b: Entry, c: Entry) -> None:
     results = {joined(joined(x, y), z) for x, y, z in permutations((a, b, c))}
     results |= {joined(x, joined(y, z)) for x, y, z in permutations((a, b, c))}
-    assert results == {(*max(a, b, c)[:TOUCH], *max(map(lease, (a, b, c))), *max(a, b, c)[AS_OF:])}
+    assert results == {(*max(a, b, c)[:TOUCH], *max(map(expiry, (a, b, c))), *max(a, b, c)[AS_OF:])}
     assert joined(a, a) is a
 
 
 @given(st.lists(st.one_of(registers, ended), min_size=2, max_size=4), st.randoms(use_true_random=False))
 def test_replicas_agree_on_a_register_that_some_of_them_let_expire(held: list[Entry], rng: random.Random) -> None:
-    """Which lease is left may depend on the order, as with a touch that comes too late. It is the same everywhere."""
+    """Which expiry is left may depend on the order, as with a touch that comes too late. It is the same everywhere."""
     for _ in range(40):
         i, j = rng.sample(range(len(held)), 2)
         held[i] = joined(held[i], held[j])
@@ -168,7 +168,7 @@ def test_what_beats_what_at_one_version(version: tuple[int, int], value: object,
     assert merge(live, dead) is dead  # dead beats live
     assert merge(newer, dead) is dead
     assert merge(newer, live) is newer
-    assert lease(merge(live, touched)) == lease(touched)
+    assert expiry(merge(live, touched)) == expiry(touched)
     assert merge(live, touched)[VALUE] is value
     assert merge(dead, touched) is dead  # a touch that comes too late says nothing of its end
     assert merge(dead, touched)[STATE] == DEAD  # a touch never revives

@@ -33,7 +33,7 @@ async def test_a_clock_ten_minutes_fast_poisons_nobody(crew, figure):
     """It starts so, writes before it meets anybody, and goes by its peers' time from then on."""
     a, b = await crew.cluster("a", "b")
     await a.ask("set", items={"plain": "a", "contested": "a", "doomed": "a"})
-    await a.ask("set", items={"lease": "a"}, ttl=300)
+    await a.ask("set", items={"expiry": "a"}, ttl=300)
     await b.wait("until", 5, count=4)
     fast = await crew.launch("fast", ahead_ms=_AHEAD_MS, peers=[a.address, b.address])
     await fast.ask("set", items={"contested": "fast", "own": "fast"})
@@ -45,8 +45,8 @@ async def test_a_clock_ten_minutes_fast_poisons_nobody(crew, figure):
     await a.ask("set", items={"after": "a", "contested": "still a"})
     await agreed(a, b, fast, within=10)
     for node in (a, b, fast):
-        values = (await node.ask("get", keys=["plain", "contested", "doomed", "lease", "own", "after"]))["values"]
-        assert values == {"plain": "a", "contested": "still a", "lease": "a", "own": "fast", "after": "a"}
+        values = (await node.ask("get", keys=["plain", "contested", "doomed", "expiry", "own", "after"]))["values"]
+        assert values == {"plain": "a", "contested": "still a", "expiry": "a", "own": "fast", "after": "a"}
         state = await node.ask("state")
         assert state["len"] == 205
         for ms, _ in (await node.ask("versions", keys=["contested", "after", "own"]))["versions"]:
@@ -65,8 +65,8 @@ async def test_a_clock_that_goes_ten_minutes_fast_and_then_slow_harms_nothing(cr
         await bad.ask("shift", ahead_ms=ahead_ms)
         for node in nodes:
             await node.ask("set", items={f"{number}{node.name}": node.name})
-            await node.ask("set", items={f"{number}{node.name} lease": node.name}, ttl=300)
-            expected |= {f"{number}{node.name}": node.name, f"{number}{node.name} lease": node.name}
+            await node.ask("set", items={f"{number}{node.name} expiry": node.name}, ttl=300)
+            expected |= {f"{number}{node.name}": node.name, f"{number}{node.name} expiry": node.name}
         await trio.sleep(0.05)
         await good.ask("set", items={"contested": f"good {number}"})
         await trio.sleep(sized(1.5, 10.0))

@@ -49,7 +49,7 @@ async def test_a_thousand_expiries_a_second_move_no_entry(remote_crew, network, 
     """Both nodes let the same thousand go each second, each for itself."""
     seconds, rate = sized(4, 60), 1_000
     nodes = await remote_crew.cluster("a", "b")
-    await nodes[0].ask("lease", within=60, prefix="k", count=seconds * rate, rate=rate, seconds=sized(3, 10))
+    await nodes[0].ask("expiring", within=60, prefix="k", count=seconds * rate, rate=rate, seconds=sized(3, 10))
 
     async def arrived():
         assert (await stats(nodes[1]))[0]["entries_received"] >= seconds * rate

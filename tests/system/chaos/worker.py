@@ -1,6 +1,6 @@
 """One node in a process of its own that does what it is told, one JSON object per line, and reports what it saw.
 
-    fill, set, lease, delete, count     write
+    fill, set, expiring, delete, count  write
     pace, churn, come_and_go            go on writing
     soak, clients, witness              go on writing, as many programs at once
     get, numbers, state, ledger, seen   look
@@ -123,7 +123,7 @@ class _Worker:
                 await trio.lowlevel.checkpoint()
         return {"seconds": time.monotonic() - began}
 
-    async def lease(self, prefix: str, count: int, rate: float, seconds: float) -> Order:
+    async def expiring(self, prefix: str, count: int, rate: float, seconds: float) -> Order:
         """Write `count` keys of which `rate` a second expire, the first in so many `seconds`."""
         for number in range(count):
             self._cache.set(f"{prefix}{number}", number, ttl=seconds + number / rate)

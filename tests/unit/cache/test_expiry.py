@@ -156,7 +156,7 @@ def test_touch_and_expire(node, clock):
     assert node.ttl("k") == 60
     assert node.expire("k", None) is True
     assert node.ttl("k") is None
-    assert node.version("k") == version  # a lease, no write
+    assert node.version("k") == version  # an expiry, no write
     node.touch("k", 1)
     clock.tick(1)
     assert node.touch("k", 10) is False  # a touch never revives

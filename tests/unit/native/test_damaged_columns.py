@@ -34,9 +34,9 @@ def next_message(rng, at):
     entries = []
     for stamp in range(at + 1, at + 1 + len(keys)):
         state = LIVE if is_plain else rng.choice([LIVE, LIVE, GHOST, DEAD, LOADING, COUNT, 200])
-        lease = (stamp, 1) if is_plain else rng.choice([(stamp, 1), (stamp + 1, 2)])
+        expiry = (stamp, 1) if is_plain else rng.choice([(stamp, 1), (stamp + 1, 2)])
         value = rng.choice(VALUES) if state not in (GHOST, DEAD) else rng.choice([None, (9, 1)])
-        entries.append((stamp, 1, *lease, rng.choice([0, START_MS + 99]), stamp - (not is_plain), state, value))
+        entries.append((stamp, 1, *expiry, rng.choice([0, START_MS + 99]), stamp - (not is_plain), state, value))
     if rng.random() < 0.5:
         return Offer(1, 1, list(zip(keys, entries, strict=True)))
     return Slice(1, 0, at + 16, at + len(keys), (0, 0), (), ItemColumns(keys, entries, {}))

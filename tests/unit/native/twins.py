@@ -59,11 +59,11 @@ class Twins:
     def entry(self, rng, state=LIVE, *, plain=False):
         stamp, origin = rng.choice([self.now << 16 | rng.randrange(99), MOST, 1]), rng.choice([1, 2, MOST])
         stamp = self.now << 16 | PIN if rng.random() < self.pin_share else stamp
-        lease = (stamp, origin) if plain or rng.random() < 0.8 else (rng.choice([stamp, 5]), rng.choice([origin, 3]))
+        expiry = (stamp, origin) if plain or rng.random() < 0.8 else (rng.choice([stamp, 5]), rng.choice([origin, 3]))
         ttl = rng.choice(TTLS)
         expires = ttl and rng.choice([self.now + ttl, self.now + rng.randrange(ttl), self.now - ttl])
         value = rng.choice(VALUES if state not in (GHOST, DEAD) else [None, (9, MOST)])
-        return (stamp, origin, *lease, expires, rng.choice([stamp, stamp - 1]), state, value)
+        return (stamp, origin, *expiry, expires, rng.choice([stamp, stamp - 1]), state, value)
 
     def replace(self, key, entry, used=True):
         if entry is not None:

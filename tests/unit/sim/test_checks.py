@@ -17,7 +17,7 @@ from crdtcache.core.map import counter_writes
 from sim.bugs import planted
 from sim.checks.base import Check, Violation
 from sim.checks.clients import Clients
-from sim.checks.counters import Counted, KeptLease
+from sim.checks.counters import Counted, KeptExpiry
 from sim.checks.ending import ENDING, Arrived, Bounded, Converges, Digests, NothingLost, Quiet
 from sim.checks.followers import FOLLOWERS
 from sim.checks.oracle import Oracle, Write
@@ -344,7 +344,7 @@ def test_dead_without_a_reason(world):
     expect("I10", check(world, Expiry).sample)
 
 
-def test_dead_by_a_lease_that_everybody_knows_to_be_replaced():
+def test_dead_by_an_expiry_that_everybody_knows_to_be_replaced():
     ops = (Op(2_000_000, 0, "put", "k", "v", 2_000), Op(2_500_000, 1, "touch", "k", "", 60_000))
     for seconds, what in ((5, None), (11, "I10")):
         world = PlannedWorld(make("test", 0, nodes=2, calm_ms=20_000, count=0, ops=ops))
@@ -369,7 +369,7 @@ def test_reads_that_go_back(world):
     watch.changed(node, Change("set", "k", live_entry(9, 1, 0, "new"), None, remote=True))
     old = live_entry(8, 1, 0, "old")
     expect("I13", watch.read, node, "k", old, node.reading())
-    expired = replace(world.oracle.winner("k"), version=(10, 2), leases=[(10, 2, world.unix_ms - 1)])
+    expired = replace(world.oracle.winner("k"), version=(10, 2), expiries=[(10, 2, world.unix_ms - 1)])
     world.oracle.wrote(expired)
     watch.read(node, "k", old, node.reading())  # what was shown before had been beaten by what has lapsed since
 
@@ -403,7 +403,7 @@ def test_an_older_value_does_not_come_back_after_a_newer_one_that_expired_unhear
     for node in (0, 1):
         forge(world, node, "k", live_entry(*put.version, 0, put.value))
     newer = replace(put, version=(stamp + 1, origin))
-    expired = replace(put, version=(stamp + 2, 77), process=put.process + 1, leases=[(stamp + 2, 77, 1)])
+    expired = replace(put, version=(stamp + 2, 77), process=put.process + 1, expiries=[(stamp + 2, 77, 1)])
     oracle.wrote(newer), oracle.wrote(expired)
     expect("I4", check(world, NothingLost).final)
 
@@ -531,8 +531,8 @@ def test_a_counter_that_misses_an_increment(world):
     expect("I18", counted.final)
 
 
-def test_a_register_that_loses_the_lease_of_a_touch(world):
-    kept, node = check(world, KeptLease), world.nodes[0]
+def test_a_register_that_loses_the_expiry_of_a_touch(world):
+    kept, node = check(world, KeptExpiry), world.nodes[0]
     stored, reading = node.replica.map, node.reading()
     counter_writes.add(stored, "hits", 1, 0, reading)
     register = stored.counters.counting["hits"]
@@ -670,10 +670,10 @@ class TestOracle:
         assert len(oracle.clears) == 2
         assert not oracle.waived
 
-    def test_leases(self):
+    def test_expiries(self):
         oracle = Oracle()
         write = self.write((5, 1))
-        write.leases.append((5, 1, 1_000))
+        write.expiries.append((5, 1, 1_000))
         oracle.wrote(write)
         oracle.touched((5, 1), 8, 2, 3_000)
         assert write.expires_ms() == 3_000

@@ -74,7 +74,7 @@ def filled() -> tuple[Replica, Reading]:
 
 ACTS: dict[str, Callable[[Replica, Reading], object]] = {
     "put": lambda r, now: r.operations.put("k1", "new", 0, now),
-    "put, with a lease": lambda r, now: r.operations.put("k1", "new", now.wall_ms + 5_000, now),
+    "put, with an expiry": lambda r, now: r.operations.put("k1", "new", now.wall_ms + 5_000, now),
     "put, over the limit": lambda r, now: r.operations.put("more", "new", 0, now),
     "put over what expires": lambda r, now: r.operations.put("ends", "new", 0, now),
     "put over what died long ago": lambda r, now: r.operations.put("aged", "new", 0, now),

@@ -101,7 +101,7 @@ def test_an_entry_that_one_side_lacks_is_offered_without_being_asked_for() -> No
     assert Want not in kinds(sent)
 
 
-def test_a_lease_travels_without_the_value_it_is_of() -> None:
+def test_an_expiry_travels_without_the_value_it_is_of() -> None:
     for opener in "ab":
         world = equal_pair(3)
         entry = world.held("b", 1)
