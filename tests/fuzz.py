@@ -32,7 +32,7 @@ settings.load_profile("fuzz")  # before the tests are imported, because each tak
 
 
 def searches() -> dict[str, Callable[[], None]]:
-    """The tests by their names: greetings, frames, and what a member may say."""
+    """The tests by their names: handshakes, frames, and what a member may say."""
     from tests.protocol import test_hostile_members
     from tests.unit.core import test_codec
     from tests.unit.network import test_handshake, test_link

@@ -27,15 +27,15 @@ def _nothing(*_: Any, **__: Any) -> int:
 def pending_writes_are_not_merged() -> list[Patch]:
     """N1: the upstream's word replaces a write of the follower that it has not applied yet."""
 
-    def broken(_: Queue, _key: Any, told: Any, _wall_ms: int) -> Any:
-        return told
+    def broken(_: Queue, _key: Any, reported: Any, _wall_ms: int) -> Any:
+        return reported
 
     return [Patch(Queue, "over", broken)]
 
 
 @bug("followers")
 def registers_change_no_sum() -> list[Patch]:
-    """N1: a follower that holds a counter is not told of the increments of others."""
+    """N1: a follower that holds a counter is not notified of the increments of others."""
     changed = Holders.changed
 
     def broken(self: Holders, key: Any) -> None:

@@ -61,7 +61,7 @@ def vouched_by_hearsay() -> list[Patch]:
 
 @bug("who-is-alive")
 def stall_accuses() -> list[Patch]:
-    """The stall rule: doubts and suspicions count the time in which this process stood still."""
+    """The stall rule: doubts and suspicions count the time in which this process stalled."""
 
     def broken(self: Detector, now_ns: int) -> None:  # noqa: ARG001
         return None

@@ -313,7 +313,7 @@ def receipt_when_sent() -> list[Patch]:
 
 @bug("stalled-link")
 def stall_rule_off() -> list[Patch]:
-    """Links: a process that stood still closes links although it has not read their frames yet."""
+    """Links: a process that stalled closes links although it has not read their frames yet."""
     return [Patch(Timers, "_expected_ns", property(lambda _: 0, lambda *_: None))]
 
 

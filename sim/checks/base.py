@@ -91,7 +91,7 @@ class Watched(Protocol):
     def alone(self, write: Write) -> bool:
         """Whether its writer had met no other node then, so that none could wait for it."""
 
-    def untold(self, write: Write) -> bool:
+    def is_unshared(self, write: Write) -> bool:
         """Whether its writer had met no other node and was short of memory. It may have forgotten the write."""
 
     def count(self, what: str) -> None:

@@ -18,7 +18,7 @@ from sim.checks.oracle import Write
 from sim.checks.safety import shown
 from sim.checks.slow_links import SLOW_LINKS
 from sim.checks.touches import Touched
-from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refilled
+from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refetched
 from sim.engine.adapter import SimNode
 from sim.engine.timeline import MS, SECOND
 
@@ -172,7 +172,7 @@ class NothingLost(Check):
                 if not w.cleared_by(mark)
                 and (w.version not in world.oracle.waived or w.version == shows)
                 and (self._holds_on(w) or _covered(replicas, w.version))
-                and not (world.untold(w) and not any(_holds(r, w.version) for r in replicas))
+                and not (world.is_unshared(w) and not any(_holds(r, w.version) for r in replicas))
             ]
             if shows in world.oracle.again:
                 continue  # a disk had the former stamp, or a frame that was on its way
@@ -189,7 +189,7 @@ class NothingLost(Check):
                 raise self.fail(f"shows {text_of(shows)}, above every write that can be there", key=key)
             elif best.removal and outlives(world, shows, best):
                 continue
-            elif any(w > best and w.removal and world.untold(w) and outlives(world, shows, w) for w in writes):
+            elif any(w > best and w.removal and world.is_unshared(w) and outlives(world, shows, w) for w in writes):
                 continue  # other nodes had this delete before its writer forgot it
             elif any(w > best and w.version in world.oracle.given_away for w in writes):
                 continue  # a later write had replaced it, and was forgotten; I22 judges what may come after that
@@ -406,7 +406,7 @@ ENDING: tuple[type[Check], ...] = (
     Bounded,
     Quiet,
     Arrived,
-    Refilled,
+    Refetched,
     Touched,
     KeptInUse,
     Flat,

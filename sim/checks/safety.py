@@ -158,7 +158,7 @@ class Covered(Check):
             return True
         absent = stored is None or any(w.kind == "claim" and w.version == stored[:2] for w in writes)
         succeeded = absent and any(w.version in world.oracle.given_away for w in above)  # then in a round
-        if succeeded or (covered.node == node.index and world.untold(covered)):
+        if succeeded or (covered.node == node.index and world.is_unshared(covered)):
             return True
         removals = [w.version for w in above if w.removal or w.may_expire or w.version in world.oracle.waived]
         if removals and (restored or replica.report.stats()["gone"] or replica.report.stats()["sessions"]):
@@ -395,7 +395,7 @@ class Monotonic(Check):
         newer = world.oracle.by_version.get(before[1:])
         if before[1:] in world.oracle.waived:
             return True
-        if newer is not None and world.untold(newer):
+        if newer is not None and world.is_unshared(newer):
             return True
         now_ms = world.unix_ms + world.skew_ms
         lied = bool(world.rogues) or misled(world)

@@ -49,7 +49,7 @@ class Readable(Check):
 
 
 class Stalled(Check):
-    """I12: a healthy, reachable member is not declared gone only because the judging process stood still."""
+    """I12: a healthy, reachable member is not declared gone only because the judging process stalled."""
 
     name = "I12"
 

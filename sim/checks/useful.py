@@ -16,7 +16,7 @@ from sim.engine.adapter import SimNode
 from sim.engine.clocks import EPOCH_MS
 from sim.engine.timeline import MS, SECOND
 
-__all__ = ["Flat", "KeptInUse", "NoOlderWrite", "Outgrown", "Refilled"]
+__all__ = ["Flat", "KeptInUse", "NoOlderWrite", "Outgrown", "Refetched"]
 
 _FILLED = 2 * SECOND  # after its start, a process that is caught up has the values that its peers use
 
@@ -138,7 +138,7 @@ class NoOlderWrite(Check):
                     raise self.fail(text, node=node.index, key=write.key)
 
 
-class Refilled(Check):
+class Refetched(Check):
     """E9: in the end, a node with room holds the values that another one has, but for those that it evicted itself.
 
     It may also have asked for a value at a moment when no member had it in memory, or still be asking for one after the

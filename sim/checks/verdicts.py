@@ -88,7 +88,7 @@ class Verdicts(Check):
             for origin, member in node.replica.members.known.items():
                 if origin in running and member.claim.gone:
                     raise self.fail(f"still holds n{running[origin].index} to be gone", node=node.index)
-                # A succeeded process is gone whatever the claims say. A node that stood still gives all others new
+                # A succeeded process is gone whatever the claims say. A node that stalled gives all others new
                 # time.
                 known = member.claim.gone or node.replica.members.succeeded(member)
                 ended = self._ran.get(origin, world.now)

@@ -652,7 +652,7 @@ class SimNode:
             self.followers.confirm(self, key, (version.stamp, *version))
 
     def _hold(self, replica: Replica, kind: str, key: Key, reading: Reading) -> None:
-        """Change what this node holds. No other node is told."""
+        """Change what this node holds. No other node is notified."""
         if kind == "clear_local":
             replica.operations.evict_all(replica.table.keys(), reading)
         elif kind == "use":

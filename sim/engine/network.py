@@ -178,7 +178,7 @@ class Network:
                 self._engine.at(self._engine.now, Rank.DELIVER, self._notify_lost, connection, side, "reset")
 
     def swallow(self, a: int, b: int) -> None:
-        """Silence every connection of a pair for good. Neither end is told (like a forgotten NAT entry)."""
+        """Silence every connection of a pair for good. Neither end is notified (like a forgotten NAT entry)."""
         for connection in self._pairs.get(_pair(a, b), {}).values():
             connection.hole = True
 
@@ -262,7 +262,7 @@ class Network:
         self._pairs.get(pair, {}).pop(connection.number, None)
 
     def power_up(self, node: Endpoint) -> None:
-        """A machine is back. A peer with a connection to its old process is told when it next sends."""
+        """A machine is back. A peer with a connection to its old process is notified when it next sends."""
         for pair, connections in list(self._pairs.items()):
             if node.index not in pair:
                 continue

@@ -346,7 +346,7 @@ class PlannedWorld:
         """Whether no other running process knew its writer then, so that none could wait for it."""
         return write.at <= self._alone.get((write.node, write.process), -1)
 
-    def untold(self, write: Write) -> bool:
+    def is_unshared(self, write: Write) -> bool:
         """Whether its writer had met no other node and was short of memory. It may have forgotten the write."""
         self._note_thin(self.nodes[write.node])  # a follower's older write may arrive before the next sample
         return write.at <= self._thin.get((write.node, write.process), -1)

@@ -169,7 +169,7 @@ def fast_and_slow_sweepers(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def stalled_link(seed: int, nodes: int | None) -> Plan:
-    """A process stands still with unread frames, while the others delete and collect. The old frames revive nothing."""
+    """A process stalls with unread frames, while the others delete and collect. The old frames revive nothing."""
     rng, count = rng_of("stalled-link", seed), nodes or 3
     stalls = [
         Fault("pause", at, at + rng.randrange(2_000, 5_000), nodes=(rng.randrange(count),))

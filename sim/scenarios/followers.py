@@ -51,7 +51,7 @@ def with_followers(rng: random.Random, plan: Plan, *, share: float, mishaps: int
 
 
 def _logout(rng: random.Random, put: Op, places: list[tuple[int, int]], count: int, calm_ms: int) -> list[Op]:
-    """Two followers read a value, and one of them may stand still. Then some process deletes it, and waits."""
+    """Two followers read a value, and one of them may stall. Then some process deletes it, and waits."""
     readers = rng.sample(places, 2)
     ops = [Op(put.at_us + 150_000, node, "get", put.key, by=by) for node, by in readers]
     if rng.random() < 0.2 and put.at_us // 1_000 < calm_ms - 2_000:
@@ -62,7 +62,7 @@ def _logout(rng: random.Random, put: Op, places: list[tuple[int, int]], count: i
 
 @scenario
 def followers(seed: int, nodes: int | None) -> Plan:
-    """Followers write, read, count and load, stand still, are killed and lose their upstream. Workers take over."""
+    """Followers write, read, count and load, stall, are killed and lose their upstream. Workers take over."""
     rng, count = rng_of("followers", seed), nodes or 3
     cut_ms = rng.randrange(2_000, 5_000)
     broken = [faults.cut(faults.halves(count, rng), cut_ms, cut_ms + rng.randrange(500, 5_000))]
@@ -82,7 +82,7 @@ def followers(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def frozen_writers(seed: int, nodes: int | None) -> Plan:
-    """Followers write, and stand still until a later delete is collected. Some of the keys are loaded meanwhile."""
+    """Followers write, and stall until a later delete is collected. Some of the keys are loaded meanwhile."""
     rng, count = rng_of("frozen-writers", seed), nodes or 2
     ops = []
     for by in (1, 2, 3):
@@ -97,7 +97,7 @@ def frozen_writers(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def frozen_at_a_takeover(seed: int, nodes: int | None) -> Plan:
-    """A worker stands still with a session, and its replica is killed. The successor confirms no logout too early."""
+    """A worker stalls with a session, and its replica is killed. The successor confirms no logout too early."""
     rng, count = rng_of("frozen-at-a-takeover", seed), nodes or 2
     killed_ms, frozen = rng.randrange(3_000, 4_000), rng.choice((1, 2, 3))
     ops = [Op((killed_ms - rng.randrange(1, 100)) * 1_000, 0, "freeze", "", "", rng.randrange(500, 2_000), frozen)]
@@ -183,7 +183,7 @@ def outgrown_nodes(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def one_host(seed: int, nodes: int | None) -> Plan:  # noqa: ARG001 - there is one
-    """A service on one host: its replica is killed or stands still, and the clock is stepped. No peer helps."""
+    """A service on one host: its replica is killed or stalls, and the clock is stepped. No peer helps."""
     rng = rng_of("one-host", seed)
     broken = []
     for at in rng.sample(range(2_000, 9_000), 4):

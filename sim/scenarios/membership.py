@@ -14,7 +14,7 @@ _FOR_EVER = 10_000_000
 
 @scenario
 def who_is_alive(seed: int, nodes: int | None) -> Plan:
-    """Some nodes die, one leaves, one stands still, and two regions part and meet. In the end all know who is alive."""
+    """Some nodes die, one leaves, one stalls, and two regions part and meet. In the end all know who is alive."""
     rng, count = rng_of("who-is-alive", seed), max(nodes or 7, 5)
     dead, left, still, *rest = rng.sample(range(count), count)
     # It ends while others are cut off from each other. They hear of it from others, or when they meet again.
@@ -47,7 +47,7 @@ def who_is_alive(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def short_pauses(seed: int, nodes: int | None) -> Plan:
-    """Every process stands still now and then, for at most three and a half seconds. None is declared down."""
+    """Every process stalls now and then, for at most three and a half seconds. None is declared down."""
     rng, count = rng_of("short-pauses", seed), nodes or 6
     pauses = [
         Fault("pause", at, at + rng.randrange(200, 3_500), nodes=(turn % count,))

@@ -295,7 +295,7 @@ def power_loss(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def long_pause(seed: int, nodes: int | None) -> Plan:
-    """A process stands still for seconds, and then gets everything at once. It catches up and accuses no other node."""
+    """A process stalls for seconds, and then gets everything at once. It catches up and accuses no other node."""
     rng, count = rng_of("long-pause", seed), nodes or 4
     pauses = [
         Fault("pause", at, at + rng.randrange(300, 6_000), nodes=(rng.randrange(count),))

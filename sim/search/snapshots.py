@@ -46,7 +46,7 @@ class Handshake(NamedTuple):
 
 
 Cargo = bytes | Handshake | None
-"""A link carries frames, greetings, and its end."""
+"""A link carries frames, handshakes, and its end."""
 
 
 class Transition(NamedTuple):

@@ -155,7 +155,7 @@ def main() -> None:
     elif chosen.pod:
         print(json.dumps(workers(int(chosen.pod[1]), forked=chosen.pod[0] == "forked")))
     else:
-        print("two and a half minutes, more with many workers; each figure is told when it is there", flush=True)
+        print("two and a half minutes, more with many workers; each figure is notified when it is there", flush=True)
         content = 13 + VALUE_BYTES
         print(f"a key of 13 bytes with a value of {VALUE_BYTES}: {measured('--entry', 'live'):.0f} bytes", flush=True)
         print(f"the same as a ghost: {measured('--entry', 'ghost'):.0f} bytes (content {content})", flush=True)

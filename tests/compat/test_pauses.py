@@ -1,4 +1,4 @@
-"""A replica that stood still catches up from a peer of the release."""
+"""A replica that stalled catches up from a peer of the release."""
 
 from __future__ import annotations
 

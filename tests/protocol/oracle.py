@@ -134,10 +134,10 @@ class Oracle:
         if shown is not None:
             assert shown in writes, f"{name} shows {key} at a version that nobody wrote"
             before = self.shown.get((name, key), (0, 0))
-            # What lapsed is forgotten whether or not all were heard, so an older write, unseen by it, may come after
+            # What expired is forgotten whether or not all were heard, so an older write, unseen by it, may come after
             # it. Whoever was told GONE while a clear is parked here may show what the clear is about to take.
             parked = before in self.gone and any(before <= mark > context.clear_mark for mark in self.clears)
-            assert shown >= before or parked or self._lapsed(before), (
+            assert shown >= before or parked or self._has_expired(before), (
                 f"I13: {name} shows {key} at {shown} after {before}"
             )
             self.shown[name, key] = shown
@@ -157,17 +157,17 @@ class Oracle:
         """Whether `version` is dominated by a removal that `name` knows of, or that somebody told of by GONE."""
         world = self.world
         context = world[name].map.context
-        if version <= context.clear_mark or self._lapsed(version):
+        if version <= context.clear_mark or self._has_expired(version):
             return True
         reported = any(other in self.gone for other in self.writes[key] if other >= version)
         for later, write in self.writes[key].items():
-            if later <= version or not (write.kind == "delete" or self._lapsed(later)):
+            if later <= version or not (write.kind == "delete" or self._has_expired(later)):
                 continue
             if reported or world.covers(name, later, key):
                 return True
         return reported and any(version <= mark for mark in self.clears)
 
-    def _lapsed(self, version: Pair) -> bool:
+    def _has_expired(self, version: Pair) -> bool:
         """Whether the shortest expiry that `version` ever had is over by the fastest clock."""
         ends = self.ends.get(version, 0)
         return bool(ends) and ends <= WALL_MS + self.world.now_ms + max(self.world.offset_ms.values())

@@ -319,7 +319,7 @@ OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
         future_moved_to_now,
         correction.test_what_a_fast_clock_did_before_it_met_anybody_counts_at_its_true_time,
     ),
-    "the stall rule": (no_stall_rule, members.test_a_process_that_stood_still_does_not_give_up_on_its_links),
+    "the stall rule": (no_stall_rule, members.test_a_process_that_stalled_does_not_give_up_on_its_links),
 }
 
 

@@ -605,11 +605,11 @@ def test_a_leaving_replica_waits_for_the_follower_that_may_succeed_it():
     process.detach()
     world.run(1_000)
     assert not world["a"].handover.step(world.reading("a"))
-    world.add("heir")
-    world.link("heir", "a")
+    world.add("successor")
+    world.link("successor", "a")
     while not world["a"].handover.step(world.reading("a")):
         world.run(10)
-    assert world.get("heir", "kept") == 1
+    assert world.get("successor", "kept") == 1
 
 
 def test_a_replica_that_becomes_a_follower_sends_what_was_lost_on_its_link():

@@ -83,7 +83,7 @@ def test_readers_see_the_old_value_until_the_new_one_is_whole() -> None:
             world.check()
     assert [value for i, value in enumerate(seen) if not i or value != seen[i - 1]] == ["old", LARGE]
     changes = [(change.kind, change.entry[VALUE]) for change in world.changes("b")]
-    assert changes == [("set", "old"), ("set", LARGE)]  # handlers are told when it is here
+    assert changes == [("set", "old"), ("set", LARGE)]  # handlers are notified when it is here
 
 
 def test_a_value_that_was_removed_before_others_had_it_leaves_nothing_behind() -> None:
@@ -196,7 +196,7 @@ def test_another_member_takes_over_if_the_writer_ends() -> None:
 
 
 def test_the_rest_of_a_late_part_is_requested_from_the_new_source() -> None:
-    """a sends parts of half the size, and stands still until b was asked. c showed the old value for ever."""
+    """a sends parts of half the size, and stalls until b was asked. c showed the old value for ever."""
     patient = replace(QUIET, silent_ms=10_000, probe_ms=10_000)
     world = World("abc", tuning=patient, tunings={"a": replace(patient, inline_bytes=512)})
     world.link_all()

@@ -53,7 +53,7 @@ _COUNTERS: Final = {
     "sessions_equal": "Comparisons with a peer that found nothing",
     "sessions_incomplete": "Comparisons that left something open",
     "sessions_limited": "Comparisons stopped at their limit",
-    "sessions_stuck": "Comparisons that stood still",
+    "sessions_stuck": "Comparisons that made no progress",
     "slices_made": "Batches of entries sent",
     "slices_received": "Batches of entries received",
     "too_old": "Requested batches that the log no longer had",

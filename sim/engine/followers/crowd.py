@@ -29,7 +29,7 @@ from sim.engine.timeline import MS, Rank
 __all__ = ["MISHAPS", "Crowd"]
 
 MISHAPS = ("freeze", "kill", "quit", "hang up", "swallow")
-"""The operations that befall a follower. `ttl_ms` is how long it stands still, or until the next process starts."""
+"""The operations that befall a follower. `ttl_ms` is how long it stalls, or until the next process starts."""
 
 _RESPAWN_MS = 200  # a worker has become the replica, and another one is started in its place
 
@@ -216,7 +216,7 @@ class Crowd:
         return Write(version, kind, str(key), "", node.index, node.process, at, None, began=at)
 
     def arrives(self, server: UpstreamProcess, version: Version) -> Made:
-        """An upstream is about to apply a write. If it is the first one, the oracle is told."""
+        """An upstream is about to apply a write. If it is the first one, the oracle is notified."""
         made, node, oracle = self.writes[version], server.node, self.world.oracle
         made.servers.append(server)
         if len(made.servers) > 1:

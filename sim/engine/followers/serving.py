@@ -107,7 +107,7 @@ class UpstreamProcess:
         rng = CoreRandom(crowd.luck, node.index, node.process | 1 << 19)
         self.upstream = Upstream(replica, rng, {"replicated": self._replicated}, self.wake)
         self._alarm, self._serving = 0, False
-        self._changes: list[Change] | None = None  # during a turn: those that the checks are told after it
+        self._changes: list[Change] | None = None  # during a turn: those that the checks are notified after it
         self._noted = 0  # the oracle knows the writes of the replica up to this stamp
         self._write = self.upstream.intake.write
         vars(self.upstream.intake).update(write=self._apply)

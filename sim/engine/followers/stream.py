@@ -43,7 +43,7 @@ class Stream:
             yield flying.popleft()[1]
 
     def reset(self) -> None:
-        """The frames in flight are lost, and both ends are told."""
+        """The frames in flight are lost, and both ends are notified."""
         for direction, flying in enumerate(self._flying):
             flying.clear()
             self.send(direction, None)

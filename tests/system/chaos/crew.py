@@ -94,7 +94,7 @@ class Worker:
         return took
 
     def freeze(self) -> None:
-        """SIGSTOP: the process stands still, its kernel goes on acknowledging."""
+        """SIGSTOP: the process stalls, its kernel goes on acknowledging."""
         self.child.process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:

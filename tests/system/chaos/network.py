@@ -1,4 +1,4 @@
-"""A network of this test's own: namespaces joined by a bridge, where a cut loses packets and nobody is told.
+"""A network of this test's own: namespaces joined by a bridge, where a cut loses packets and nobody is notified.
 
 Each site is a network namespace with one interface; the other end of it is a port of a bridge that lies in one more
 namespace. A cut takes the port off the bridge: the carrier stays up, no reset and no "unreachable" comes back, what

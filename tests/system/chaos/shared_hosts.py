@@ -149,7 +149,7 @@ def _hosts(settings: Callable[[Path], dict[str, dict[str, Any]]], process: bool)
 def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None], *, process: bool = False) -> list[str]:
     """All workers hold a session. One deletes it and waits for the region. Returns where it was still shown then.
 
-    Before some log-outs a replica is killed. In half of these a follower stands still meanwhile, and runs again only
+    Before some log-outs a replica is killed. In half of these a follower stalls meanwhile, and runs again only
     after the wait, so it cannot have heard of either. A lock is held in each round. All workers try to take it after
     the log-out, and in half of the rounds those beside the killed replica also try from the moment of the kill.
     """
@@ -179,7 +179,7 @@ def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None], *, p
                     wrong.append(f"round {number}: a lock that is held was granted again")
             ok, *_, why = rng.choice(hosts.awake())(f"(cache.delete({key!r}), {_CONFIRMED})[1]")
             assert ok, why
-            # Whether it shows the session after its thaw is a race, so this looks at the cause.
+            # Whether it shows the session after its pause is a race, so this looks at the cause.
             if hosts.awake() != hosts.all and time.monotonic() - began < _LEASE_S:
                 wrong.append(f"round {number}: the log-out has not waited for the lease of a frozen follower")
             for worker in hosts.all:

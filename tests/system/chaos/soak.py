@@ -206,7 +206,7 @@ class Soak:
         await self._launch(name)
 
     async def stop(self) -> None:
-        """A process stands still, and goes on as if nothing had happened."""
+        """A process stalls, and goes on as if nothing had happened."""
         name = self._rng.choice(NAMES)
         self._frozen[name] = None
         self._nodes[name].freeze()

@@ -16,7 +16,7 @@ from tests.system.chaos.crew import agreed, sized
 pytestmark = [pytest.mark.chaos, pytest.mark.slow]
 
 _HOLD_MS = 200
-# A member that stands still for half of `min_dead_age` forces tombstones out, which a busy machine must not cause.
+# A member that stalls for half of `min_dead_age` forces tombstones out, which a busy machine must not cause.
 _TIMES = {"gc_hold_ms": _HOLD_MS, "min_dead_age_ms": 4_000, "max_frame_age_ms": _HOLD_MS, "context_ms": 50}
 _SPREAD = 300
 

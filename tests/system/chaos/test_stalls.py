@@ -1,4 +1,4 @@
-"""A peer that stands still costs the writer no memory, and delays no other peer."""
+"""A peer that stalls costs the writer no memory, and delays no other peer."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def test_a_stalled_peer_costs_a_cursor(crew, given_up, figure):
     await a.wait("until", 1, peers=1 if given_up else 2)
     after = await a.ask("state")
     b.resume()
-    thawed = time.monotonic()
+    resumed = time.monotonic()
     await trio.sleep(1)
     await a.ask("halt")
     await agreed(a, b, c, within=2)
@@ -48,8 +48,8 @@ async def test_a_stalled_peer_costs_a_cursor(crew, given_up, figure):
     figure(
         f"{seconds:g} s still, {seconds * rate * size / 1e6:.0f} MB written: the writer's memory {grown:+.1f} MB, "
         f"p50 at the other peer {p50_ms(usual):.2f} -> {p50_ms(during):.2f} ms, "
-        f"equal {time.monotonic() - thawed:.2f} s after SIGCONT (1 s of it under writes)"
+        f"equal {time.monotonic() - resumed:.2f} s after SIGCONT (1 s of it under writes)"
     )
     assert grown < 5, f"the writer's memory grew by {grown:.1f} MB for a peer that does not read"
-    # A bound against being held up by the one that stands still (3 s until it is given up), not a benchmark.
+    # A bound against being held up by the one that stalls (3 s until it is given up), not a benchmark.
     assert not FULL or p50_ms(during) < p50_ms(usual) + 100

@@ -22,7 +22,7 @@ def test_an_ack_that_overtakes_the_rival_s_write_does_not_decide():
         early, late = cluster
         with (
             late._assembly.state.lock
-        ):  # its network thread then finds the request for a receipt and all these writes together
+        ):  # its network thread then finds the request for an ack and all these writes together
             adding = ThreadPoolExecutor(1).submit(early.add, "lock", "early", **PATIENT)
             eventually(lambda: "lock" in early)
             reading = late._assembly.state.clock.reading()

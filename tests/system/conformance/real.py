@@ -6,7 +6,7 @@
       Network: cuts, latency ...    the same one; it carries the streams' bytes instead of frames
 
 Plan, operations, faults, oracle and checks are the simulator's own, so that both worlds are judged by one court.
-What of a machine only a simulator can do (a process that stands still, that is slow, that speaks another version) has
+What of a machine only a simulator can do (a process that stalls, that is slow, that speaks another version) has
 no counterpart here, and plans that ask for it are refused.
 
 Decision: streams over the simulator's network, not a second model of one: two models would have to be compared too.
@@ -137,7 +137,7 @@ class RealNode(SimNode):
         self._driver = None
         self._lines.clear()
 
-    def _after(self, replica, *, rouse: bool = True) -> None:
+    def _after(self, replica, *, wake: bool = True) -> None:
         """A local operation was done: what `crdtcache.cache.reading` does after one."""
         self._deliver(self.process, replica.take_events())
         if self._driver is not None and self._driver.asleep:
@@ -176,7 +176,7 @@ class RealNode(SimNode):
             line.room.set()
 
     def _line(self, connection: TcpConnection) -> trio.abc.Stream:
-        # From here on the package's own time-out limits the greeting, not the network's.
+        # From here on the package's own time-out limits the handshake, not the network's.
         connection.up[connection.side(self)] = True
         self._links[connection.number] = connection
         line = self._lines[connection.number] = Line(self, connection)

@@ -129,7 +129,7 @@ def test_writes_without_an_upstream_are_delivered_when_one_comes():
             eventually(lambda: not conditions(follower))
 
 
-# ---- processes that end or stand still ----
+# ---- processes that end or stall ----
 
 JOBS = """
 for number in range(5):

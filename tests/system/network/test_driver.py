@@ -23,7 +23,7 @@ from crdtcache.network.framing import joined
 from crdtcache.tuning import Tuning
 from tests.ports import free_port
 from tests.system.network.support import QUICK, Party, drained, raw, running
-from tests.unit.network.test_driver import converged, greeting, lines
+from tests.unit.network.test_driver import converged, hello_frame, lines
 from tests.waiting import aeventually
 
 # ---- the path of a write ------------------------------------------------------------------------------------------
@@ -72,12 +72,12 @@ async def test_a_long_merge_leaves_others_their_turn():
 async def test_a_call_that_was_given_up_before_it_was_answered_replaces_no_link():
     first = Party("a", tuning=replace(QUICK, silent_ms=60_000))  # the stranger sends no keepalive
     async with running(first.driver):
-        stream = await raw(first.driver.address, greeting(first))
+        stream = await raw(first.driver.address, hello_frame(first))
         await aeventually(lambda: first.links() == 1)
         host, _, port = first.driver.address.rpartition(":")
         for _ in range(5):  # each before the driver has its turn
             with socket.create_connection((host, int(port))) as late:
-                late.sendall(greeting(first))
+                late.sendall(hello_frame(first))
         await trio.sleep(0.2)
         assert first.links() == 1
         assert [event for event in first.events if isinstance(event, PeerDown)] == []
@@ -102,7 +102,7 @@ async def test_many_small_frames_in_one_read_leave_others_their_turn():
 
         first.replica.receive = receive
         empty = frame(0, [])
-        stream = await raw(first.driver.address, greeting(first))
+        stream = await raw(first.driver.address, hello_frame(first))
         await aeventually(lambda: first.links() == 1)
         await stream.send_all(joined([empty] * 500))
         most = before = 0
@@ -126,7 +126,7 @@ async def test_a_member_that_floods_with_requests_gets_half_of_the_time():
             real(*arguments)
             spent += time.monotonic() - began
 
-        stream = await raw(first.driver.address, greeting(first))
+        stream = await raw(first.driver.address, hello_frame(first))
         await aeventually(lambda: first.links() == 1)
         first.replica.receive = receive
         began = time.monotonic()
@@ -207,7 +207,7 @@ async def test_workers_that_all_ask_for_one_port_find_each_other_and_inherit_it(
         workers[0].set("x", 1)
         await aeventually(lambda: late.get("x") == 1)
     async with running(Party("f", listen=wanted, cluster="another").driver):
-        pass  # the heir has closed it too
+        pass  # the successor has closed it too
 
 
 @pytest.mark.parametrize("silent_s", [0, 0.6], ids=["at once", "after a slow probe"])
@@ -320,7 +320,7 @@ async def test_the_first_address_of_a_link_stays_unless_it_was_loopback():
     async with running(party.driver):
         port = party.driver.address.rpartition(":")[2]
         for host in ("127.0.0.1", "127.0.0.2"):
-            stream = await raw(f"{host}:{port}", greeting(party))
+            stream = await raw(f"{host}:{port}", hello_frame(party))
             await stream.receive_some()  # the answer
             await stream.aclose()
             assert party.replica.profile.advertise == f"127.0.0.1:{port}"
@@ -331,7 +331,7 @@ async def test_the_first_address_of_a_link_stays_unless_it_was_loopback():
                 return  # a machine without any network has no other address
             outside = probe.getsockname()[0]
         for host in (outside, "127.0.0.1"):
-            stream = await raw(f"{host}:{port}", greeting(party))
+            stream = await raw(f"{host}:{port}", hello_frame(party))
             await stream.receive_some()
             await stream.aclose()
             assert party.replica.profile.advertise == f"{outside}:{port}"
@@ -382,7 +382,7 @@ async def small_window(party):
     sock.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_RCVBUF, 4_096)
     host, port = party.driver.address.split(":")
     await sock.connect((host, int(port)))
-    await sock.send(greeting(party))
+    await sock.send(hello_frame(party))
     return sock
 
 
@@ -465,7 +465,7 @@ async def test_a_stop_waits_no_longer_than_its_peers_need(secret):
 async def test_a_stop_does_not_wait_for_a_peer_that_does_not_read():
     first = Party("a", tuning=Tuning(silent_ms=60_000, keepalive_ms=20_000))
     async with running(first.driver):
-        stream = await raw(first.driver.address, greeting(first))
+        stream = await raw(first.driver.address, hello_frame(first))
         await aeventually(lambda: first.links() == 1)
         for number in range(2_000):
             first.set(f"key{number}", "x" * 4_000)

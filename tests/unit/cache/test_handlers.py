@@ -84,7 +84,7 @@ def test_events_with_large_values_take_bounded_memory_and_lost_ones_are_a_condit
 
 
 def test_events_come_in_the_order_of_the_changes_whoever_made_them(node):
-    """An event that is told after the lock was released may come after that of the next write."""
+    """An event that is notified after the lock was released may come after that of the next write."""
     last = {}
     node.on("set", "deleted", call=lambda event: last.__setitem__(event.key, event.value))
 

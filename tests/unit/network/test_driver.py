@@ -41,7 +41,7 @@ async def serve(nursery, handler):
     return str(listening.address)
 
 
-def greeting(party, **changes):
+def hello_frame(party, **changes):
     with party.lock:
         hello = party.replica.links.hello(party.clock.reading())
     stranger = {"name": "stranger", "advertise": "", "origin": 99}
@@ -402,7 +402,7 @@ async def test_garbage_after_a_good_handshake_closes_that_link_and_nothing_else(
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver):
             await aeventually(lambda: first.links() == 1)
-            stream = await raw(first.driver.address, greeting(first))
+            stream = await raw(first.driver.address, hello_frame(first))
             await aeventually(lambda: first.links() == 2)
             await stream.send_all(garbage)
             await drained(stream, AT_ONCE_S)
@@ -417,7 +417,7 @@ async def test_garbage_in_the_same_packet_as_the_handshake_closes_the_link(in_me
     first = Party("a")
     async with running(first.driver):
         for garbage in (b"\xff\xff\xff\xff", joined([b"\xc1"])):
-            stream = await raw(first.driver.address, greeting(first) + garbage)
+            stream = await raw(first.driver.address, hello_frame(first) + garbage)
             await drained(stream, AT_ONCE_S)
             await stream.aclose()
         await aeventually(lambda: first.links() == 0)
@@ -451,7 +451,7 @@ async def test_a_handshake_in_drops_does_not_live_longer(in_memory):
 async def test_a_peer_that_falls_silent_is_given_up(in_memory):
     first = Party("a")
     async with running(first.driver):
-        stream = await raw(first.driver.address, greeting(first))
+        stream = await raw(first.driver.address, hello_frame(first))
         await aeventually(lambda: first.links() == 1)
         began = trio.current_time()
         await drained(stream)
@@ -524,7 +524,7 @@ async def test_an_exception_during_a_handshake_costs_that_connection_only(in_mem
     async with running(first.driver):
         with monkeypatch.context() as patch:
             patch.setattr(admission, "shake_hands", fails)
-            stranger = await raw(first.driver.address, greeting(first))
+            stranger = await raw(first.driver.address, hello_frame(first))
             await drained(stranger)
             await stranger.aclose()
         second = Party("b", peers=[first.driver.address])

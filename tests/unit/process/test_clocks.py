@@ -1,4 +1,4 @@
-"""The clocks of the system: a suspended machine is one whose process stood still, not one whose clock was set."""
+"""The clocks of the system: a suspended machine is one whose process stalled, not one whose clock was set."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ from sim.checks.safety import (
 from sim.checks.slow_links import CatchesUp, CrossesOnce, NotStale
 from sim.checks.touches import Touched
 from sim.checks.upkeep import FrameAge, Readable, Stalled, StaysForgotten
-from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refilled
+from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refetched
 from sim.checks.verdicts import Verdicts, bound_ms
 from sim.engine.plan import Fault, Op
 from sim.engine.runs import run
@@ -371,7 +371,7 @@ def test_reads_that_go_back(world):
     expect("I13", watch.read, node, "k", old, node.reading())
     expired = replace(world.oracle.winner("k"), version=(10, 2), expiries=[(10, 2, world.unix_ms - 1)])
     world.oracle.wrote(expired)
-    watch.read(node, "k", old, node.reading())  # what was shown before had been beaten by what has lapsed since
+    watch.read(node, "k", old, node.reading())  # what was shown before had been beaten by what has expired since
 
 
 def test_digests_that_lie(world):
@@ -563,21 +563,21 @@ def test_a_large_value_that_is_on_its_way_for_ever(world):
 def test_a_value_that_came_without_its_write_and_is_never_fetched(world):
     stored = world.nodes[0].replica.table.entries["k"]
     forge(world, 0, "k", (*stored[:STATE], GHOST, None))
-    refilled = check(world, Refilled)
+    refetched = check(world, Refetched)
     world.nodes[0].machine = replace(world.nodes[0].machine, listening=True)
-    expect("E9", refilled.final)
-    refilled.changed(world.nodes[0], Change("evicted", "k", stored, stored, remote=False))
-    refilled.final()
+    expect("E9", refetched.final)
+    refetched.changed(world.nodes[0], Change("evicted", "k", stored, stored, remote=False))
+    refetched.final()
 
 
 def test_a_value_is_missed_until_it_expires(world):
-    node, refilled = world.nodes[0], check(world, Refilled)
+    node, refetched = world.nodes[0], check(world, Refetched)
     entry = node.replica.table.entries["brief"]
     node.machine = replace(node.machine, listening=True)
     forge(world, 0, "brief", (*entry[:4], world.unix_ms + 5, entry[5], GHOST, None))
-    expect("E9", refilled.final)
+    expect("E9", refetched.final)
     forge(world, 0, "brief", (*entry[:4], world.unix_ms - 5, entry[5], GHOST, None))
-    refilled.final()
+    refetched.final()
 
 
 def test_an_entry_that_was_touched_in_time_and_is_gone(world):

@@ -14,7 +14,7 @@ from sim.checks.pruning import Prunes
 from sim.checks.safety import Covered, Expiry, Monotonic
 from sim.checks.touches import Touched
 from sim.checks.upkeep import Stalled, StaysForgotten
-from sim.checks.useful import Flat, KeptInUse, Refilled
+from sim.checks.useful import Flat, KeptInUse, Refetched
 from sim.engine.faults import cut
 from sim.engine.plan import Fault, Op
 from sim.engine.runs import run
@@ -42,8 +42,8 @@ EXPIRING = [Op(2_000_000, 0, "put", f"brief{second}", "v", second * 1_000) for s
 
 #: For each exemption: a plan with its circumstance, the check, and the bug.
 EXEMPTIONS = {
-    "a refetch is making progress": ({"scenario": "counting"}, Refilled, "refetch-stops-half-way"),
-    "an expired value is not refetched": ({"scenario": "counting", "ops": EXPIRING}, Refilled, "values-not-refilled"),
+    "a refetch is making progress": ({"scenario": "counting"}, Refetched, "refetch-stops-half-way"),
+    "an expired value is not refetched": ({"scenario": "counting", "ops": EXPIRING}, Refetched, "values-not-refilled"),
     "a follower stamps its queue again": (
         {"scenario": "followers", "faults": [Fault("step", 200, 300, nodes=(0,), amount=2_000)]},
         Clients,

@@ -155,7 +155,7 @@ def test_a_node_that_has_ended_does_not_contradict_a_jump_that_all_clocks_make(l
     assert [error_ms(world, name) for name in "ab"] == [3_600_000] * 2
 
 
-def test_a_node_that_has_left_does_not_confirm_the_clock_of_a_machine_that_stood_still() -> None:
+def test_a_node_that_has_left_does_not_confirm_the_clock_of_a_machine_that_stalled() -> None:
     """Its wall clock and its monotonic clock are both behind. So the clocks that it remembers look right."""
     world = met("abcdef")
     for name in "def":
@@ -474,7 +474,7 @@ def test_of_one_write_that_two_take_back_the_writers_stands_and_a_value_before_n
 
 @pytest.mark.parametrize("calls", [False, True], ids=["who is called", "who calls"])
 def test_a_handshake_that_waited_long_says_little_of_the_clock(calls: bool) -> None:
-    """A process that had no time for five seconds finds the greetings of all others that have called it meanwhile."""
+    """A process that had no time for five seconds finds the handshakes of all others that have called it meanwhile."""
     world = World("abcd", corrected=True, tuning=Tuning())
     others = {name: world[name].links.hello(world.reading(name)) for name in "bcd"}
     if calls:

@@ -190,7 +190,7 @@ def test_an_idle_link_says_so_and_a_silent_one_is_given_up() -> None:
     assert reasons[0].startswith("silent for 4")
 
 
-def test_a_process_that_stood_still_does_not_give_up_on_its_links() -> None:
+def test_a_process_that_stalled_does_not_give_up_on_its_links() -> None:
     """The stall rule: what was said meanwhile has not been read yet."""
     world = World("ab")
     world.link_all()

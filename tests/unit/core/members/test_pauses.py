@@ -1,4 +1,4 @@
-"""A replica that stood still is behind until it has what its peers wrote meanwhile (P1, P2)."""
+"""A replica that stalled is behind until it has what its peers wrote meanwhile (P1, P2)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def is_behind(world: World, name: str = "a") -> bool:
 
 
 def run_only(world: World, names: str, ms: int, quantum_ms: int = 100) -> None:
-    """The other replicas stand still. Frames for them wait on their links."""
+    """The other replicas stall. Frames for them wait on their links."""
     for _ in range(ms // quantum_ms):
         world.now_ms += quantum_ms
         for name in names:
