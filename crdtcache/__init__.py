@@ -12,9 +12,9 @@ if TYPE_CHECKING:
     from crdtcache.cache.events import Event
     from crdtcache.cache.subscriptions import Subscription
     from crdtcache.cache.watch import Watch
-    from crdtcache.cluster.acks import Replicated
-    from crdtcache.cluster.repair import RepairReport
+    from crdtcache.cluster.repair_on_request import RepairReport
     from crdtcache.cluster.status import Conflict, Region
+    from crdtcache.cluster.wait_replicated import Replicated
     from crdtcache.config.security import TLS
     from crdtcache.config.units import DEFAULT, MISSING
     from crdtcache.core.entry import Version
@@ -86,8 +86,8 @@ _MODULES = {
     "NotSaved": "crdtcache.errors",
     "Peer": "crdtcache.core.report",
     "Region": "crdtcache.cluster.status",
-    "RepairReport": "crdtcache.cluster.repair",
-    "Replicated": "crdtcache.cluster.acks",
+    "RepairReport": "crdtcache.cluster.repair_on_request",
+    "Replicated": "crdtcache.cluster.wait_replicated",
     "Subscription": "crdtcache.cache.subscriptions",
     "Tuning": "crdtcache.tuning",
     "ValueTooLarge": "crdtcache.errors",

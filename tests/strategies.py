@@ -8,7 +8,7 @@ from operator import itemgetter
 from hypothesis import strategies as st
 
 from crdtcache.core.entry import DEAD, GHOST, LIVE, Entry, Packed
-from crdtcache.core.table.digest import apart
+from crdtcache.core.table.merkle_digest import apart
 from crdtcache.core.wire.messages import (
     Ack,
     Ahead,

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from crdtcache.cache.backend import Backend
-from crdtcache.cluster.acks import AckWait
+from crdtcache.cluster.wait_replicated import AckWait
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, Entry, Key, Value, Version
 from crdtcache.core.replica import Replica
@@ -85,7 +85,7 @@ def bid_count(
 class Election:
     """The wait of one candidate: call `step` until it returns True or the time is over, then `result`.
 
-    `acks` begins a wait for the acks of the region. `change` runs a function under the lock.
+    `wait_replicated` begins a wait for the acks of the region. `change` runs a function under the lock.
     """
 
     def __init__(

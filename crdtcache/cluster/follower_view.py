@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Any, Final, Generic, TypeVar
 
-from crdtcache.cluster.acks import Reach, Replicated, check_reach
 from crdtcache.cluster.confirmed_add import add_here
 from crdtcache.cluster.readiness import BOOTSTRAP_S
-from crdtcache.cluster.repair import RepairReport
+from crdtcache.cluster.repair_on_request import RepairReport
 from crdtcache.cluster.replica_view import Changer
 from crdtcache.cluster.view import Cluster, Readiness, Trace
+from crdtcache.cluster.wait_replicated import Reach, Replicated, check_reach
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Key, Value, Version
 from crdtcache.core.map.internal_keys import text_of

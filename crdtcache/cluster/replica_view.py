@@ -7,12 +7,12 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-from crdtcache.cluster.acks import AckWait, Reach, Stalled, check_reach
 from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value, has_all_voters
 from crdtcache.cluster.readiness import ReplicaReadiness
-from crdtcache.cluster.repair import Repairing
+from crdtcache.cluster.repair_on_request import Repairing
 from crdtcache.cluster.replica_conditions import isolation_of, pressure_of
 from crdtcache.cluster.view import Trace
+from crdtcache.cluster.wait_replicated import AckWait, Reach, Stalled, check_reach
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Entry, Key, Value, Version, version_of
 from crdtcache.core.key_listing import keys_below, keys_in, scan

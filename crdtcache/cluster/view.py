@@ -5,8 +5,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import NamedTuple, Protocol
 
-from crdtcache.cluster.acks import Reach, Replicated
-from crdtcache.cluster.repair import RepairReport
+from crdtcache.cluster.repair_on_request import RepairReport
+from crdtcache.cluster.wait_replicated import Reach, Replicated
 from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.report import Peer
 from crdtcache.followers.protocol.calls import Wait

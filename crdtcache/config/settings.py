@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from crdtcache.config import checks
+from crdtcache.config import argument_checks
 from crdtcache.config.host_defaults import beyond_limit, memory_limit, own_cluster, program_name
 from crdtcache.config.ports import PortAddress, read_http, read_redis
 from crdtcache.config.security import TLS, exposed, read_secrets
@@ -77,7 +77,7 @@ def _as_text(value: Any) -> Any:
 def argument(
     check: Callable[[Any, str], Any],
     *,
-    read: Callable[[str], Any] | None = checks.plain_text,
+    read: Callable[[str], Any] | None = argument_checks.plain_text,
     none: Any = _REFUSED,
     show: Callable[[Any], Any] | None = _as_json,
 ) -> Any:
@@ -93,43 +93,45 @@ class Settings:
     5400.0
     """
 
-    peers: list[str] | Callable[[], Iterable[str]] | None = argument(checks.peers, none=None)
-    cluster: str = argument(checks.label)
-    region: str = argument(checks.label)
-    zone: str = argument(checks.label, none="")
-    name: str = argument(checks.label, none="")  # `of` makes one from the host's name
-    listen: str | None = argument(checks.listen, read=checks.unless_off, none=None)
-    advertise: str = argument(checks.advertise, none="")
+    peers: list[str] | Callable[[], Iterable[str]] | None = argument(argument_checks.peers, none=None)
+    cluster: str = argument(argument_checks.label)
+    region: str = argument(argument_checks.label)
+    zone: str = argument(argument_checks.label, none="")
+    name: str = argument(argument_checks.label, none="")  # `of` makes one from the host's name
+    listen: str | None = argument(argument_checks.listen, read=argument_checks.unless_off, none=None)
+    advertise: str = argument(argument_checks.advertise, none="")
     secret: tuple[bytes, ...] = argument(read_secrets, none=(), show=_masked)
-    tls: TLS | None = argument(checks.tls, read=checks.files, none=None, show=_as_text)
-    insecure: bool = argument(checks.flag, read=checks.true_or_false)
-    compress: bool = argument(checks.flag, read=checks.true_or_false)
-    path: str | None = argument(checks.folder, read=checks.unless_off, none=None)
-    durability: str = argument(checks.durability, read=checks.word)
-    max_disk_bytes: int = argument(checks.disk_bytes, none=1 << 62)
-    one_copy_per_host: bool | str = argument(checks.sharing, read=checks.sharing_text)
-    follow: bool = argument(checks.flag, read=checks.true_or_false)
-    maxsize: int | None = argument(checks.maxsize, read=checks.whole_number, none=None)
+    tls: TLS | None = argument(argument_checks.tls, read=argument_checks.files, none=None, show=_as_text)
+    insecure: bool = argument(argument_checks.flag, read=argument_checks.true_or_false)
+    compress: bool = argument(argument_checks.flag, read=argument_checks.true_or_false)
+    path: str | None = argument(argument_checks.folder, read=argument_checks.unless_off, none=None)
+    durability: str = argument(argument_checks.durability, read=argument_checks.word)
+    max_disk_bytes: int = argument(argument_checks.disk_bytes, none=1 << 62)
+    one_copy_per_host: bool | str = argument(argument_checks.sharing, read=argument_checks.sharing_text)
+    follow: bool = argument(argument_checks.flag, read=argument_checks.true_or_false)
+    maxsize: int | None = argument(argument_checks.maxsize, read=argument_checks.whole_number, none=None)
     max_bytes: int | None = argument(byte_count, none=None)
     max_value_bytes: int = argument(byte_count)
     follower_max_bytes: int | None = argument(byte_count, none=None)
-    policy: str = argument(checks.policy, read=checks.word)
-    ttl: float | None = argument(checks.positive, none=None)
-    ttl_jitter: float = argument(checks.share, read=checks.fraction)
-    loader: Callable[[Any], Any] | None = argument(checks.loader, read=None, none=None)
-    stale_ttl: float = argument(checks.not_negative)
-    negative_ttl: float | None = argument(checks.positive, none=None)
-    source_lag: float = argument(checks.not_negative)
-    sweep_interval: float | None = argument(checks.positive, none=None)  # `of` copies it into `tuning`
-    codec: Any = argument(checks.codec, read=None, none=None, show=None)
-    pickle_key: Callable[[], Iterable[str | bytes]] | None = argument(checks.pickle_key, none=None, show=_masked)
-    thread: bool | None = argument(checks.flag, read=checks.true_or_false, none=None)
-    switch_interval: float | None = argument(checks.positive, none=None)
-    control: bool = argument(checks.flag, read=checks.true_or_false)
-    resp: PortAddress | None = argument(read_redis, read=checks.unless_off, none=None, show=_as_text)
-    http: PortAddress | None = argument(read_http, read=checks.unless_off, none=None, show=_as_text)
-    clock: Any = argument(checks.clock, read=None, none=None, show=None)
-    tuning: Tuning = argument(checks.tuning, read=None, none=Tuning(), show=None)
+    policy: str = argument(argument_checks.policy, read=argument_checks.word)
+    ttl: float | None = argument(argument_checks.positive, none=None)
+    ttl_jitter: float = argument(argument_checks.share, read=argument_checks.fraction)
+    loader: Callable[[Any], Any] | None = argument(argument_checks.loader, read=None, none=None)
+    stale_ttl: float = argument(argument_checks.not_negative)
+    negative_ttl: float | None = argument(argument_checks.positive, none=None)
+    source_lag: float = argument(argument_checks.not_negative)
+    sweep_interval: float | None = argument(argument_checks.positive, none=None)  # `of` copies it into `tuning`
+    codec: Any = argument(argument_checks.codec, read=None, none=None, show=None)
+    pickle_key: Callable[[], Iterable[str | bytes]] | None = argument(
+        argument_checks.pickle_key, none=None, show=_masked
+    )
+    thread: bool | None = argument(argument_checks.flag, read=argument_checks.true_or_false, none=None)
+    switch_interval: float | None = argument(argument_checks.positive, none=None)
+    control: bool = argument(argument_checks.flag, read=argument_checks.true_or_false)
+    resp: PortAddress | None = argument(read_redis, read=argument_checks.unless_off, none=None, show=_as_text)
+    http: PortAddress | None = argument(read_http, read=argument_checks.unless_off, none=None, show=_as_text)
+    clock: Any = argument(argument_checks.clock, read=None, none=None, show=None)
+    tuning: Tuning = argument(argument_checks.tuning, read=None, none=Tuning(), show=None)
 
     @classmethod
     def of(cls, arguments: Mapping[str, Any]) -> Settings:

@@ -8,7 +8,7 @@ from crdtcache.core.entry import DEAD, STATE, Key
 from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.core.map.internal_keys import counter_of, text_of
 from crdtcache.core.replica import Replica
-from crdtcache.core.table.digest import GROUP_BITS
+from crdtcache.core.table.merkle_digest import GROUP_BITS
 
 _GROUPS: Final = 1 << GROUP_BITS
 _EXAMINED: Final = 1_000  # the least number of keys that one `scan` examines before it returns with fewer than `count`

@@ -13,7 +13,7 @@ from crdtcache.core.members.connection import ControlLink
 from crdtcache.core.repair.session import Session
 from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.topology import Delivery
-from crdtcache.core.values.pace import FetchPace
+from crdtcache.core.values.chunk_pacing import FetchPace
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Gone, Hello, Question, Row, TooOld
 

@@ -21,8 +21,8 @@ from crdtcache.followers.channel import Channel, await_readable
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.role_machine import RoleMachine
 from crdtcache.followers.sources import Source
-from crdtcache.network.conditions import PASSING_S, Conditions
 from crdtcache.network.control_socket import Control
+from crdtcache.network.status_conditions import PASSING_S, Conditions
 from crdtcache.process.event_loops import sleeper
 from crdtcache.process.exit_hooks import at_exit, despite_signals, not_at_exit
 from crdtcache.process.fork_hooks import close_in_children

@@ -1,4 +1,4 @@
-/* The tree of sums over all versions: `crdtcache.core.table.digest`. */
+/* The tree of sums over all versions: `crdtcache.core.table.merkle_digest`. */
 #include "parts.h"
 
 #include <dlfcn.h>

@@ -1,4 +1,4 @@
-/* The records in the order of their expiry: `crdtcache.core.table.expiry`.
+/* The records in the order of their expiry: `crdtcache.core.table.expiry_wheel`.
  *
  * Two rings of slots: the near one has slots of 64 ms, the far one of 65 s. Far slots below `moved` are being emptied
  * into the near ring, and get no new records.

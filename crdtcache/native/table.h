@@ -33,7 +33,7 @@ typedef struct { Number first, last; } List;
 
 typedef enum { BY_USE, BY_EXPIRY, BY_ARRIVAL, BY_DIGEST, BY_HAND } Order; /* only SIEVE has the last one */
 typedef enum { HIDDEN, YOUNG, OLD, UNUSED, PINS, GROUPS } Group;          /* see `crdtcache.core.table.lru`, `.pins` */
-typedef enum { NO_RING, NEAR_RING, FAR_RING, RINGS } RingName;            /* see `crdtcache.core.table.expiry` */
+typedef enum { NO_RING, NEAR_RING, FAR_RING, RINGS } RingName;            /* see `crdtcache.core.table.expiry_wheel` */
 
 /* What few entries have. */
 typedef struct {

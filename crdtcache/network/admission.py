@@ -19,10 +19,10 @@ import trio
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.network.compression import Compression
-from crdtcache.network.conditions import PASSING_S, Conditions
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.handshake import FOREIGN, WRONG_SECRET, NotAPeer, Refused, check_opening, shake_hands
 from crdtcache.network.link import FrameStream, hung_up, tune
+from crdtcache.network.status_conditions import PASSING_S, Conditions
 from crdtcache.network.tls import Credentials, CredentialSource
 from crdtcache.network.transport import ends
 from crdtcache.process.clocks import TimeSource

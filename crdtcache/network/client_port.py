@@ -7,7 +7,7 @@ from typing import Final, Protocol
 import trio
 
 from crdtcache.errors import ConfigError
-from crdtcache.network.conditions import Conditions
+from crdtcache.network.status_conditions import Conditions
 
 _END_S: Final = 0.1  # the longest wait for tasks with closed connections; their threads may still work
 

@@ -25,7 +25,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from crdtcache.network.conditions import Conditions
+from crdtcache.network.status_conditions import Conditions
 from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.platforms import Unsupported, close_here, now
 from crdtcache.process.socket_folder import RECHECK_S, listen_at, own_directory, remove_if_left

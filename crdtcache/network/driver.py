@@ -31,7 +31,6 @@ from crdtcache.errors import ConfigError
 from crdtcache.network.admission import Admitted
 from crdtcache.network.advertise import Reach
 from crdtcache.network.client_port import ClientPorts
-from crdtcache.network.conditions import PASSING_S
 from crdtcache.network.control_client import nodes
 from crdtcache.network.control_socket import Control
 from crdtcache.network.direct_send import DirectSender, Wakeup
@@ -39,6 +38,7 @@ from crdtcache.network.framing import HEADER, LinkLost
 from crdtcache.network.link import SEND_BYTES, PeerConnection, Traffic
 from crdtcache.network.listen_and_dial import Listener
 from crdtcache.network.shutdown import STOP_S, hand_over, warn_if_last
+from crdtcache.network.status_conditions import PASSING_S
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Waiters
 from crdtcache.tuning import Tuning

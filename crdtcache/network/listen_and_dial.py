@@ -31,10 +31,10 @@ from crdtcache.errors import ConfigError
 from crdtcache.network import transport
 from crdtcache.network.admission import Admission, Admitted, Stranger
 from crdtcache.network.advertise import first_address, learn_own_address
-from crdtcache.network.conditions import Conditions
 from crdtcache.network.control_client import nodes
 from crdtcache.network.handshake import check_hello
 from crdtcache.network.seed_lookup import Seeds, SeedSource
+from crdtcache.network.status_conditions import Conditions
 from crdtcache.network.tls import NONE, CredentialSource
 from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken
 from crdtcache.process.clocks import TimeSource

@@ -18,8 +18,8 @@ from crdtcache.process.wait import Wakeable
 
 if TYPE_CHECKING:  # these import trio
     from crdtcache.network.client_port import ClientPorts
-    from crdtcache.network.conditions import Conditions
     from crdtcache.network.link import Traffic
+    from crdtcache.network.status_conditions import Conditions
 
 
 class Phase(Enum):

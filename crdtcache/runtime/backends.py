@@ -153,7 +153,7 @@ def follower_driver(
 ) -> FollowerDriver:
     """The driver of a follower: of the replica with `host_lock`, else of the nearest. Raises as `replica_driver`."""
     if host_lock is None:
-        from crdtcache.followers.discovery import PeerSource
+        from crdtcache.followers.upstream_discovery import PeerSource
 
         source: Source = PeerSource(connection, settings, credentials_of(settings), role.larger)
     elif settings.one_copy_per_host == "process":

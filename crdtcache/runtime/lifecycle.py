@@ -41,9 +41,9 @@ from crdtcache.cache.state import State
 from crdtcache.errors import ConfigError, WouldBlock
 from crdtcache.followers.driver import FollowerDriver
 from crdtcache.loading.single_flight import Flights
-from crdtcache.network.conditions import PASSING_S, leaves
 from crdtcache.network.control_socket import is_answering
 from crdtcache.network.run_phase import Phase, Run, Running
+from crdtcache.network.status_conditions import PASSING_S, leaves
 from crdtcache.process.app_servers import check_host, is_green
 from crdtcache.process.event_loops import aside, event_loop
 from crdtcache.process.exit_hooks import needed_at_exit

@@ -13,10 +13,10 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.state import State
-from crdtcache.cluster.acks import Reach, Replicated
 from crdtcache.cluster.confirmed_add import add_here
-from crdtcache.cluster.repair import RepairReport
+from crdtcache.cluster.repair_on_request import RepairReport
 from crdtcache.cluster.view import Readiness
+from crdtcache.cluster.wait_replicated import Reach, Replicated
 from crdtcache.config.units import MISSING, Default, Seconds, seconds
 from crdtcache.core.entry import Version
 from crdtcache.core.table.budget import weight

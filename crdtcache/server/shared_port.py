@@ -19,7 +19,7 @@ import trio
 
 from crdtcache.config.ports import PortAddress
 from crdtcache.errors import ConfigError
-from crdtcache.network.conditions import Conditions
+from crdtcache.network.status_conditions import Conditions
 from crdtcache.process.platforms import close_here, is_marked, mark
 
 RETRY_S: Final = 1.0  # between two attempts to take a port over

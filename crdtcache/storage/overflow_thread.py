@@ -22,7 +22,7 @@ from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.eviction import Evicted
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
-from crdtcache.network.conditions import Conditions
+from crdtcache.network.status_conditions import Conditions
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import wait_until
 from crdtcache.storage.change_log_file import ENTRIES

@@ -29,7 +29,7 @@ from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.errors import NotSaved
-from crdtcache.network.conditions import Conditions
+from crdtcache.network.status_conditions import Conditions
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.exit_hooks import at_exit, await_end, despite_signals, not_at_exit
 from crdtcache.process.platforms import lock_for_file

@@ -1,6 +1,6 @@
 """An independent model of the right result: the list of all writes, and last writer wins over that list.
 
-It shares no rule with the core: no contexts, no digests, no sessions. Each write is kept with its version, its expiries,
+It shares no rule with the core: no contexts, no digests, no sessions. Each write is kept with its version and expiries,
 and the version that its writer had seen. The winner of a key is the greatest version. That is all.
 
 Decision: versions come from the replicas, because only the clock of a writer can stamp a write. Everything that follows
@@ -185,7 +185,7 @@ class Oracle:
         self.waived.update(v for v in self.by_version if mark < v <= latest and v not in stored)
 
     def stamp_again(self, before: Version, entry: Entry, who: tuple[int, int], stored: Collection[Version]) -> None:
-        """A write was stamped again. It continues as `entry`, with another version or expiry, by `who`: (node, process).
+        """A write was stamped again. It continues as `entry`, with a new version or expiry, by `who`: (node, process).
 
         Writes in between may be lost if no replica holds them any more. They had been beaten, as one of two concurrent
         writes always is, and no correction can bring them back. The same holds for the write itself under its old

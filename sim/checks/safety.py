@@ -266,7 +266,7 @@ class Expiry(Check):
     The error of honest clocks is allowed. A wrong clock may hide the entries of its own node early, but those of no
     other node.
 
-    A touch may come too late: the old expiry can still end an entry while a replica, or a frame in flight, does not know
+    A touch may come too late: the old expiry can end an entry while a replica, or a frame in flight, does not know
     the touch. If two clocks are ahead, a node may have heard only the other one, so entries may die by the time that
     both have reached. One wrong clock can be enough for that, as the older of two replicas can mislead the younger.
     """

@@ -27,7 +27,7 @@ from crdtcache.core.entry import DEAD, STATE, Entry, Key
 from crdtcache.core.events import Event, LinkBroken
 from crdtcache.core.map.causal_context import Context
 from crdtcache.core.replica import Replica
-from crdtcache.core.table.digest import LEAF, MASK, ROOT, Digest, contents_of
+from crdtcache.core.table.merkle_digest import LEAF, MASK, ROOT, Digest, contents_of
 from crdtcache.core.wire.messages import Hello
 from crdtcache.tuning import Tuning
 from sim.search.content import content_of

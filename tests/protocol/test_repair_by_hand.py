@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.cluster.repair import Repairing
+from crdtcache.cluster.repair_on_request import Repairing
 from crdtcache.core.clock import Reading
 from crdtcache.core.repair.anti_entropy import Sessions
 from sim.engine.manual import FAST, World

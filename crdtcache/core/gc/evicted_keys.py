@@ -30,7 +30,7 @@ from crdtcache.core.map.forgetting import forget_unnamed, names_of, room_of
 from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.core.members.members import Member
 from crdtcache.core.replica_state import ReplicaState
-from crdtcache.core.table.digest import GROUPS
+from crdtcache.core.table.merkle_digest import GROUPS
 
 _ROUND: Final = (b"crdtcache round",)
 _NAMES: Final = b"crdtcache names"  # with the origin of the writer, and the number of the batch

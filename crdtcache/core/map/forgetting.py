@@ -37,7 +37,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.internal_keys import named, space_of
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.table.budget import Budget
-from crdtcache.core.table.digest import contents_of, hash64
+from crdtcache.core.table.merkle_digest import contents_of, hash64
 from crdtcache.core.table.table import Table
 
 _BATCH: Final = 64  # tombstones that go together, and counters of which the oldest quarter goes

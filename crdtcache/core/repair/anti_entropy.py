@@ -27,7 +27,7 @@ from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.outbox import Outbox
 from crdtcache.core.repair.session import EXPECTED, Phase, Session
 from crdtcache.core.replica_state import ReplicaState
-from crdtcache.core.table.digest import ROOT
+from crdtcache.core.table.merkle_digest import ROOT
 from crdtcache.core.wire import messages as wire
 from crdtcache.core.wire.frames import encode
 

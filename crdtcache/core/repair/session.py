@@ -36,7 +36,7 @@ from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.connection import PeerFault
 from crdtcache.core.repair.answers import Answers, offer_of
 from crdtcache.core.table.budget import Budget
-from crdtcache.core.table.digest import LEAF, ROOT
+from crdtcache.core.table.merkle_digest import LEAF, ROOT
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire import messages as wire
 from crdtcache.core.wire.messages import List, Message, Nodes, Turn, Want

@@ -31,7 +31,7 @@ from enum import IntEnum
 from functools import lru_cache
 from typing import NamedTuple
 
-from crdtcache.core.table.digest import hash64
+from crdtcache.core.table.merkle_digest import hash64
 
 GROUPS = 20
 _Tree = tuple[tuple[int, ...], dict[int, tuple[int, ...]]]

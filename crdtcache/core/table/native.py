@@ -12,9 +12,9 @@ from typing import Final
 
 from crdtcache.core.entry import LIVE, STATE, Entry, Key
 from crdtcache.core.table.budget import Budget
-from crdtcache.core.table.digest import Tree
-from crdtcache.core.table.expiry import Expiring
+from crdtcache.core.table.expiry_wheel import Expiring
 from crdtcache.core.table.lru import is_exact
+from crdtcache.core.table.merkle_digest import Tree
 from crdtcache.core.table.prefixes import Prefixes
 from crdtcache.core.table.table import Table, no_text
 from crdtcache.native import compiled

@@ -15,7 +15,7 @@ from typing import Final
 from crdtcache.core.entry import Entry, Key
 from crdtcache.core.table.buckets import Buckets
 from crdtcache.core.table.budget import Budget
-from crdtcache.core.table.digest import hash64
+from crdtcache.core.table.merkle_digest import hash64
 
 _DEEPEST: Final = 4  # longer names share the bucket of their beginning
 _BUCKETS: Final = 4_096

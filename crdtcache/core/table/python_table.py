@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STATE, VALUE, Entry, Key, Packed, is_pinned
 from crdtcache.core.table.budget import INDEX_BYTES, PythonBudget, weight, weights
-from crdtcache.core.table.digest import Digest
-from crdtcache.core.table.expiry import Wheel
+from crdtcache.core.table.expiry_wheel import Wheel
 from crdtcache.core.table.lru import Lru
+from crdtcache.core.table.merkle_digest import Digest
 from crdtcache.core.table.pins import Pins
 from crdtcache.core.table.prefixes import Prefixes
 from crdtcache.core.table.sieve import Sieve

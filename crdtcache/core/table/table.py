@@ -30,8 +30,8 @@ from crdtcache.core.entry import (
     is_pinned,
 )
 from crdtcache.core.table.budget import Budget, weight
-from crdtcache.core.table.digest import Tree
-from crdtcache.core.table.expiry import Expiring
+from crdtcache.core.table.expiry_wheel import Expiring
+from crdtcache.core.table.merkle_digest import Tree
 from crdtcache.core.table.prefixes import Prefixes
 
 __all__ = ["NewTable", "Table", "no_text"]

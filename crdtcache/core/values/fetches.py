@@ -1,6 +1,6 @@
 """Fetches the values of ghosts from other members, chunk by chunk (L1, L3, L6).
 
-    receiver -> source   FETCH FETCH FETCH     as many chunks as the `pace` of the link allows
+    receiver -> source   FETCH FETCH FETCH     as many chunks as the `chunk_pacing` of the link allows
     source -> receiver   PART                  when there is nothing else to send
     receiver -> source   FETCH(length 0)       the receiver has the value now
 

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from crdtcache.core.entry import Key, key_bytes
-from crdtcache.core.table.digest import apart
+from crdtcache.core.table.merkle_digest import apart
 from crdtcache.core.wire.messages import MemberRow, Row
 from crdtcache.errors import CrdtCacheError
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, live_entry
-from crdtcache.core.table.digest import GROUP_BITS, LEAF, MASK, ROOT, Digest, is_node
+from crdtcache.core.table.merkle_digest import GROUP_BITS, LEAF, MASK, ROOT, Digest, is_node
 from tests import strategies as draw
 
 few_keys = st.one_of(st.sampled_from(["a", b"a", ("a",), 1, "1", b"\xffa", "ÿa"]), draw.keys)

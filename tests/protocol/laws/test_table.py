@@ -14,7 +14,7 @@ from crdtcache import Node
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import GHOST, STATE, Key, Packed, live_entry
 from crdtcache.core.table.budget import INDEX_BYTES, weight
-from crdtcache.core.table.expiry import Wheel
+from crdtcache.core.table.expiry_wheel import Wheel
 from crdtcache.core.table.lru import InOrder
 from crdtcache.core.table.python_table import POLICIES, PythonTable
 from crdtcache.core.table.table import NewTable, Table

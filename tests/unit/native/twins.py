@@ -12,7 +12,7 @@ from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, LOADING, STA
 from crdtcache.core.map.clears import _belongs
 from crdtcache.core.map.internal_keys import text_of
 from crdtcache.core.table import new_table
-from crdtcache.core.table.digest import GROUPS, LEAF, ROOT
+from crdtcache.core.table.merkle_digest import GROUPS, LEAF, ROOT
 from crdtcache.core.table.python_table import PythonTable
 
 START_MS = 1_700_000_000_000

@@ -638,7 +638,7 @@ def test_a_disk_that_drops_a_number_takes_nothing_from_its_counter() -> None:
 
 
 def test_after_a_touch_an_increment_leaves_no_difference() -> None:
-    """Its writer took the expiry of the number that was set, and all others kept a later one. So they compared again."""
+    """Its writer took the expiry of the number that was set, and others kept a later one. So they compared again."""
     world = World("ab")
     world.link_all()
     world.put("a", "hits", 5)

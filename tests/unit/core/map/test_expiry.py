@@ -9,7 +9,7 @@ import tracemalloc
 
 import pytest
 
-from crdtcache.core.table.expiry import Wheel
+from crdtcache.core.table.expiry_wheel import Wheel
 
 START_MS = 1_700_000_000_000
 

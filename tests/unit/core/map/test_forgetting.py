@@ -7,7 +7,7 @@ import pytest
 from crdtcache.core.entry import GHOST
 from crdtcache.core.map import eviction, forgetting
 from crdtcache.core.map.forgotten_horizon import Piece
-from crdtcache.core.table import digest
+from crdtcache.core.table import merkle_digest
 from sim.engine.manual import WALL_MS, World
 
 
@@ -70,7 +70,7 @@ def test_a_writer_begins_a_round_before_its_memory_is_full_even_if_no_timer_runs
 
 
 def test_the_digest_lets_go_of_forgotten_keys_when_it_is_tidied(monkeypatch):
-    monkeypatch.setattr(digest, "_FRONT", 0)  # as if each stood far back in its group
+    monkeypatch.setattr(merkle_digest, "_FRONT", 0)  # as if each stood far back in its group
     world = World("ab")
     world.calm()
     table = world["a"].table
@@ -78,5 +78,5 @@ def test_the_digest_lets_go_of_forgotten_keys_when_it_is_tidied(monkeypatch):
     world["a"].operations.evict("k", world.reading("a"))
     table.drop(["k"])
     assert any(table.digest._groups)
-    table.digest.tidy(range(digest.GROUPS))
+    table.digest.tidy(range(merkle_digest.GROUPS))
     assert not any(table.digest._groups)

@@ -1,4 +1,4 @@
-"""An exception may end a change at any line: nothing is shown that is not there, and the next turn rebuilds the rest."""
+"""An exception may end a change at any line: nothing is shown that is not there; the next call rebuilds the rest."""
 
 from __future__ import annotations
 

@@ -110,7 +110,7 @@ def test_of_two_that_meet_with_different_clocks_the_younger_takes_the_time_of_th
 
 
 def test_a_machine_that_boots_with_a_slow_clock_does_not_count_as_the_older_of_two() -> None:
-    """Its generation is earlier. It set back the clock of the other one, and all expiries ended once it was set right."""
+    """Its generation is earlier. It set back the clock of the other one, and entries expired once it was set right."""
     world = World("a", corrected=True, tuning=LONG)
     world.run(2 * FAST.reject_ms)
     world.put("a", "session", 1, ttl_ms=60_000)

@@ -10,7 +10,7 @@ from crdtcache.core.entry import GHOST, STATE, dead_entry, live_entry
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.repair.session import Phase, Session
 from crdtcache.core.replica_state import ReplicaState
-from crdtcache.core.table.digest import ROOT
+from crdtcache.core.table.merkle_digest import ROOT
 from crdtcache.core.wire.messages import Answered, Busy, End, Equal, Gone, List, Offer, Open, Ready, Turn, Want
 from sim.engine.manual import FAST, World
 

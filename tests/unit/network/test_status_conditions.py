@@ -6,8 +6,8 @@ import logging
 
 import pytest
 
-from crdtcache.network import conditions as module
-from crdtcache.network.conditions import Conditions
+from crdtcache.network import status_conditions as module
+from crdtcache.network.status_conditions import Conditions
 
 
 @pytest.fixture
