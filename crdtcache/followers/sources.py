@@ -1,6 +1,6 @@
 """Where a follower finds its upstream. This file has the interface, and the socket of the host.
 
-`upstream_discovery` finds the nearest replica over the network, and `spawn_replica` starts the process of a host's replica.
+`upstream_discovery` finds the nearest replica over the network, and `spawn_replica` starts that of a host.
 """
 
 from __future__ import annotations

@@ -94,5 +94,5 @@ class Prefixes:
         """Raise AssertionError unless each level has exactly the keys that belong into it."""
         for depth, level in self.levels.items() if not self.waiting else ():
             due = {key: _bucket_of(self._text_of(key), depth) for key in self._entries}
-            held = {key: bucket for bucket, keys in level.items() for key in keys}
-            assert held == {key: bucket for key, bucket in due.items() if bucket is not None}, "index of names"
+            indexed = {key: bucket for bucket, keys in level.items() for key in keys}
+            assert indexed == {key: bucket for key, bucket in due.items() if bucket is not None}, "index of names"

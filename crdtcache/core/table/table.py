@@ -232,12 +232,12 @@ class Table(ABC):
         for key, entry in self.entries.items():
             sizes[entry[STATE] if entry[STATE] <= COUNT else LOADING] += budget.size_of(key, entry)
         sums = sum(sizes.values()) + budget.overhead + sum([weight(entry[VALUE]) for entry in self.former.values()])
-        assert budget.bytes == sums, f"byte accounting: {budget.bytes} counted, {sums} held"
-        assert budget.sizes.items() <= sizes.items(), f"bytes by state: {budget.sizes} counted, {sizes} held"
+        assert budget.bytes == sums, f"byte accounting: {budget.bytes} counted, {sums} stored"
+        assert budget.sizes.items() <= sizes.items(), f"bytes by state: {budget.sizes} counted, {sizes} stored"
         for key in self.recent():
             entry = self.former.get(key) or self.entries[key]
             assert entry[STATE] == LIVE, f"{key!r} is shown in state {entry[STATE]}"
-            assert self.shown(key) == entry, f"{key!r} shows an entry that is not held"
+            assert self.shown(key) == entry, f"{key!r} shows an entry that is not stored"
             assert key not in self.sums, f"{key!r} is a sum, and could be evicted"
         shown = [(key, self.entries[key]) for key in self.recent() if key not in self.former]
         pins = [budget.size_of(key, entry) for key, entry in shown if is_pinned(entry)]

@@ -102,11 +102,11 @@ def set_(client: Client, args: list[bytes]) -> bytes:
     if b"get" in flags:
         old = get(client, args)
     if b"nx" in flags or b"xx" in flags or b"keepttl" in flags:
-        held = space.expires(name)
-        if b"nx" in flags if held is not None else b"xx" in flags:
+        current = space.expires(name)
+        if b"nx" in flags if current is not None else b"xx" in flags:
             return old
-        if b"keepttl" in flags and held is not None:
-            expires = held
+        if b"keepttl" in flags and current is not None:
+            expires = current
     written = old if b"get" in flags else OK
     if b"nx" in flags:
         return _put_missing(client, args, expires, written, None if b"get" in flags else old)

@@ -79,9 +79,9 @@ def _check_prefixes(former: list[bytes], added: list[bytes]) -> None:
         for what, others in (("an existing", former), ("another provided", added[place + 1 :])):
             for other in others:
                 if prefix.startswith(other) or other.startswith(prefix):
-                    given, held = (text.decode("utf-8", "surrogateescape") for text in (prefix, other))
+                    given, old = (text.decode("utf-8", "surrogateescape") for text in (prefix, other))
                     raise CommandError(
-                        f"ERR Prefix '{given}' overlaps with {what} prefix '{held}'. Prefixes for a single client must "
+                        f"ERR Prefix '{given}' overlaps with {what} prefix '{old}'. Prefixes for a single client must "
                         "not overlap."
                     )
 
