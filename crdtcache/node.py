@@ -44,8 +44,9 @@ from crdtcache.cache.events import Handler, Kind, Prefix, Scope
 from crdtcache.cache.reading import Items, Values
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.watch import Watch
+from crdtcache.cluster.inspect_key import sentence
 from crdtcache.cluster.repair_on_request import RepairReport
-from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, portrait, regions_of, sentence, summary
+from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, portrait, regions_of, summary
 from crdtcache.cluster.view import Readiness
 from crdtcache.cluster.wait_replicated import Reach, Replicated
 from crdtcache.config.env_and_url import from_env, from_url, in_variables

@@ -1,4 +1,4 @@
-"""How a node looks from outside: one line, a table, JSON, and a sentence about a key.
+"""How a node looks from outside: one line, a table, and JSON.
 
 Decision: these functions get what the replica reports under the lock, and change nothing. So inspecting a node cannot
 break it.
@@ -6,13 +6,13 @@ break it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from html import escape
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from crdtcache.cluster.replica_conditions import unreachable_regions
+from crdtcache.cluster.inspect_key import time_text
 from crdtcache.core.clock import stamp_ms
-from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VALUE, Entry, Key, Version, version_of
+from crdtcache.core.entry import Key, Version
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.report import Peer
 from crdtcache.native import TABLE
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
 
 _LATE_MS = 10_000  # a greater replication lag is a condition
-_DELETED_SOON_MS = 1_000  # an adapter deletes the key after a value was refused
 
 
 class Region(NamedTuple):
@@ -80,10 +79,10 @@ def lag_conditions(peers: list[Peer]) -> list[str]:
     lines = []
     source = max(peers, key=lambda peer: peer.lag_ms or 0, default=None)
     if source is not None and (lag := source.lag_ms or 0) > _LATE_MS:
-        lines.append(f"writes of {source.name} in {source.region} arrive late: this node is {_span(lag)} behind")
+        lines.append(f"writes of {source.name} in {source.region} arrive late: this node is {time_text(lag)} behind")
     target = max(peers, key=lambda peer: peer.send_lag_ms or 0, default=None)
     if target is not None and (lag := target.send_lag_ms or 0) > _LATE_MS:
-        lines.append(f"writes for {target.name} in {target.region} wait to be sent, the oldest for {_span(lag)}")
+        lines.append(f"writes for {target.name} in {target.region} wait to be sent, the oldest for {time_text(lag)}")
     return lines
 
 
@@ -174,109 +173,6 @@ def _carried(traffic: Traffic | None) -> dict[str, int]:
         "sent_bytes": traffic.sent if traffic is not None else 0,
         "received_bytes": traffic.received if traffic is not None else 0,
     }
-
-
-def sentence(
-    key: object,
-    entry: Entry | None,
-    mark: Version,
-    seen: int,
-    peers: list[Peer],
-    *,
-    own: int,
-    cluster: str,
-    region: str,
-    evicted: int,
-    here: int | None = None,
-    largest: int = 0,
-    unreadable: str,
-    filling: bool = False,
-    refused: tuple[int, str] | None = None,
-    now_ms: int,
-) -> str:
-    """One sentence that explains why `key` is here, or is missing.
-
-    `mark` is the version of the last clear. `seen` is how many of `peers` have the entry. `own`, `cluster` and `region`
-    describe this node. `evicted` is how many values were evicted here. `here` is how many bytes of a value in transit
-    have arrived, or None. `largest` is this node's limit for a value, in bytes. `unreadable` is why the value cannot be
-    read, or "". `filling` means that the node is bootstrapping, so peers may have entries that are not here yet.
-    `refused` is when and why this node could not store the last result.
-    """
-
-    def written(version: tuple[int, int]) -> str:
-        known = {own: "this node"} | {peer.origin: f"{peer.name} in {peer.region}" for peer in peers}
-        by = known.get(version[1], f"a follower, or a node that is gone ({version[1]:016x})")
-        return f"{_span(now_ms - stamp_ms(version[0]))} ago by {by}"
-
-    up = sum(peer.connected for peer in peers)
-    away = sum(peer.standing in ("alive", "suspect") for peer in peers if not peer.connected and not peer.indirect)
-    apart = f"{away} not connected" if away else _cut_off(region, peers)
-    if text := _without_result(entry, refused, now_ms, written):
-        return f"{key!r} is not here{text}"
-    if entry is None and filling:
-        return f"{key!r} is not here, perhaps not yet: this node does not have all entries of its peers"
-    if entry is None:
-        causes = [f"never written in cluster {cluster!r}", "deleted so long ago that it is forgotten"]
-        causes += [f"cleared with all else {written(mark)}"] if mark[0] else []
-        causes += ["evicted, and then forgotten to make room for other keys"] if evicted else []
-        where = apart if up else "no peer is connected"
-        causes += [f"written where it is not heard of ({where})"] if peers and where else []
-        return f"{key!r} is not here: nothing is known of it; {', or '.join(causes)}"
-    version = version_of(entry)
-    others = f"seen by {seen} of {up + away} peers" if up else "no peer is connected"
-    if up and apart:
-        others += f" ({apart})"
-    ago = now_ms - entry[EXPIRES]
-    if version <= mark:
-        return f"{key!r} is not here: all was cleared {written(mark)}"
-    if entry[STATE] == DEAD and not entry[EXPIRES]:
-        return f"{key!r} is not here: deleted {written(version)}, {others}"
-    if entry[EXPIRES] and ago >= 0:
-        return f"{key!r} is not here: expired {_span(ago)} ago, written {written(version)}"
-    expires = f"expires in {_span(-ago)}" if entry[EXPIRES] else "never expires"
-    where = f"is here but cannot be read ({unreadable})" if unreadable else "is here"
-    if entry[STATE] == GHOST:
-        size = int(entry[VALUE][0]) if isinstance(entry[VALUE], tuple) else 0
-        when = "" if version.origin == own else ", here or before it was sent" if evicted else " before it was sent"
-        where = f"is not in this memory (evicted{when})"
-        if size > largest:
-            where = f"is not in this memory (max_value_bytes={largest} on this node, and it has {size} bytes)"
-        elif here is not None:
-            where = f"is on its way ({here} of {size or 'its'} bytes are here)"
-    return f"{key!r} {where}: written {written(version)}, {expires}, {others}, version {version}"
-
-
-def _cut_off(own: str, peers: list[Peer]) -> str:
-    """Words for the other regions in which all peers are down; "" if there is none."""
-    names = unreachable_regions(own, peers)
-    return f"no node in {' or '.join(names)} can be reached" if names else ""
-
-
-def _without_result(
-    entry: Entry | None, refused: tuple[int, str] | None, now_ms: int, written: Callable[[tuple[int, int]], str]
-) -> str:
-    """Why the result of a function is missing; "" if none was expected. The arguments are those of `sentence`."""
-    if entry is not None and entry[STATE] not in (DEAD, LOADING):
-        return ""
-    if refused is not None and (entry is None or stamp_ms(entry[STAMP]) <= refused[0] + _DELETED_SOON_MS):
-        return f": this node could not store it {_span(now_ms - refused[0])} ago ({refused[1]})"
-    if entry is not None and entry[EXPIRES]:
-        begun = written(version_of(entry))
-        if entry[EXPIRES] <= stamp_ms(entry[STAMP]):  # the end of an announced load
-            return f": a function was called for it {begun}, and its result was not stored"
-        if entry[STATE] == LOADING and now_ms < entry[EXPIRES]:
-            return f" yet: a function was called for it {begun}"
-    return ""
-
-
-def _span(ms: int) -> str:
-    """A time as people write it: "12 s"."""
-    if ms < 0:
-        return f"-{_span(-ms)}"
-    for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000)):
-        if ms >= 2 * size or (unit == "s" and ms >= size):
-            return f"{ms / size:.0f} {unit}"
-    return f"{ms} ms"
 
 
 def page(status: Mapping[str, Any]) -> str:

@@ -33,7 +33,7 @@ class Readiness(Enum):
 
 
 class Trace(NamedTuple):
-    """The state of one key in a replica. The fields are those of `status.sentence`."""
+    """The state of one key in a replica. The fields are those of `inspect_key.sentence`."""
 
     entry: Entry | None
     mark: Version

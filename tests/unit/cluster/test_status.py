@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from crdtcache.cluster.status import sentence
+from crdtcache.cluster.inspect_key import sentence
 from crdtcache.core.entry import Version, live_entry
 from crdtcache.core.report import Peer
 from crdtcache.errors import ConfigError, KeyTypeError

@@ -1,0 +1,115 @@
+"""`Node.inspect`: the sentence that explains why a key is here, or is missing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from crdtcache.cluster.replica_conditions import unreachable_regions
+from crdtcache.core.clock import stamp_ms
+from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VALUE, Entry, Version, version_of
+from crdtcache.core.report import Peer
+
+_DELETED_SOON_MS = 1_000  # an adapter deletes the key after a value was refused
+
+
+def sentence(
+    key: object,
+    entry: Entry | None,
+    mark: Version,
+    seen: int,
+    peers: list[Peer],
+    *,
+    own: int,
+    cluster: str,
+    region: str,
+    evicted: int,
+    here: int | None = None,
+    largest: int = 0,
+    unreadable: str,
+    filling: bool = False,
+    refused: tuple[int, str] | None = None,
+    now_ms: int,
+) -> str:
+    """One sentence that explains why `key` is here, or is missing.
+
+    `mark` is the version of the last clear. `seen` is how many of `peers` have the entry. `own`, `cluster` and `region`
+    describe this node. `evicted` is how many values were evicted here. `here` is how many bytes of a value in transit
+    have arrived, or None. `largest` is this node's limit for a value, in bytes. `unreadable` is why the value cannot be
+    read, or "". `filling` means that the node is bootstrapping, so peers may have entries that are not here yet.
+    `refused` is when and why this node could not store the last result.
+    """
+
+    def written(version: tuple[int, int]) -> str:
+        known = {own: "this node"} | {peer.origin: f"{peer.name} in {peer.region}" for peer in peers}
+        by = known.get(version[1], f"a follower, or a node that is gone ({version[1]:016x})")
+        return f"{time_text(now_ms - stamp_ms(version[0]))} ago by {by}"
+
+    up = sum(peer.connected for peer in peers)
+    away = sum(peer.standing in ("alive", "suspect") for peer in peers if not peer.connected and not peer.indirect)
+    apart = f"{away} not connected" if away else _cut_off(region, peers)
+    if text := _without_result(entry, refused, now_ms, written):
+        return f"{key!r} is not here{text}"
+    if entry is None and filling:
+        return f"{key!r} is not here, perhaps not yet: this node does not have all entries of its peers"
+    if entry is None:
+        causes = [f"never written in cluster {cluster!r}", "deleted so long ago that it is forgotten"]
+        causes += [f"cleared with all else {written(mark)}"] if mark[0] else []
+        causes += ["evicted, and then forgotten to make room for other keys"] if evicted else []
+        where = apart if up else "no peer is connected"
+        causes += [f"written where it is not heard of ({where})"] if peers and where else []
+        return f"{key!r} is not here: nothing is known of it; {', or '.join(causes)}"
+    version = version_of(entry)
+    others = f"seen by {seen} of {up + away} peers" if up else "no peer is connected"
+    if up and apart:
+        others += f" ({apart})"
+    ago = now_ms - entry[EXPIRES]
+    if version <= mark:
+        return f"{key!r} is not here: all was cleared {written(mark)}"
+    if entry[STATE] == DEAD and not entry[EXPIRES]:
+        return f"{key!r} is not here: deleted {written(version)}, {others}"
+    if entry[EXPIRES] and ago >= 0:
+        return f"{key!r} is not here: expired {time_text(ago)} ago, written {written(version)}"
+    expires = f"expires in {time_text(-ago)}" if entry[EXPIRES] else "never expires"
+    where = f"is here but cannot be read ({unreadable})" if unreadable else "is here"
+    if entry[STATE] == GHOST:
+        size = int(entry[VALUE][0]) if isinstance(entry[VALUE], tuple) else 0
+        when = "" if version.origin == own else ", here or before it was sent" if evicted else " before it was sent"
+        where = f"is not in this memory (evicted{when})"
+        if size > largest:
+            where = f"is not in this memory (max_value_bytes={largest} on this node, and it has {size} bytes)"
+        elif here is not None:
+            where = f"is on its way ({here} of {size or 'its'} bytes are here)"
+    return f"{key!r} {where}: written {written(version)}, {expires}, {others}, version {version}"
+
+
+def _cut_off(own: str, peers: list[Peer]) -> str:
+    """Words for the other regions in which all peers are down; "" if there is none."""
+    names = unreachable_regions(own, peers)
+    return f"no node in {' or '.join(names)} can be reached" if names else ""
+
+
+def _without_result(
+    entry: Entry | None, refused: tuple[int, str] | None, now_ms: int, written: Callable[[tuple[int, int]], str]
+) -> str:
+    """Why the result of a function is missing; "" if none was expected. The arguments are those of `sentence`."""
+    if entry is not None and entry[STATE] not in (DEAD, LOADING):
+        return ""
+    if refused is not None and (entry is None or stamp_ms(entry[STAMP]) <= refused[0] + _DELETED_SOON_MS):
+        return f": this node could not store it {time_text(now_ms - refused[0])} ago ({refused[1]})"
+    if entry is not None and entry[EXPIRES]:
+        begun = written(version_of(entry))
+        if entry[EXPIRES] <= stamp_ms(entry[STAMP]):  # the end of an announced load
+            return f": a function was called for it {begun}, and its result was not stored"
+        if entry[STATE] == LOADING and now_ms < entry[EXPIRES]:
+            return f" yet: a function was called for it {begun}"
+    return ""
+
+
+def time_text(ms: int) -> str:
+    """A time as people write it: "12 s"."""
+    if ms < 0:
+        return f"-{time_text(-ms)}"
+    for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000)):
+        if ms >= 2 * size or (unit == "s" and ms >= size):
+            return f"{ms / size:.0f} {unit}"
+    return f"{ms} ms"
