@@ -11,7 +11,7 @@ from contextlib import suppress
 import trio
 
 from crdtcache.config.addresses import parse
-from crdtcache.network import transport
+from crdtcache.network import tcp_sockets
 
 __all__ = ["Network"]
 
@@ -28,7 +28,7 @@ class Network:
 
     def enter(self, host: str = "") -> None:
         """Put the calling task on `host`. The nodes that it starts from now on use this network."""
-        transport.REPLACEMENT.set(_Host(self, host))
+        tcp_sockets.REPLACEMENT.set(_Host(self, host))
 
     def reset_cut_connections(self) -> None:
         """Break the connections of the pairs in `cuts`. Bytes in flight are lost."""
@@ -45,13 +45,13 @@ class _Host:
     def __init__(self, network: Network, name: str) -> None:
         self._network, self._name = network, name
 
-    async def bind(self, listen: str, **_: object) -> transport.Listening:
+    async def bind(self, listen: str, **_: object) -> tcp_sockets.Listening:
         wanted, listeners = parse(listen, "listen=", lowest_port=0), self._network._listeners
         address = wanted._replace(port=wanted.port or next(self._network._ports))
         if str(address) in listeners and not listeners[str(address)].closed:
-            raise transport.PortTaken(f"port {address.port} is in use", address)
+            raise tcp_sockets.PortTaken(f"port {address.port} is in use", address)
         listener = listeners[str(address)] = _Listener(self._name)
-        return transport.Listening([listener], address, None)
+        return tcp_sockets.Listening([listener], address, None)
 
     async def call(self, address: str, timeout_s: float, limiter: object) -> _Stream | str:
         network = self._network
@@ -67,7 +67,7 @@ class _Host:
         if pair in network.cuts:
             return "Network is unreachable"
         if callee is None or callee.closed:
-            return transport.VACANT
+            return tcp_sockets.VACANT
         near, far = _Stream(delay_s), _Stream(delay_s)
         near.other, far.other = far, near
         network._connections.append((pair, near))

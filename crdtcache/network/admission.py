@@ -21,10 +21,10 @@ from crdtcache.core.wire.messages import Hello
 from crdtcache.network.compression import Compression
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.handshake import FOREIGN, WRONG_SECRET, NotAPeer, Refused, check_opening, shake_hands
-from crdtcache.network.link import FrameStream, hung_up, tune
+from crdtcache.network.link import FrameStream, hung_up
 from crdtcache.network.status_conditions import PASSING_S, Conditions
+from crdtcache.network.tcp_sockets import ends, tune
 from crdtcache.network.tls import Credentials, CredentialSource
-from crdtcache.network.transport import ends
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.platforms import open_files
 from crdtcache.tuning import LARGEST_FRAME, Tuning

@@ -17,7 +17,7 @@ from crdtcache.config.addresses import Address, parse
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.network.status_conditions import Conditions
-from crdtcache.network.transport import Listening, callable_host
+from crdtcache.network.tcp_sockets import Listening, callable_host
 
 _log = logging.getLogger("crdtcache")
 

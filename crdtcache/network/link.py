@@ -1,8 +1,7 @@
 """A link carries frames over any stream of bytes: four bytes of length, then the frame.
 
 The length is checked against a limit as soon as its four bytes are here, before memory is reserved. So a stranger's
-bytes cost at most one read. The kernel's buffer of unsent bytes is kept small if the system allows it. Otherwise a new
-frame would wait behind a megabyte of old ones, and the priorities of the core would have no effect.
+bytes cost at most one read.
 
 Decision: the splitter is a plain object, apart from the stream. So a test can cut its input at every byte. Refused:
 `receive_exactly` for header and body. It costs two more trips through the scheduler per frame, also in a batch of small
@@ -26,7 +25,6 @@ from crdtcache.process.platforms import POSIX
 
 READ_BYTES = 65_536  # the most that one read takes before other tasks run
 SEND_BYTES = 65_536  # frames are joined into one send up to about this size
-_UNSENT_BYTES = 131_072  # with more unsent bytes in the kernel, the link counts as busy
 _NETWORK = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
@@ -201,14 +199,6 @@ async def hung_up(stream: trio.abc.Stream) -> bool:
         return not await stream.socket.recv(1, socket.MSG_PEEK)
     except OSError:
         return True
-
-
-def tune(stream: trio.abc.Stream) -> None:
-    """Limit a socket's unsent bytes, if the system can. Trio has set TCP_NODELAY, and an eighth of this limit."""
-    lowat = getattr(socket, "TCP_NOTSENT_LOWAT", None)
-    if lowat is not None and isinstance(stream, trio.SocketStream):
-        with contextlib.suppress(OSError):
-            stream.setsockopt(socket.IPPROTO_TCP, lowat, _UNSENT_BYTES)
 
 
 class PeerConnection:

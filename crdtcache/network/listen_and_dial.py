@@ -28,15 +28,15 @@ from crdtcache.config.host_defaults import WORKER
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
-from crdtcache.network import transport
+from crdtcache.network import tcp_sockets
 from crdtcache.network.admission import Admission, Admitted, Stranger
 from crdtcache.network.advertise import first_address, learn_own_address
 from crdtcache.network.control_client import nodes
 from crdtcache.network.handshake import check_hello
 from crdtcache.network.seed_lookup import Seeds, SeedSource
 from crdtcache.network.status_conditions import Conditions
+from crdtcache.network.tcp_sockets import FULL, VACANT, Listening, PortTaken
 from crdtcache.network.tls import NONE, CredentialSource
-from crdtcache.network.transport import FULL, VACANT, Listening, PortTaken
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.fork_hooks import rng
 from crdtcache.process.platforms import close_here
@@ -55,7 +55,7 @@ _log = logging.getLogger("crdtcache")
 class Listener:
     """The listeners, the calls and the resolved names of one node. Belongs to the thread of the driver.
 
-    `listen`, `peers` and `compress` are as in `Node`, `exposed` as in `transport.bind`. `parent`: in a forked child,
+    `listen`, `peers` and `compress` are as in `Node`, `exposed` as in `tcp_sockets.bind`. `parent`: in a forked child,
     where its parent listens; after a takeover, where the former replica does. Raises `ConfigError` for errors that
     show without the network.
     """
@@ -113,7 +113,7 @@ class Listener:
         )
 
     async def _connect(self, address: str) -> trio.abc.Stream | str:
-        return await transport.call(address, self._admission.dial_s(address), self._limiter)
+        return await tcp_sockets.call(address, self._admission.dial_s(address), self._limiter)
 
     async def open(self) -> None:
         """Listen as `listen` says. Raises `ConfigError`, with nothing left open."""
@@ -127,7 +127,7 @@ class Listener:
             await trio.to_thread.run_sync(self._credentials)  # deriving keys from a secret takes 0.1 s, once
         if self._listen is not None:
             # After a failure, take the same port again, even if any port was asked for. Other nodes know this one.
-            same = transport.inherit(former.hosts, former.address) if former is not None and former.hosts else ()
+            same = tcp_sockets.inherit(former.hosts, former.address) if former is not None and former.hosts else ()
             listening = former._replace(listeners=same) if former is not None and same else None
             listening = self._listening = listening or await self._bind(self._listen)
             self.address = str(listening.address)
@@ -149,7 +149,7 @@ class Listener:
         ours, last = None, False
         while True:
             try:
-                return await transport.bind(listen, local=local, exposed=exposed, share=bool(self._parent))
+                return await tcp_sockets.bind(listen, local=local, exposed=exposed, share=bool(self._parent))
             except PortTaken as taken:
                 if last:
                     if ours is None:
@@ -161,7 +161,7 @@ class Listener:
                     break
                 last = trio.current_time() > asked_until  # one more attempt: the owner may have ended during the probe
             await trio.sleep(_ENDING_S / 10)  # the former worker may be closing the port
-        return await transport.bind(listen, local=local, exposed=exposed, share=True)
+        return await tcp_sockets.bind(listen, local=local, exposed=exposed, share=True)
 
     async def _is_ours(self, address: Address | str) -> bool | None:
         """Whether a node of this cluster listens there: another worker of this service. None without an answer."""
@@ -208,7 +208,7 @@ class Listener:
         inherited: Sequence[trio.abc.Listener[trio.abc.Stream]] = ()
         while not inherited:
             await trio.sleep(_INHERIT_S * rng.uniform(0.8, 1.2))
-            inherited = transport.inherit(listening.hosts, taken)
+            inherited = tcp_sockets.inherit(listening.hosts, taken)
         self._listening = listening._replace(listeners=[*listening.listeners, *inherited])
         for listener in inherited:
             nursery.start_soon(self._accept, nursery, listener)
@@ -326,7 +326,7 @@ class Listener:
                 await trio.sleep(0.1)  # until another file is closed
                 continue
             self.conditions.end("full", "new links are accepted again")
-            nursery.start_soon(self._answer, stream, self._admission.strangers.enter(transport.remote(stream)))
+            nursery.start_soon(self._answer, stream, self._admission.strangers.enter(tcp_sockets.remote(stream)))
 
     @trio.lowlevel.enable_ki_protection
     async def _answer(self, stream: trio.abc.Stream, stranger: Stranger) -> None:
@@ -345,7 +345,7 @@ class Listener:
                 self._admission.agrees(address, "does not answer any more")
             else:
                 admitted = await self._admission.call(
-                    stream, address, lambda: transport.advice(self._listening, address)
+                    stream, address, lambda: tcp_sockets.advice(self._listening, address)
                 )
         finally:
             if isinstance(admitted, str):
@@ -415,7 +415,7 @@ async def _await_neighbours(replica: Replica, lock: AbstractContextManager[objec
     """
     names: set[str] = set()
     with suppress(OSError, ValueError, RuntimeError):  # the folder may belong to another user; no more threads
-        if transport.REPLACEMENT.get() is None:  # otherwise no other process can call
+        if tcp_sockets.REPLACEMENT.get() is None:  # otherwise no other process can call
             found = await trio.to_thread.run_sync(nodes, replica.profile.cluster, abandon_on_cancel=True)
             names = {node["name"] for _, node in found if not node.get("follows")} - {replica.name}
     with trio.move_on_after(2 * replica.tuning.redial_ms / 1_000):

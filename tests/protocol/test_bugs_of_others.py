@@ -74,7 +74,7 @@ B19 | keydb 367, akka 25529         | a value of 20 MB delays neither signs of l
 B20 | nebulex 99, hazelcast         | joining under load blocks no writer, and who is ready has what its peers have
     system/chaos/test_kill.py::test_one_of_three_is_killed_while_all_write_and_comes_back_empty
 B21 | pysyncobj 142, infinispan 16916 | a name that cannot be resolved at the start, or changes later
-    system/network/test_transport.py::test_a_seed_without_an_answer_this_time_keeps_its_last_one
+    system/network/test_tcp_sockets.py::test_a_seed_without_an_answer_this_time_keeps_its_last_one
     system/network/test_driver.py::test_seeds_without_addresses_are_one_warning_and_asked_for_again
 B22 | memberlist 345, 312           | a mass restart; who was succeeded stays so
     unit/core/members/test_redial.py::test_of_one_name_only_the_latest_process_is_in_use_and_called

@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from crdtcache.core.entry import Key
-from crdtcache.server.redis import listing
+from crdtcache.server.redis import keyspace_walk
 from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import ONE_KEY, command, container
 from crdtcache.server.redis.conversion import DATABASES, text_of
@@ -223,7 +223,7 @@ def keys(client: Client, args: list[bytes]) -> bytes:
     """Returns all keys that match a pattern. SCAN does it in steps."""
     matches = matcher(args[1])
     client.pauses = True  # it has looked at every key, so others get their turn now
-    return bulks([name for name in listing.names(client.space, client.server.lua.in_time) if matches(name)])
+    return bulks([name for name in keyspace_walk.names(client.space, client.server.lua.in_time) if matches(name)])
 
 
 @command("scan", -2, "readonly", since="2.8.0")
@@ -247,7 +247,7 @@ def scan(client: Client, args: list[bytes]) -> bytes:
             case _:
                 raise CommandError(_SYNTAX)
     client.pauses = True  # as in `keys`
-    following, names = listing.scan(client.space, cursor % (1 << 64), count)
+    following, names = keyspace_walk.scan(client.space, cursor % (1 << 64), count)
     matching = filter(matches, client.server.lua.in_time(names))
     found = [name for name in matching if not kind or _type_of(client, name).encode() == kind]
     return array([bulk(b"%d" % following), bulks(found)])
@@ -256,7 +256,7 @@ def scan(client: Client, args: list[bytes]) -> bytes:
 @command("randomkey", 1, "readonly")
 def randomkey(client: Client, _args: list[bytes]) -> bytes:
     """Returns a random key."""
-    name = listing.any_name(client.space)
+    name = keyspace_walk.any_name(client.space)
     return client.null if name is None else bulk(name)
 
 
@@ -264,7 +264,7 @@ def randomkey(client: Client, _args: list[bytes]) -> bytes:
 def dbsize(client: Client, _args: list[bytes]) -> bytes:
     """Returns the number of keys, with those that only Python can read."""
     client.pauses = True  # as in `keys`
-    return number(listing.sizes(client.space)[client.database])
+    return number(keyspace_walk.sizes(client.space)[client.database])
 
 
 @command("flushall", -1, "write")
@@ -282,7 +282,7 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
     check_flush_mode(args[1:])
     if client.database:
         client.space.clear_database()
-    elif (keys := listing.apart_from_others(client.space)) is None:
+    elif (keys := keyspace_walk.apart_from_others(client.space)) is None:
         client.space.clear()
     elif client.atomic or len(keys) <= _STEP:  # database 0 is no namespace, so no clear covers it alone
         client.space.delete_keys(keys)

@@ -7,7 +7,7 @@ import platform
 import time
 from typing import Final
 
-from crdtcache.server.redis import listing
+from crdtcache.server.redis import keyspace_walk
 from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import COMMANDS, SUBCOMMANDS, Command, check_count, command, container, find
 from crdtcache.server.redis.connection_commands import VERSION
@@ -87,7 +87,7 @@ def _facts(client: Client, section: str) -> dict[str, object]:
         case "cluster":
             return {"cluster_enabled": 0}
         case "keyspace":  # keys that expire are counted for the node only, so each database gets its share
-            sizes = listing.sizes(space)
+            sizes = keyspace_walk.sizes(space)
             share = min(1, space.expiring / (sizes.total() or 1))
             return {
                 f"db{n}": f"keys={size},expires={round(size * share)},avg_ttl=0" for n, size in sorted(sizes.items())

@@ -23,7 +23,7 @@ from trio.testing import MemoryReceiveStream, MemorySendStream, MockClock
 
 from crdtcache.core.events import Anew, Change
 from crdtcache.network.driver import Driver
-from crdtcache.network.transport import REPLACEMENT, Listening, parse
+from crdtcache.network.tcp_sockets import REPLACEMENT, Listening, parse
 from sim.checks.base import Check, Violation
 from sim.checks.ending import ENDING
 from sim.checks.safety import SAFETY

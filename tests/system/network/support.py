@@ -17,7 +17,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import VALUE
 from crdtcache.core.events import Change, Event
 from crdtcache.core.replica import Replica
-from crdtcache.network import transport
+from crdtcache.network import tcp_sockets
 from crdtcache.network.certificates import from_secrets
 from crdtcache.network.driver import Driver
 from crdtcache.process.clocks import SystemClock
@@ -55,7 +55,7 @@ class Party:
         secrets = secret if isinstance(secret, tuple) else (secret,) if secret else ()
         self.name = name
         self.lock = threading.Lock()
-        self.clock = SystemClock() if transport.REPLACEMENT.get() is None else _TrioClock()
+        self.clock = SystemClock() if tcp_sockets.REPLACEMENT.get() is None else _TrioClock()
         self.events: list[Event] = []
         self.hook: Callable[[list[Event]], None] | None = None
         reading = self.clock.reading()
@@ -165,7 +165,7 @@ async def running(driver):
 
 async def raw(address, data=b""):
     """A plain connection to a driver, with `data` sent."""
-    stream = await transport.call(address, LIMIT_S, trio.CapacityLimiter(1))
+    stream = await tcp_sockets.call(address, LIMIT_S, trio.CapacityLimiter(1))
     if isinstance(stream, str):
         raise OSError(f"calling {address} failed: {stream}")
     if data:

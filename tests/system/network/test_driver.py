@@ -18,7 +18,7 @@ from crdtcache.core.events import PeerDown
 from crdtcache.core.wire.frames import encode, frame
 from crdtcache.core.wire.messages import Pull
 from crdtcache.errors import ConfigError
-from crdtcache.network import transport as discovery
+from crdtcache.network import tcp_sockets
 from crdtcache.network.framing import joined
 from crdtcache.tuning import Tuning
 from tests.ports import free_port
@@ -246,7 +246,7 @@ async def test_seeds_without_addresses_are_one_warning_and_asked_for_again(caplo
                 raise socket.gaierror(-2, "Name or service not known")
             return answers
 
-        monkeypatch.setattr(discovery.socket, "getaddrinfo", look_up)
+        monkeypatch.setattr(tcp_sockets.socket, "getaddrinfo", look_up)
         second = Party("b", peers=[f"late.example:{port}"])
         second.set("x", 1)
         async with running(second.driver):
@@ -278,7 +278,7 @@ async def test_when_a_member_goes_the_names_are_asked_again(monkeypatch):
         def look_up(name, *args, **kwargs):
             return list(answers) if name == "pods.example" else real(name, *args, **kwargs)
 
-        monkeypatch.setattr(discovery.socket, "getaddrinfo", look_up)
+        monkeypatch.setattr(tcp_sockets.socket, "getaddrinfo", look_up)
         second = Party("c", peers=[f"pods.example:{port}", stays.driver.address], tuning=Tuning(redial_ms=50))
         async with running(second.driver):
             await aeventually(lambda: second.links() == 2)
@@ -347,10 +347,10 @@ async def test_what_the_user_says_is_advertised_as_it_is():
 
 
 async def test_the_second_node_of_a_machine_takes_another_port_and_calls_the_first(monkeypatch):
-    monkeypatch.setattr(discovery, "DEFAULT_PORT", free_port())
+    monkeypatch.setattr(tcp_sockets, "DEFAULT_PORT", free_port())
     first = Party("a", listen="auto")
     async with running(first.driver):
-        assert first.driver.address == f"127.0.0.1:{discovery.DEFAULT_PORT}"
+        assert first.driver.address == f"127.0.0.1:{tcp_sockets.DEFAULT_PORT}"
         second = Party("b", listen="auto", peers=["127.0.0.1:9"])
         async with running(second.driver):
             assert second.driver.address != first.driver.address

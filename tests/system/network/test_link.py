@@ -7,7 +7,8 @@ import trio
 import trio.testing
 
 from crdtcache.network.framing import LinkLost, joined
-from crdtcache.network.link import FrameStream, hung_up, tune
+from crdtcache.network.link import FrameStream, hung_up
+from crdtcache.network.tcp_sockets import tune
 from tests.unit.network.test_link import _sockets
 
 

@@ -18,7 +18,7 @@ from crdtcache.config.security import new_secret
 from crdtcache.core.members import readiness
 from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.errors import ConfigError, JoinRefused, WouldBlock
-from crdtcache.network import transport as discovery
+from crdtcache.network import tcp_sockets
 from crdtcache.network.driver import Driver
 from crdtcache.network.framing import joined
 from crdtcache.network.handshake import pack
@@ -347,7 +347,7 @@ load = cache.cached(ttl=60, key="user:{{user_id}}")(lambda user_id: user_id)
 def test_a_service_that_finds_the_port_of_another_one_is_told_to_take_its_own(monkeypatch):
     with make(cluster="a") as first:
         port = int(address(first).rpartition(":")[2])
-        for module in ("network.transport", "config.addresses"):
+        for module in ("network.tcp_sockets", "config.addresses"):
             monkeypatch.setattr(f"crdtcache.{module}.DEFAULT_PORT", port)
         with Node(["localhost"], cluster="b") as second:
             with pytest.raises(JoinRefused):
@@ -358,7 +358,7 @@ def test_a_service_that_finds_the_port_of_another_one_is_told_to_take_its_own(mo
 
 
 def test_without_peers_the_second_of_a_host_says_that_it_calls_nobody(monkeypatch, caplog):
-    monkeypatch.setattr(discovery, "DEFAULT_PORT", free_port())
+    monkeypatch.setattr(tcp_sockets, "DEFAULT_PORT", free_port())
     with Node() as one, Node() as two:
         eventually(lambda: caplog.messages)
         assert one.status()["conditions"] == []

@@ -21,7 +21,7 @@ from trio._core._run import unrolled_run
 from crdtcache import Node
 from crdtcache.core.events import PeerDown
 from crdtcache.errors import ConfigError
-from crdtcache.network import transport as discovery
+from crdtcache.network import tcp_sockets
 from tests.extras import without_warnings
 from tests.ports import free_port
 from tests.system.network.support import QUICK, Party, Threaded
@@ -130,7 +130,7 @@ def test_no_guard_beyond_loopback_is_raised_in_the_caller():
 
 def test_a_start_that_takes_too_long_is_given_up(monkeypatch):
     release = threading.Event()
-    monkeypatch.setattr(discovery.socket, "getaddrinfo", lambda *_, **__: release.wait(60) and [])
+    monkeypatch.setattr(tcp_sockets.socket, "getaddrinfo", lambda *_, **__: release.wait(60) and [])
     thread = Threaded(Party("a", listen="slow.example:0").driver)
     began = time.monotonic()
     with pytest.raises(ConfigError, match=r"did not listen within timeout=0.2 s"):
@@ -179,7 +179,7 @@ def test_closing_is_quick_while_calls_names_and_peers_hang(monkeypatch):
     def hang(host, *args, **kwargs):
         return release.wait(60) and [] if host == "dead.example" else real(host, *args, **kwargs)
 
-    monkeypatch.setattr(discovery.socket, "getaddrinfo", hang)
+    monkeypatch.setattr(tcp_sockets.socket, "getaddrinfo", hang)
     silent = socket.create_server(("127.0.0.1", 0))
     party = Party(
         "a", listen="127.0.0.1:0", peers=["dead.example", f"127.0.0.1:{silent.getsockname()[1]}", "127.0.0.1:1"]

@@ -12,8 +12,7 @@ import trio.lowlevel
 
 from crdtcache.core.events import Dial, PeerDown, PeerUp
 from crdtcache.errors import ConfigError
-from crdtcache.network import admission
-from crdtcache.network import transport as discovery
+from crdtcache.network import admission, tcp_sockets
 from crdtcache.network.framing import joined
 from crdtcache.network.handshake import pack
 from crdtcache.tuning import Tuning
@@ -31,12 +30,12 @@ def in_memory(autojump_clock):
     """A network in memory. Pytest-trio runs a test on the clock that is among its arguments."""
     Network().enter()
     yield autojump_clock
-    discovery.REPLACEMENT.set(None)
+    tcp_sockets.REPLACEMENT.set(None)
 
 
 async def serve(nursery, handler):
     """Listen with `handler` for each connection; returns the address."""
-    listening = await discovery.bind("127.0.0.1:0", local=True, exposed="")
+    listening = await tcp_sockets.bind("127.0.0.1:0", local=True, exposed="")
     await nursery.start(trio.serve_listeners, handler, listening.listeners)
     return str(listening.address)
 

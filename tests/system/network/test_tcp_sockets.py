@@ -12,9 +12,9 @@ import trio
 
 from crdtcache.config.addresses import Address, parse
 from crdtcache.errors import ConfigError
-from crdtcache.network import seed_lookup, transport
+from crdtcache.network import seed_lookup, tcp_sockets
 from crdtcache.network.seed_lookup import Seeds
-from crdtcache.network.transport import bind, call, callable_host
+from crdtcache.network.tcp_sockets import bind, call, callable_host
 from tests.ports import free_port
 
 WHY = "anybody there could write: give secret="  # as `config.security.exposed` has it
@@ -40,7 +40,7 @@ def ipv6_off(monkeypatch):
                 raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
             super().__init__(family, *args, **kwargs)
 
-    monkeypatch.setattr(transport.socket, "socket", WithoutIPv6)
+    monkeypatch.setattr(tcp_sockets.socket, "socket", WithoutIPv6)
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def names(monkeypatch):
             raise answer
         return [(socket.AF_INET6 if ":" in ip else socket.AF_INET, 1, 6, "", (ip, 0)) for ip in answer]
 
-    monkeypatch.setattr(transport.socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(tcp_sockets.socket, "getaddrinfo", look_up)
     return table
 
 
@@ -298,7 +298,7 @@ def close(listening):
 def default_port(monkeypatch):
     """A default port that nobody else on this machine uses."""
     port = free_port()
-    monkeypatch.setattr(transport, "DEFAULT_PORT", port)
+    monkeypatch.setattr(tcp_sockets, "DEFAULT_PORT", port)
     return port
 
 
@@ -403,6 +403,6 @@ async def test_a_privileged_port_says_so(monkeypatch):
         def bind(self, address):
             raise OSError(errno.EACCES, "Permission denied")
 
-    monkeypatch.setattr(transport.socket, "socket", Denied)
+    monkeypatch.setattr(tcp_sockets.socket, "socket", Denied)
     with pytest.raises(ConfigError, match=r"may not use port 80; those below 1024"):
         await bind("127.0.0.1:80", local=True, exposed=WHY)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import ipaddress
 import socket
@@ -18,6 +19,7 @@ from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.platforms import bind_alone
 
 _BACKLOG = 128
+_UNSENT_BYTES = 131_072  # with more unsent bytes in the kernel, the link counts as busy
 #: The errors of a system that is short of file descriptors or memory for a moment
 FULL = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 VACANT = "Connection refused"
@@ -56,6 +58,17 @@ async def _connected(host: str, port: int) -> trio.SocketStream:
         sock.close()
         raise
     return trio.SocketStream(sock)
+
+
+def tune(stream: trio.abc.Stream) -> None:
+    """Limit a socket's unsent bytes, if the system can. Trio has set TCP_NODELAY, and an eighth of this limit.
+
+    Otherwise a new frame would wait behind a megabyte of old ones, and the priorities of the core would have no effect.
+    """
+    lowat = getattr(socket, "TCP_NOTSENT_LOWAT", None)
+    if lowat is not None and isinstance(stream, trio.SocketStream):
+        with contextlib.suppress(OSError):
+            stream.setsockopt(socket.IPPROTO_TCP, lowat, _UNSENT_BYTES)
 
 
 class Listening(NamedTuple):
