@@ -571,3 +571,17 @@ def test_a_stalled_member_is_not_asked_for_ever_more_values() -> None:
     world.run(1_000)
     assert all(shown(world, "c", number) == number for number in range(1_500))  # type: ignore[arg-type]
     assert not world["a"].report.stats()["links_broken"]
+
+
+def test_a_value_that_nobody_has_gives_its_room_to_one_that_waits_on_another_link() -> None:
+    """Each retry took the room again, so `other` was not requested until `page` was given up."""
+    world = World("abd", tuning=QUIET)
+    world.add("c", max_value_bytes=len(LARGE) + 1)
+    world.link_all()
+    world.run(100)
+    for name, key, value in (("a", "page", LARGE), ("b", "other", OTHER)):
+        world.put(name, key, value)
+        world.carry((name, "c"))
+    world["a"].operations.evict("page", world.reading("a"))
+    world.run(QUIET.busy_ms // 2, 1)
+    assert shown(world, "c", "other") == OTHER

@@ -238,7 +238,7 @@ class Fetches:
         transfer.refused.clear()
         transfer.due_ns = now_ns + (self._map.tuning.busy_ms << min(transfer.rounds, _SLOWEST)) * MS
         transfer.rounds += 1
-        self.due_ns = min(self.due_ns, transfer.due_ns)
+        self.due_ns = min(self.due_ns, now_ns if key in self._begun else transfer.due_ns)  # others may take its room
         self._serve_waiters(key, transfer, ends=True)
         if not transfer.got:
             self._restart(key, transfer)
