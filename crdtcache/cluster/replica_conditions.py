@@ -81,7 +81,7 @@ def _some(names: list[str]) -> str:
 
 
 def pressure_of(replica: Replica, wall_ms: int) -> list[str]:
-    """A line for each recent loss of `replica` for lack of room, and for an excess. The caller holds the lock."""
+    """A line for each recent loss of `replica`, and for an excess of memory. The caller holds the lock."""
     budget, since_ms = replica.table.budget, wall_ms - replica.tuning.min_dead_age_ms
     lately = [cause for cause, at_ms in replica.report.journal.pressed.items() if at_ms > since_ms]
     found = []
@@ -90,6 +90,8 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[str]:
             f"pinned entries fill their half of the memory ({budget.pins} entries, {budget.pin_bytes} bytes): further "
             "locks and confirmed adds can be evicted, and pin=True raises"
         )
+    if "late followers" in lately:
+        found.append("writes of a follower came too late and were dropped, because a later delete may be forgotten")
     if budget.max_bytes is None:
         return found
     limit = f"max_bytes={budget.max_bytes}"

@@ -146,15 +146,34 @@ class FollowerRelay:
 
     def _guarded(self, key: Key, entry: Entry, reading: Reading) -> Entry:
         """N3: return a tombstone instead of `entry` if a forgotten change may have beaten it."""
-        lwwmap, tuning = self._map, self._map.tuning
-        late = stamp_ms(entry[AS_OF]) < reading.wall_ms - tuning.min_dead_age_ms + 2 * tuning.max_drift_ms
+        lwwmap, late = self._map, self._is_late(entry[AS_OF], reading)
         if not self._state.members.known:  # it evicts without leaving a ghost
             late = late or entry[AS_OF] < lwwmap.loads.changed(key)
         known = lwwmap.table.entries.get(key)
         # An announced load, and the tombstone that it leaves, are older than a delete that was collected before.
         if late and entry[STATE] != DEAD and (known is None or known[STATE] in (DEAD, LOADING)):
+            if self._is_late(entry[STAMP], reading) and not lwwmap.context.covers(*entry[:2]):
+                self._note_dropped(reading)
             return dead_entry(*entry[:2], as_of=entry[AS_OF])
         return entry
+
+    def admits_increment(self, key: Key, stamp: int, reading: Reading) -> bool:
+        """N3: a late increment counts only if its counter is older, which shows that no delete came in between."""
+        if not self._is_late(stamp, reading):
+            return True
+        if any(part[AS_OF] <= stamp for part in self._map.counters.tally(key).parts(reading.wall_ms).values()):
+            return True
+        self._note_dropped(reading)
+        return False
+
+    def _is_late(self, stamp: int, reading: Reading) -> bool:
+        """Whether a delete after `stamp` may have been collected by now."""
+        tuning = self._map.tuning
+        return stamp_ms(stamp) < reading.wall_ms - tuning.min_dead_age_ms + 2 * tuning.max_drift_ms
+
+    def _note_dropped(self, reading: Reading) -> None:
+        self._map.horizon.refused += 1
+        self._map.journal.pressed["late followers"] = reading.wall_ms
 
     def _offer(self, key: Key, entry: Entry, reading: Reading, upto: tuple[int, int]) -> None:
         lwwmap = self._map

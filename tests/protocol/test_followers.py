@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from crdtcache.cluster.replica_conditions import pressure_of
 from crdtcache.core.entry import DEAD, GHOST, LIVE, STATE
 from crdtcache.core.report import STATS
 from crdtcache.followers.protocol.calls import Until
@@ -134,6 +135,7 @@ class TestWrites:
         world.calm()
         assert [*world.everywhere("session"), process.get("session")] == [None] * 4
         assert world["c"].report.has_seen(version)
+        assert world["a"].report.stats()["refused_late"] == 1
 
     def test_a_delayed_value_does_not_replace_a_newer_one_that_a_lone_replica_has_evicted(self):
         world = cluster("a", maxsize=1)
@@ -326,6 +328,27 @@ class TestCounters:
         process.frozen = False
         world.calm()
         assert [*world.everywhere("hits"), process.held("hits")] == [None] * 4
+
+    @pytest.mark.parametrize(("meanwhile", "total"), [("", 6), ("incr", 7), ("delete", None), ("delete incr", 1)])
+    def test_a_frozen_increment_counts_unless_a_delete_was_collected(self, meanwhile, total):
+        world = cluster()
+        process = world.follower("a")
+        world.put("a", "hits", 5)
+        world.run(20)
+        process.incr("hits")
+        process.frozen = True
+        world.run(20)
+        if "delete" in meanwhile:
+            world.delete("b", "hits")
+        if "incr" in meanwhile:
+            world["b"].operations.add("hits", 1, 0, world.reading("b"))
+        world.run(3_000)
+        process.frozen = False
+        process.attach("a")
+        world.calm()
+        assert [*world.everywhere("hits"), process.get("hits")] == [total] * 4
+        lines = pressure_of(world["a"], world.wall_ms("a"))
+        assert ["came too late" in line for line in lines] == [True] * ("delete" in meanwhile)
 
     def test_a_load_replaces_an_own_increment_that_is_still_queued(self):
         world = cluster()

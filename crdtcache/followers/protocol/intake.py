@@ -75,6 +75,8 @@ class Intake:
         check_numbers(expires_at, bits=54)
         if delta.__class__ is not int or not fits(delta) or stamp > self._relay.limit(reading):
             raise Broken("its clock is ahead, or its increment is malformed")
+        if not self._relay.admits_increment(key, stamp, reading):
+            return
         try:
             self._replica.operations.add(key, delta, expires_at, reading, since=stamp)
         except CounterError:
