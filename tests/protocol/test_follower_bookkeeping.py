@@ -1,0 +1,167 @@
+"""What a follower and its upstream note about each other: keys, calls, siblings and members."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtcache.core.clock import COUNTER_BITS, NEVER
+from crdtcache.core.events import PeerDown, PeerUp
+from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.calls import Calls
+from crdtcache.followers.protocol.messages import Broken, Identity
+from sim.engine.manual import FAST
+from tests.protocol.following import cluster
+
+
+@pytest.fixture
+def world():
+    return cluster("ab")
+
+
+@pytest.fixture
+def process(world):
+    return world.follower("a")
+
+
+def served(process):
+    return process.world.upstream(process.at).followers[process.link]
+
+
+def test_a_follower_that_becomes_a_replica_stamps_beyond_its_former_writes(world):
+    last = world.wall_ms("a") + 100 << COUNTER_BITS
+    world["a"].relay.accept_stamp(last)
+    assert world.put("a", "k", 1)[0] > last
+
+
+def test_it_hands_its_queue_to_its_own_replica(world, process):
+    process.detach()
+    process.put("k", 1)
+    world.upstream("b").inherit(process.attachment, process.now)
+    assert world.get("b", "k") == 1
+
+
+def test_a_barrier_without_other_followers_is_passed_at_once(world, process):
+    world.put("a", "k", 1)
+    barriers, now = world.upstream("a").barriers, world.reading("a")
+    assert not barriers.has_aged(barriers.begin(now), now)
+    assert barriers.has_aged(barriers.begin(now, but=served(process)), now)
+
+
+def test_a_follower_of_the_former_replica_is_awaited_for_its_lease(world):
+    barriers, former = world.upstream("a").barriers, Identity(9, "f9", "default", "", 0)
+    barriers.expect([former], world.reading("a"))
+    assert barriers.silent(world.reading("a")) == [former]
+    world.now_ms += FAST.silent_ms
+    assert barriers.silent(world.reading("a")) == []
+
+
+def test_a_call_does_not_wait_for_writes_that_were_dropped():
+    calls = Calls()
+    call = calls.begin("count", (), 10, NEVER)
+    calls.limit(3)
+    assert calls.take(2, 0) == []
+    assert calls.take(3, 0) == [call.request(0)]
+
+
+def test_an_upstream_is_busy_while_a_call_waits(world, process):
+    assert not world.upstream("a").is_busy()
+    served(process).calls[1] = object()
+    assert world.upstream("a").is_busy()
+
+
+def test_an_answer_that_crosses_a_flush_is_returned_and_not_cached(world, process):
+    world.put("a", "k", 1)
+    call = process.follower.ask("k", process.now)
+    process.send()
+    process.follower.forget()
+    assert "k" in process.follower.near.dropped
+    world.run(2 * FAST.keepalive_ms)
+    assert (call.result[-1], process.held("k")) == (1, None)
+    assert "k" not in served(process).cached
+
+
+def test_an_answer_with_a_queued_increment_is_cached_as_a_sum(world, process):
+    world.put("a", "hits", 5)
+    process.get("hits")
+    world.put("a", "hits", 7)
+    process.report()
+    process.incr("hits")
+    process.read()
+    assert process.held("hits") == 8
+    assert "hits" in process.follower.near.sums
+
+
+def test_a_write_is_not_reported_back_to_its_writer(process):
+    process.put("k", 1)
+    process.send()
+    assert not served(process).stale
+
+
+def test_only_a_clear_may_have_no_key(world, process):
+    with pytest.raises(Broken):
+        world.upstream("a").intake.write(served(process), (messages.TOUCH, None, 1, 1, 0), world.reading("a"))
+
+
+def test_a_long_frame_is_not_decoded_twice(world, process):
+    answers = []
+    for key in ("k", "k" * 600):
+        world.put("a", key, 1)
+        process.exchange()
+        frame = messages.pack((0, 0, False, [(messages.GET, 1, key)]))
+        answers.append(world.upstream("a").answer(process.link, frame, world.reading("a")) is not None)
+    assert answers == [True, False]
+
+
+def test_a_follower_that_is_nearly_full_makes_room_while_it_waits(world, process):
+    for key in range(400):
+        process.put(key, "v" * 700)
+    world.carry()
+    budget = process.follower.table.budget
+    budget.max_bytes = budget.bytes + 10_000
+    assert process.follower.near.spare() == []
+    budget.max_bytes = budget.bytes + 100
+    assert process.follower.near.spare() == [0]
+
+
+def test_a_peer_of_the_upstream_is_no_sibling(world, process):
+    world.run(2 * FAST.keepalive_ms)
+    [member] = [peer for peer in process.attachment.peers if peer.name == "b"]
+    process.attachment.peers = [member._replace(indirect=True)]  # as in a cluster without a full mesh
+    assert process.attachment.siblings() == []
+
+
+def test_it_keeps_what_the_upstream_says_about_the_host(world, process):
+    world.upstream("a").notify(served(process), (messages.HOST, [("deputy", True)], []))
+    process.exchange()
+    assert process.attachment.host == {"deputy": True}
+
+
+def test_it_hears_of_links_that_end_and_begin(world, process):
+    world.cut("a", "b")
+    world.link("a", "b")
+    process.exchange()
+    assert [type(event) for event in process.follower.events][-2:] == [PeerDown, PeerUp]
+
+
+def test_a_sent_write_from_the_future_is_stamped_again_for_the_next_upstream(world):
+    world.add("fast", offset_ms=60_000)
+    process = world.follower("fast", offset_ms=60_000)
+    process.put("k", 1)
+    process.send()
+    world.crash("fast")
+    process.attach("a")
+    world.run(200)
+    assert (world.everywhere("k"), process.refusals) == ([1, 1], [])
+
+
+def test_it_stops_showing_a_former_value_when_its_upstream_does(world, process):
+    world.put("b", "page", "old")
+    world.carry()
+    assert process.get("page") == "old"
+    world.put("b", "page", "x" * 20_000)
+    for _ in range(30):  # the requests for the chunks never arrive
+        world.carry(("b", "a"))
+        world.inject("a", "b")
+        world.step(50)
+        process.exchange()
+    assert process.held("page") != "old"

@@ -1,0 +1,150 @@
+"""Single decisions on a link: windows, detours, acks, comparisons, and what is counted."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.entry import dead_entry
+from crdtcache.core.spread.flow_control import Window
+from crdtcache.core.wire.messages import MemberRow, Routes
+from sim.engine.manual import FAST, HOUR_MS, MS, World
+from tests.protocol.test_large_values import LARGE, linked
+
+
+def test_a_mark_counts_only_the_bytes_that_have_not_arrived():
+    window = Window(16_000)
+    window.returned(window.sent(5_000, 0), Reading(0, 100 * MS), 0)
+    assert window.sent(3_000, 100 * MS).flying == 3_000
+
+
+@pytest.mark.parametrize(("took_ms", "drains"), [(150, False), (300, True)])
+def test_an_epoch_drains_a_queue_only_if_it_is_still_there(took_ms, drains):
+    window = Window(16_000)
+    for second, wall_ms, round_trip_ms in ((1, 0, 100), (2, 0, 300), (3, 10_000, took_ms)):
+        now = second * 1_000 * MS
+        window.returned(window.sent(2_000, now), Reading(wall_ms, now + round_trip_ms * MS), 0)
+    window.sent(window.size // 2, 4_000 * MS)
+    assert window.full == drains
+
+
+def regions(*names):
+    world = World([])
+    for name in names:
+        world.add(name, region=name)
+    world.link_all()
+    world.run(100)
+    return world
+
+
+def test_a_detour_stays_unless_another_is_much_shorter():
+    world, chosen = regions("eu", "us", "sa"), []
+    detours = world["eu"]._components.forwarding.detours
+    for other_ms in (2_000, 900, 500):
+        for via, onward_ms in (("us", 1_000), ("sa", other_ms)):
+            world.inject(via, "eu", Routes((), (), ())._replace(regions=("ap",), round_trips_ms=(onward_ms,)))
+        for _ in range(2):
+            detours.review(world.reading("eu").mono_ns)
+            chosen.append(detours.via["ap"])
+    assert chosen == ["us"] * 4 + ["sa"] * 2
+
+
+def test_a_session_waits_for_a_full_window():
+    world = regions("eu", "us")
+    world["us"]._components.sessions.open(
+        world["us"]._state.link_to(world["eu"].origin), world.reading("us"), differs=True, rows=True
+    )
+    world["us"].advance(world.reading("us"))
+    world.carry(("us", "eu"))
+    link = world["eu"]._state.link_to(world["us"].origin)
+    link.window.sent(link.window.size, world.reading("eu").mono_ns)
+    world.carry(("eu", "us"))
+    assert link.session.sent_bytes == 0
+
+
+def test_a_full_slice_is_encoded_once_for_all_links():
+    made = []
+    for names in ("ab", "abc"):
+        world = World(names, tuning=replace(FAST, log_records=1_000))
+        world.link_all()
+        world.run(100)
+        for key in range(20):
+            world.put("a", key, bytes([key]) * 900)
+        for name in names[1:]:
+            world.pump("a", name)
+        made.append(world["a"].report.stats()["slices_made"])
+    assert made == [1, 1]
+
+
+def test_among_many_members_the_view_is_computed_a_little_later():
+    world = linked()
+    for number in range(1, 41):
+        world["a"].members.meet(MemberRow(number, 1, f"m{number}", "default", "", "", 0))
+    forwarding = world["a"]._components.forwarding
+    forwarding.changed(now := world.reading("a"))
+    assert now.mono_ns < forwarding.due_ns < NEVER
+
+
+def test_an_ack_that_waited_for_a_value_goes_to_the_writer_if_the_asker_is_gone():
+    world = linked("abc")
+    version = world.put("a", "page", LARGE)
+    world.carry(("a", "b"))
+    acks = world["b"].acks
+    acks._send_shown(version[1], world["b"]._state.link_to(world["c"].origin))
+    world.cut("b", "c")
+    world.carry(("a", "b"), ("b", "a"))
+    assert world["a"].acks.acknowledged(version) == [world["b"].origin]
+
+
+def test_a_leaving_replica_waits_for_a_peer_that_lacks_its_write_however_long():
+    world = linked()
+    world.put("a", "k", 1)
+    for _ in range(5):
+        assert not world["a"].handover.step(world.reading("a"))
+        world.now_ms += 1_000
+
+
+@pytest.mark.parametrize("differ", [False, True])
+def test_only_digests_that_differ_count_as_stuck(differ):
+    world = linked()
+    version = world.put("a", "k", 1)
+    world.run(100)
+    if differ:
+        world["b"].map.offer("k", dead_entry(*version), world.reading("b"), None)
+    world.run(100)
+    world["a"]._state.link_to(world["b"].origin).repairs.differ_ns -= HOUR_MS * MS
+    world.run(100)
+    assert world["a"].report.stats()["compared_unequal"] == differ
+
+
+def test_a_prune_mark_comes_with_a_context_and_outlasts_keepalives():
+    world = linked()
+    world["a"].map.context.prune_mark = 5
+    world.run(300)
+    assert world["b"]._state.link_to(world["a"].origin).prune_mark == 5
+
+
+def test_clocks_are_compared_once_for_contexts_that_come_together(monkeypatch):
+    world, compared = linked(), []
+    world.now_ms += 10
+    monkeypatch.setattr(world["b"], "_compare_clocks", lambda reading: compared.append(reading) or reading)
+    for _ in range(3):
+        world["a"]._components.outbox.send_context(world["a"]._state.link_to(world["b"].origin), world.reading("a"))
+        world["a"]._state.ready[world.pipes["a", "b"].sender_link] = None
+        world.carry(("a", "b"))
+    assert len(compared) == 1
+
+
+def test_slices_and_conflicts_are_counted():
+    world = linked()
+    for number in range(3):
+        world.put("a", number, 1)
+        world.carry()
+    assert world["b"].report.stats()["slices_received"] == 3
+    world.put("b", "k", "lost")
+    world.now_ms += 1
+    world.put("a", "k", "kept")
+    world.carry(("a", "b"))
+    assert world["b"].report.stats()["overwritten"] == 1

@@ -1,0 +1,63 @@
+"""The order and the bookkeeping of transfers."""
+
+from __future__ import annotations
+
+from crdtcache.core.entry import VALUE
+from crdtcache.core.map import large_values
+from crdtcache.core.wire.messages import Fetch
+from crdtcache.core.wire.regional import ABSENT
+from sim.engine.manual import MS
+from tests.protocol.test_large_values import LARGE, linked
+
+
+def with_a_ghost():
+    world = linked()
+    world.put("a", "k", "v")
+    world.carry()
+    world["b"].operations.evict("k", world.reading("b"))
+    return world, world["b"]._state, world.reading("b").mono_ns
+
+
+def test_the_limit_for_other_regions_does_not_end_a_request_to_a_neighbour():
+    _, state, now = with_a_ghost()
+    assert state.fetches.fetch_value("k", now, within_ms=1)
+    assert state.fetches.asks("k", now + 2 * MS, 1)
+
+
+def test_the_request_of_a_caller_passes_a_full_window():
+    world, state, now = with_a_ghost()
+    state.link_to(world["a"].origin).values.pace.waiting = 10**9
+    state.fetches.fetch_value("k", now)
+    world.carry()
+    assert world.get("b", "k") == "v"
+
+
+def test_a_value_that_nobody_has_reserves_no_room():
+    world = linked()
+    world.put("a", "page", LARGE)
+    world.carry(("a", "b"))
+    world["a"].operations.evict("page", world.reading("a"))
+    world.carry()
+    fetches = world["b"]._state.fetches
+    assert (fetches.bytes_here("page"), fetches._begun) == (0, {})
+
+
+def test_a_fetched_value_is_announced_without_being_hashed_again(monkeypatch):
+    world = linked()
+    world.put("a", "page", LARGE)
+    world.run(100)
+    monkeypatch.delattr(large_values, "announced")
+    assert world["b"].map.large.as_sent("page", world.held("b", "page"))[VALUE][0] == len(LARGE)
+
+
+def test_a_member_that_waits_for_a_chunk_is_answered_when_the_key_is_written_again():
+    world = linked("abc")
+    version = world.put("a", "page", LARGE)
+    world.carry(("a", "b"))
+    world.inject("c", "b", Fetch("page", *version, 0, 100))
+    state = world["b"]._state
+    link = state.link_to(world["c"].origin)
+    assert not link.values.requests
+    world.put("a", "page", LARGE[1:])
+    world.carry(("a", "b"))
+    assert state.fetches.answer(link).kind == ABSENT
