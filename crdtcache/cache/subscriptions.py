@@ -1,8 +1,8 @@
 """Subscriptions: which handlers and loops receive an event, and the buffers where events wait for them.
 
 A change puts its events into the buffers of the subscribers while the lock of the node is held. So all of them see the
-events in the order of the changes. Handlers run later, in a thread of their own (`cache.handlers`); a `Watch` is read
-by a loop of the application.
+events in the order of the changes. Handlers run later, in a thread of their own (`cache.event_handler_thread`);
+a `Watch` is read by a loop of the application.
 
 Subscribers are found by the beginnings of a key: a write asks one table for each length of a prefix that is in use.
 Their number does not matter.
@@ -23,8 +23,8 @@ from typing import cast
 
 from xxhash import xxh3_64_intdigest
 
+from crdtcache.cache.event_handler_thread import HandlerThread
 from crdtcache.cache.events import CHANGES, KINDS, OWN_AFFAIR, Event, Handler, Prefix, event_of, kind_of
-from crdtcache.cache.handlers import HandlerThread
 from crdtcache.core.entry import Key, Packed, key_bytes
 from crdtcache.core.events import Change
 from crdtcache.core.events import Event as Outcome

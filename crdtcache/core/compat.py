@@ -20,7 +20,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import STAMP, Key, order_of
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.members.members import Member, Members
+from crdtcache.core.members.member_list import Member, Members
 from crdtcache.core.spread.topology import GROUPS, Delivery, Receiver, Role, Topology, group_of, nearest
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Answer, Question, Slice, TooOld

@@ -27,7 +27,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.events import Event
 from crdtcache.core.map import counter_writes, expiry, forgetting
 from crdtcache.core.map.internal_keys import named, space_key
-from crdtcache.core.members.members import Standing
+from crdtcache.core.members.member_list import Standing
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of, is_foreign

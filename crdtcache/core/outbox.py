@@ -20,8 +20,8 @@ from typing import TypeVar
 from crdtcache.core.clock import MS, Reading
 from crdtcache.core.entry import GHOST, ORIGIN, STATE, VALUE, Key
 from crdtcache.core.link_state import DIRECT, Link
-from crdtcache.core.map.slices import make_slice
-from crdtcache.core.members.members import Member
+from crdtcache.core.map.delta_slices import make_slice
+from crdtcache.core.members.member_list import Member
 from crdtcache.core.repair.answers import offer_of
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread import versions_ahead

@@ -10,14 +10,14 @@ from typing import Concatenate, ParamSpec, Protocol, TypeVar
 from crdtcache.core.clock import Reading
 from crdtcache.core.compat import PartialMembers
 from crdtcache.core.events import Event
-from crdtcache.core.gc.absent_members import Absences
+from crdtcache.core.gc.safe_cutoff import Absences
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.exception_recovery import recover
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.members.directory import Directory
 from crdtcache.core.members.failure_detector import Detector
-from crdtcache.core.members.members import Members
+from crdtcache.core.members.member_list import Members
 from crdtcache.core.spread.gaps import Gaps
 from crdtcache.core.values.fetches import Fetches
 from crdtcache.core.values.refetch import DiskReads, Refetch

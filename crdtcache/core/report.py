@@ -10,7 +10,7 @@ from crdtcache.core.components import Components
 from crdtcache.core.entry import COUNT, DEAD, GHOST, Entry, Key, Version, cleared
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.journal import Journal
-from crdtcache.core.members.members import Standing
+from crdtcache.core.members.member_list import Standing
 from crdtcache.core.replica_state import COUNTS, ReplicaState, recovering
 from crdtcache.core.spread import versions_ahead
 

@@ -11,7 +11,7 @@ from crdtcache.core import replica
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import COUNT, EXPIRES, LIVE, STAMP, STATE, VALUE, Entry, Key, expired_entry
 from crdtcache.core.follower_relay import FollowerRelay
-from crdtcache.core.gc.absent_members import Absences
+from crdtcache.core.gc.safe_cutoff import Absences
 from crdtcache.core.map import clock_rewind
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.timers import Timers

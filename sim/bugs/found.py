@@ -8,8 +8,8 @@ from crdtcache.core import clock, outbox
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Value, cleared
 from crdtcache.core.gc import tombstones
-from crdtcache.core.gc.absent_members import Absences
-from crdtcache.core.map import lwwmap, slices
+from crdtcache.core.gc.safe_cutoff import Absences
+from crdtcache.core.map import delta_slices, lwwmap
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import Cutoff
@@ -90,7 +90,7 @@ def collected_before_anybody_was_met() -> list[Patch]:
 @bug("two-returners")
 def older_write_in_a_slice() -> list[Patch]:
     """Slices: if an older write has replaced a forgotten delete, the slice has the write instead of the delete."""
-    make_slice = slices.make_slice
+    make_slice = delta_slices.make_slice
 
     def broken(lwwmap: LWWMap, *args: Any) -> Any:
         part = make_slice(lwwmap, *args)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.members.failure_detector import Detector
-from crdtcache.core.members.members import Claim, Member, Suspicion
+from crdtcache.core.members.member_list import Claim, Member, Suspicion
 from crdtcache.core.members.readiness import Joining
 from crdtcache.core.members.redial import AddressBook, Contact
 from crdtcache.core.wire.frames import encode

@@ -12,9 +12,9 @@ from crdtcache.core import inbox, outbox
 from crdtcache.core.clock import Clock, Guard, Reading
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, cleared
 from crdtcache.core.gc import origins, tombstones
-from crdtcache.core.gc.absent_members import Absences
+from crdtcache.core.gc.safe_cutoff import Absences
 from crdtcache.core.link_state import FrameTimes, Link
-from crdtcache.core.map import slices
+from crdtcache.core.map import delta_slices
 from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
@@ -69,7 +69,7 @@ def o5_no_dot_for_the_replaced() -> list[Patch]:
 @bug("lost-middle")
 def c2_gap_ignored() -> list[Patch]:
     """C2: a slice that begins beyond the frontier moves it."""
-    apply_slice = slices.apply_slice
+    apply_slice = delta_slices.apply_slice
 
     def broken(lwwmap: LWWMap, part: Any, *args: Any) -> Any:
         return apply_slice(lwwmap, part._replace(lo=min(part.lo, lwwmap.context.frontier.get(part.origin, 0))), *args)
@@ -80,7 +80,7 @@ def c2_gap_ignored() -> list[Patch]:
 @bug("touched-by-a-fast-clock", "parked-inside-a-slice")
 def c2_parked_item_skipped() -> list[Patch]:
     """C2: a parked item is skipped, and the frontier passes it."""
-    apply_slice = slices.apply_slice
+    apply_slice = delta_slices.apply_slice
 
     def broken(lwwmap: LWWMap, part: Any, reading: Reading, slowest_ms: int | None) -> Any:
         judge = lwwmap.clock.judge
@@ -173,7 +173,7 @@ def d3_touch_revives() -> list[Patch]:
 @bug("away-across-collection")
 def absent_item_left_out() -> list[Patch]:
     """Slices leave out keys that are absent now, instead of sending them as tombstones."""
-    make_slice = slices.make_slice
+    make_slice = delta_slices.make_slice
 
     def broken(lwwmap: LWWMap, *args: Any) -> Any:
         part = make_slice(lwwmap, *args)
@@ -284,7 +284,7 @@ def o4_dead_stored_again() -> list[Patch]:
 @bug()
 def relayed_behind_a_gap() -> list[Patch]:
     """Relay: a node that has a slice behind a gap forwards it as if it had all writes before it."""
-    make_slice = slices.make_slice
+    make_slice = delta_slices.make_slice
 
     def broken(lwwmap: LWWMap, origin: int, *args: Any) -> Any:
         part = make_slice(lwwmap, origin, *args)

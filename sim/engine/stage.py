@@ -18,7 +18,7 @@ from typing import Any
 
 from crdtcache.core.entry import DEAD, STATE, VALUE
 from crdtcache.core.events import Change, Dial, Event, LinkBroken, PeerGone, PeerUp
-from crdtcache.core.members.members import Standing
+from crdtcache.core.members.member_list import Standing
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import ContextMessage

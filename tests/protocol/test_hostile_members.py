@@ -95,7 +95,7 @@ def test_honest_members_go_on_whatever_another_member_says(steps: list[tuple[str
 
 
 def test_a_member_that_names_more_members_than_a_node_keeps_harms_nothing(monkeypatch) -> None:
-    monkeypatch.setattr("crdtcache.core.members.members._MOST_MEMBERS", 100)
+    monkeypatch.setattr("crdtcache.core.members.member_list._MOST_MEMBERS", 100)
     siege = Siege(corrected=False)
     for turn in range(1, 6):
         rows = [MemberRow(1_000 * turn + number, 1, f"n{turn}-{number}", "", "", "", 0) for number in range(300)]

@@ -8,8 +8,8 @@ from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, MAX_KEY_DEPTH, STATE, is_key, live_entry
 from crdtcache.core.follower_relay import FollowerRelay, Record
 from crdtcache.core.map import counter_writes, exception_recovery
+from crdtcache.core.map.delta_slices import make_slice
 from crdtcache.core.map.lwwmap import Verdict
-from crdtcache.core.map.slices import make_slice
 from crdtcache.core.members.readiness import JoinStage
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.followers.protocol.calls import Calls

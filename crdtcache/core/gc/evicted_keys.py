@@ -28,7 +28,7 @@ from crdtcache.core.compat import full_members
 from crdtcache.core.entry import GHOST, LOADING, ORIGIN, STAMP, STATE, TOUCH, VALUE, Key
 from crdtcache.core.map.forgetting import forget_unnamed, names_of, room_of
 from crdtcache.core.map.internal_keys import begins_with
-from crdtcache.core.members.members import Member
+from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.merkle_digest import GROUPS
 

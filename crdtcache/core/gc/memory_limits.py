@@ -6,7 +6,7 @@ from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST
 from crdtcache.core.gc.evicted_keys import Rounds
 from crdtcache.core.map import eviction, expiry, forgetting
-from crdtcache.core.members.members import Member
+from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.table import Table
 

@@ -16,7 +16,7 @@ import random
 
 from crdtcache.core.clock import MS
 from crdtcache.core.members.clock_correction import ClockOffset, offset_of
-from crdtcache.core.members.members import Claim, Member, Members, Standing
+from crdtcache.core.members.member_list import Claim, Member, Members, Standing
 from crdtcache.core.members.redial import AddressBook, Contact, is_localhost
 from crdtcache.core.wire.messages import Hello, MemberRow
 

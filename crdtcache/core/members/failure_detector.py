@@ -35,7 +35,7 @@ from collections.abc import Collection, Iterable, Mapping
 from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.members.connection import ControlLink
 from crdtcache.core.members.directory import Directory
-from crdtcache.core.members.members import MOST, Claim, Member, Standing, Suspicion
+from crdtcache.core.members.member_list import MOST, Claim, Member, Standing, Suspicion
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Claims, Heard, Probe, Statement
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.members.connection import ControlLink, JoinStage
 from crdtcache.core.members.directory import Directory
-from crdtcache.core.members.members import Standing
+from crdtcache.core.members.member_list import Standing
 from crdtcache.core.members.pauses import Pauses
 from crdtcache.core.members.redial import ANSWERS, IN_VAIN_MS, Contact, host_of, is_localhost
 from crdtcache.core.wire.frames import encode

@@ -21,7 +21,7 @@ import random
 from dataclasses import dataclass
 
 from crdtcache.core.clock import MS, NEVER
-from crdtcache.core.members.members import Members, Standing
+from crdtcache.core.members.member_list import Members, Standing
 
 ANSWERS = 24
 """The answers of a shared seed that stand for all nodes behind it. Each new process makes so many calls, so together

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from crdtcache.core.clock import STEP, Reading
 from crdtcache.core.link_state import Link
-from crdtcache.core.members.members import Member
+from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.spread.topology import Role

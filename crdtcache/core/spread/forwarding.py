@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
 from crdtcache.core.compat import TopologyWithPartial, full_members
 from crdtcache.core.link_state import Link
-from crdtcache.core.members.members import Member
+from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.detours import Detours
 from crdtcache.core.spread.regional_batches import Deferral

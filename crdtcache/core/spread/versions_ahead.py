@@ -12,8 +12,8 @@ from itertools import islice
 from crdtcache.core.clock import MS, Reading, stamp_ms
 from crdtcache.core.entry import DEAD, GHOST, STAMP, STATE, VALUE, Entry, Key
 from crdtcache.core.link_state import Link
+from crdtcache.core.map.delta_slices import ITEM_BYTES, is_bulky, without_value
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.map.slices import ITEM_BYTES, is_bulky, without_value
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ahead

@@ -25,7 +25,7 @@ from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STATE, VALUE, Key
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.connection import PeerFault
-from crdtcache.core.members.members import Members
+from crdtcache.core.members.member_list import Members
 from crdtcache.core.value_bytes import part_of, value_of
 from crdtcache.core.values.transfer import Transfer
 from crdtcache.core.wire.frames import encode

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, LIVE, Entry, Key
 from crdtcache.core.map.bulk import take_new, take_slice
+from crdtcache.core.map.delta_slices import apply_slice
 from crdtcache.core.map.internal_keys import space_key
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.map.slices import apply_slice
 from crdtcache.core.table.python_table import POLICIES
 from crdtcache.core.wire.messages import ItemColumns, Slice
 from crdtcache.tuning import Tuning

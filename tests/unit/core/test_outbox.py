@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import LIVE, VALUE, Packed, dead_entry, live_entry, order_of
+from crdtcache.core.map.delta_slices import make_slice
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.map.slices import make_slice
 from crdtcache.core.wire.frames import Limits, decode, encode, frame
 from crdtcache.core.wire.messages import ContextMessage, MemberRow, Offer, Pull, Slice
 from crdtcache.tuning import LARGEST_FRAME, Tuning

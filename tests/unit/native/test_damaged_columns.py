@@ -10,8 +10,8 @@ import pytest
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import COUNT, DEAD, GHOST, LIVE, LOADING
 from crdtcache.core.map.bulk import take_new
+from crdtcache.core.map.delta_slices import apply_slice
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.map.slices import apply_slice
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.wire.fields import FrameError, Limits
 from crdtcache.core.wire.frames import decode, encode, frame

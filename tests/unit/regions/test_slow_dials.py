@@ -6,7 +6,7 @@ import pytest
 
 from crdtcache import Tuning
 from crdtcache.core.members.directory import Directory
-from crdtcache.core.members.members import Members
+from crdtcache.core.members.member_list import Members
 from crdtcache.core.wire.messages import Hello
 from tests.memory import MemoryCluster
 

@@ -10,7 +10,7 @@ from crdtcache.core.entry import Key, live_entry
 from crdtcache.core.gc import origins
 from crdtcache.core.gc.origins import to_prune
 from crdtcache.core.map.causal_context import Context
-from crdtcache.core.map.slices import apply_slice
+from crdtcache.core.map.delta_slices import apply_slice
 from crdtcache.core.wire.messages import Item, Row, Slice
 from crdtcache.errors import ConfigError
 from crdtcache.tuning import Tuning

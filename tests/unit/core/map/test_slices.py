@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, LIVE, STATE, Key, live_entry
+from crdtcache.core.map.delta_slices import apply_slice, make_slice
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.map.slices import apply_slice, make_slice
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Item, Pull, Slice
 from crdtcache.tuning import Tuning

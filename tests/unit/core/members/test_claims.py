@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from crdtcache.core.members.members import Claim, Standing, Suspicion
+from crdtcache.core.members.member_list import Claim, Standing, Suspicion
 
 SECOND = 1_000_000_000
 

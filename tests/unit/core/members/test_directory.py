@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.core.members.members import Claim, Standing
+from crdtcache.core.members.member_list import Claim, Standing
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 
 

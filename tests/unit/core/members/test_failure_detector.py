@@ -10,7 +10,7 @@ import pytest
 from crdtcache.core.link_state import Link
 from crdtcache.core.members.directory import Directory
 from crdtcache.core.members.failure_detector import Detector
-from crdtcache.core.members.members import Claim, Member, Members, Standing
+from crdtcache.core.members.member_list import Claim, Member, Members, Standing
 from crdtcache.core.wire.frames import Limits, decode, frame
 from crdtcache.core.wire.messages import Claims, Heard, Hello, Message, Probe, Statement
 from crdtcache.tuning import Tuning

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 from crdtcache.core.events import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
 from crdtcache.core.members.directory import Directory
-from crdtcache.core.members.members import Members, Standing
+from crdtcache.core.members.member_list import Members, Standing
 from crdtcache.core.wire.messages import MemberRow, Pull
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 

@@ -6,7 +6,7 @@ import random
 from itertools import pairwise
 
 from crdtcache.core.members.directory import Directory
-from crdtcache.core.members.members import Members, Standing
+from crdtcache.core.members.member_list import Members, Standing
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.tuning import Tuning
 

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from crdtcache.core.clock import COUNTER_BITS, MS, Reading, stamp_ms
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.removal_queues import Cutoff
-from crdtcache.core.members.members import Member, Members
+from crdtcache.core.members.member_list import Member, Members
 from crdtcache.core.spread.gaps import Gaps
 
 _SIGNED: Final = 8  # with more members than this, an idle one sends its frontier less often than every `keepalive_ms`
