@@ -12,7 +12,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import COUNT, EXPIRES, LIVE, STAMP, STATE, VALUE, Entry, Key, expired_entry
 from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.core.gc.safe_cutoff import Absences
-from crdtcache.core.map import clock_rewind
+from crdtcache.core.map import clock_rewind, eviction
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.timers import Timers
 from crdtcache.core.values.refetch import Refetch
@@ -59,6 +59,18 @@ def frames_hide_a_stall() -> list[Patch]:
     return [Patch(Timers, "deadline", broken)]
 
 
+@bug("full-cache")
+def room_is_made_late() -> list[Patch]:
+    """E3: a replica evicts only in the second half of each second."""
+    make_room = eviction.make_room
+
+    def broken(lwwmap: LWWMap, reading: Reading, *args: Any, **more: Any) -> None:
+        if reading.wall_ms % 1_000 >= 500:
+            make_room(lwwmap, reading, *args, **more)
+
+    return [Patch(eviction, "make_room", broken)]
+
+
 def _after_a_rewind(change: Any) -> list[Patch]:
     def broken(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> Any:
         moved = clock_rewind.rewind(lwwmap, origin, back_ms, reading)
@@ -76,7 +88,7 @@ def t5_registers_count_twice() -> list[Patch]:
     return _after_a_rewind(lambda entry: (*entry[:VALUE], 2 * entry[VALUE]) if entry[STATE] == COUNT else None)
 
 
-@bug("wrong-clock")
+@bug("counted-by-a-fast-clock")
 def t5_values_become_tombstones() -> list[Patch]:
     """T5: when a clock is set back, values without an expiry die."""
     return _after_a_rewind(lambda entry: expired_entry(entry) if entry[STATE] == LIVE and not entry[EXPIRES] else None)

@@ -259,14 +259,10 @@ class Bounded(Check):
             fresh = self.world.now - node.limited_at < 1 * SECOND or node.paused or node.service_ns
             if limit is not None and not fresh and replica.table.budget.live > limit + 64:
                 raise self.fail(f"{replica.table.budget.live} live values, the limit is {limit}", node=node.index)
-            most = replica.table.budget.max_bytes
-            if (
-                replica.table.budget.crowded()
-                and not fresh
-                and replica.table.budget.live > 64
-                and not replica.report.outgrown()
-            ):
-                raise self.fail(f"{replica.table.budget.bytes} bytes, the limit is {most}", node=node.index)
+            budget = replica.table.budget
+            is_over = budget.crowded() and not fresh and budget.live > 64 and not replica.report.outgrown()
+            if self._persists(node, "bytes", is_over):  # a round takes memory, and the next sweep makes room for it
+                raise self.fail(f"{budget.bytes} bytes, the limit is {budget.max_bytes}", node=node.index)
             if not fresh:
                 self._dead(node, replica)
 
@@ -283,11 +279,15 @@ class Bounded(Check):
         ):
             # Only those in order count. A tombstone without room for its dots waits again, behind younger ones.
             old = [key for key, _ in takewhile(lambda waiting: waiting[1] < long_ago, queue.items())]
-            who = node.index, what
             late = len(old) > most and all(self._has_room(replica, key) for key in old)
-            if late and who in self._late:  # at the last sample, too: there may be room only since the last sweep
+            if self._persists(node, what, late):  # there may be room only since the last sweep
                 raise self.fail(f"{len(old)} {what} ones are held for too long, {most:g} may be", node=node.index)
-            (self._late.add if late else self._late.discard)(who)
+
+    def _persists(self, node: SimNode, what: str, is_exceeded: bool) -> bool:
+        """Whether a limit is exceeded now, and was at the last sample."""
+        was_exceeded = (node.index, what) in self._late
+        (self._late.add if is_exceeded else self._late.discard)((node.index, what))
+        return is_exceeded and was_exceeded
 
     def _may_wait(self) -> bool:
         """Whether the plan had a fault within `gc_hold`, and the time to notice it and its end.

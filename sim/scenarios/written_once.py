@@ -96,6 +96,7 @@ def counted_by_a_fast_clock(seed: int, nodes: int | None) -> Plan:
     name = "counted-by-a-fast-clock"
     rng, count = rng_of(name, seed), max(nodes or 3, 3)
     ops = [Op(rng.randrange(500_000, 2_500_000), number % count, "incr", "c") for number in range(12)]
+    ops.append(Op(1_000_000, 0, "put", "k", "v"))
     broken = [
         faults.cut(faults.between([0], range(1, count)), 0, 3_000, "one"),
         Fault("wrong", 0, 5_000, nodes=(0,), amount=600_000),

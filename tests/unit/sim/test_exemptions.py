@@ -8,7 +8,7 @@ import pytest
 
 from sim.bugs import planted
 from sim.checks.clients import Clients
-from sim.checks.ending import Quiet
+from sim.checks.ending import Bounded, Quiet
 from sim.checks.loads import FreshLoads
 from sim.checks.pruning import Prunes
 from sim.checks.safety import Covered, Expiry, Monotonic
@@ -85,6 +85,7 @@ EXEMPTIONS = {
         Flat,
         "no-round-begins",
     ),
+    "a round exceeds the limit until the next sweep": (kitchen_sink(8400386), Bounded, "room-is-made-late"),
     "unsent writes are evicted last": (kitchen_sink(7000153), KeptInUse, "reads-are-no-use"),
     "a full replica drops rows": (
         {"scenario": "back-while-others-prune", "max_bytes": 10**8},
