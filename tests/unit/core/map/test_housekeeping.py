@@ -124,3 +124,14 @@ def test_pins_are_judged_by_bytes_alone_without_a_maxsize():
     now = world.reading("a")
     world["a"].map.put_loaded("lock", 1, 0, world["a"].map.loads.began("lock", now), now, pin=True)
     assert (world["a"].table.budget.pins, world["a"].table.budget.evicts_pins()) == (1, False)
+
+
+def test_a_backlog_of_unsent_writes_does_not_push_the_hottest_value_out_of_a_small_cache():
+    world = World("ab", maxsize=20)
+    world.link_all()
+    world.put("a", "flag", "on")
+    world.run(50)
+    for number in range(100):
+        world.put("a", number, "unsent")
+        if not number % 4:
+            assert world["a"].table.promote("flag") is not None
