@@ -127,8 +127,14 @@ class Persistence:
 
     @recovering
     def take_back(self, key: Key, saved: Entry, reading: Reading) -> bool:
-        """Restore an evicted value that a disk has kept. False if the key has changed since then."""
-        found = eviction.take_back(self._map, key, saved, reading)
+        """Restore an evicted value that a disk has kept. False if the key has changed since then.
+
+        V1: the request of a peer is no use. A joiner asks for all values, which would push out those in use here.
+        """
+        disk_reads = self._state.disk_reads
+        found = eviction.take_back(self._map, key, saved, reading, is_use=not disk_reads.is_requested(key))
+        if found:
+            disk_reads.answer(key)  # before it can be evicted again
         self._memory.keep(reading)
         return found
 

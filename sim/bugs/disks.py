@@ -39,9 +39,9 @@ def evicted_value_of_an_earlier_version() -> list[Patch]:
     """D4: a value comes back from the disk although its key was written again since it was evicted."""
     take_back = eviction.take_back
 
-    def broken(lwwmap: LWWMap, key: Any, saved: Any, reading: Any) -> bool:
+    def broken(lwwmap: LWWMap, key: Any, saved: Any, reading: Any, *, is_use: bool) -> bool:
         entry = lwwmap.table.entries.get(key)
-        return entry is not None and take_back(lwwmap, key, (*entry[:VALUE], saved[VALUE]), reading)
+        return entry is not None and take_back(lwwmap, key, (*entry[:VALUE], saved[VALUE]), reading, is_use=is_use)
 
     return [Patch(eviction, "take_back", broken)]
 

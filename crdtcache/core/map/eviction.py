@@ -136,10 +136,10 @@ class Evicted:
         return values
 
 
-def take_back(lwwmap: LWWMap, key: Key, saved: Entry, reading: Reading) -> bool:
+def take_back(lwwmap: LWWMap, key: Key, saved: Entry, reading: Reading, *, is_use: bool) -> bool:
     """Store the value of `saved` in memory again. False if the key was written, deleted or cleared since then."""
     entry = lwwmap.visible(key, reading)
     if entry is None or entry[:2] != saved[:2] or entry[STATE] != GHOST:
         return False
-    lwwmap.fill(key, saved[VALUE], reading)
+    lwwmap.fill(key, saved[VALUE], reading, is_use=is_use)
     return True

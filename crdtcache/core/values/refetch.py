@@ -122,6 +122,10 @@ class DiskReads:
         self._waiting.setdefault(fetch.key, []).append((link.number, fetch))
         self.ask(fetch.key, False)
 
+    def is_requested(self, key: Key) -> bool:
+        """Whether a peer waits for the value of `key`."""
+        return key in self._waiting
+
     def answer(self, key: Key) -> None:
         """The disk has answered. Its value is in memory again if it had one."""
         waiting = self._waiting.pop(key, [])

@@ -104,3 +104,20 @@ def test_a_member_that_is_slow_to_answer_is_not_taken_for_one_without_the_value(
         assert world["b"].operations.asks("x", world.reading("b"))
     world.run(50, 5)
     assert world.get("b", "x") == "value"
+
+
+def test_values_that_a_joiner_fetches_from_the_disk_push_out_no_value_in_use():
+    world, disk, asked = World("a", maxsize=20), Evicted(100_000), []
+    persistence = world["a"].persistence
+    persistence.keep_evicted(disk.add, lambda key, _: asked.append(key))
+    for key in [*range(100), "flag"]:
+        world.put("a", key, "v")
+    world.add("b", maxsize=None)
+    world.link_all()
+    for _ in range(50):
+        world.run(10)
+        while asked:
+            persistence.take_back(key := asked.pop(), disk.get(key), world.reading("a"))
+            persistence.disk_answered(key)
+    assert [world.get("b", key) for key in range(100)] == ["v"] * 100
+    assert world.get("a", "flag") == "v"
