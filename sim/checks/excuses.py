@@ -14,7 +14,16 @@ from sim.checks.history import Circumstances, Span, merged, overlaps
 from sim.engine.clocks import CLOCK_FAULTS
 from sim.engine.plan import Plan, skew_ms
 
-__all__ = ["ENDS", "circumstances_of", "correct_skew_ms", "is_isolated", "long_absences", "settling_ms", "wrong_clocks"]
+__all__ = [
+    "ENDS",
+    "circumstances_of",
+    "correct_skew_ms",
+    "is_isolated",
+    "long_absences",
+    "restored_apart_ms",
+    "settling_ms",
+    "wrong_clocks",
+]
 
 ENDS = ("crash", "power", "leave")
 _MISHAPS = ("freeze", "kill", "quit", "hang up", "swallow", "retire")
@@ -81,13 +90,24 @@ def wrong_clocks(plan: Plan) -> list[Span]:
 
 def long_absences(plan: Plan) -> list[Span]:
     """The faults that may keep a member away for longer than `gc_hold`, or in which a process starts without a peer."""
-    tuning, lives, settle_ms = plan.tuned(), _lives(plan), settling_ms(plan)
+    tuning, settle_ms = plan.tuned(), settling_ms(plan)
     spans: list[Span] = [
         (f.start_ms, f.end_ms) for f in plan.faults if f.kind not in (*CLOCK_FAULTS, "memory", "leave")
     ]
     spans += [(op.at_us / 1_000, op.at_us / 1_000 + op.ttl_ms) for op in plan.ops if op.kind == "freeze"]
-    strangers = [
-        life.begin_ms
+    strangers = [life.begin_ms for life in _strangers(plan)]
+    return [
+        (first, last)
+        for first, last in _widened(plan, spans)
+        if last - first > tuning.gc_hold_ms or any(first - settle_ms <= at_ms <= last for at_ms in strangers)
+    ]
+
+
+def _strangers(plan: Plan) -> list[_Life]:
+    """The processes that may start without reaching an older one."""
+    lives, settle_ms = _lives(plan), settling_ms(plan)
+    return [
+        life
         for life in lives
         if life.begin_ms
         and not any(
@@ -96,11 +116,12 @@ def long_absences(plan: Plan) -> list[Span]:
             for first, last in _together(plan, life, other)
         )
     ]
-    return [
-        (first, last)
-        for first, last in _widened(plan, spans)
-        if last - first > tuning.gc_hold_ms or any(first - settle_ms <= at_ms <= last for at_ms in strangers)
-    ]
+
+
+def restored_apart_ms(plan: Plan) -> float:
+    """When a process may first have the keys of its disk without knowing the members that use them."""
+    starts = [(life.begin_ms, plan.machines[life.node]) for life in _strangers(plan)]
+    return min((at_ms for at_ms, machine in starts if machine.disk and at_ms > machine.start_ms), default=inf)
 
 
 def is_isolated(plan: Plan, node: int, at_ms: float, now_ms: float) -> bool:

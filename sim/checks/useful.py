@@ -10,6 +10,7 @@ from crdtcache.core.events import Change
 from crdtcache.core.replica import Replica
 from sim.checks import losses
 from sim.checks.base import Check, Watched, text_of
+from sim.checks.excuses import restored_apart_ms
 from sim.checks.history import overlaps
 from sim.checks.losses import is_unrecorded
 from sim.engine.adapter import SimNode
@@ -32,18 +33,27 @@ class KeptInUse(Check):
     def __init__(self, world: Watched) -> None:
         super().__init__(world)
         self._readers: dict[Key, dict[int, int]] = {}  # key -> node -> the process that has found it there
+        self._restored_apart_ms = restored_apart_ms(world.plan)
 
     def used(self, node: SimNode, key: Key, *, found: bool) -> None:
         """Check that a process finds what it found before, and a new one what all others use."""
         readers = self._readers.setdefault(key, {})
         if found:
             readers[node.index] = node.process
+        elif readers and self._is_forgotten_apart(key):
+            return
         elif readers.get(node.index) == node.process:
             raise self.fail("has lost a value that it keeps reading", node=node.index, key=key)
         elif len(readers) == len(self.world.nodes) and self.world.now - node.started_at > _FILLED:
             assert node.replica is not None
             if node.replica.report.stats()["links_up"] and node.replica.report.caught_up():
                 raise self.fail("was filled without a value that all others keep reading", node=node.index, key=key)
+
+    def _is_forgotten_apart(self, key: Key) -> bool:
+        """F4 spares nothing for unknown members: a side that has restarted from its disks may forget their keys."""
+        world, write = self.world, self.world.oracle.winner(str(key))
+        is_forgotten = write is not None and write.version in world.oracle.given_away
+        return is_forgotten and self._restored_apart_ms <= world.now / MS
 
 
 class Flat(Check):

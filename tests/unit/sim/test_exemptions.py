@@ -37,6 +37,7 @@ def kitchen_sink(seed):
 
 LONG_ABSENCE = {"faults": [cut(((0, 1), (0, 2)), 1_000, 9_000)], "tuning": {"gc_hold_ms": 2_000}}
 LEAVES_IN_A_CUT = [cut(((0, 2), (1, 2)), 3_000, 5_000), Fault("leave", 4_000, 4_000, nodes=(2,))]
+RESTARTS_IN_A_CUT = [cut(((0, 2), (1, 2)), 17_500, 18_500)]  # the scenario restarts n2 at 18 s
 FAST_CLOCK = Fault("rogue", 2_000, 4_000, nodes=(0,), amount=30_000)
 EXPIRING = [Op(2_000_000, 0, "put", f"brief{second}", "v", second * 1_000) for second in range(1, 40)]
 
@@ -86,6 +87,11 @@ EXEMPTIONS = {
         "no-round-begins",
     ),
     "a round exceeds the limit until the next sweep": (kitchen_sink(8400386), Bounded, "room-is-made-late"),
+    "a side restarts from its disks": (
+        {"scenario": "full-cache", "faults": RESTARTS_IN_A_CUT, "disk": "good"},
+        KeptInUse,
+        "values-in-use-are-not-named",
+    ),
     "unsent writes are evicted last": (kitchen_sink(7000153), KeptInUse, "reads-are-no-use"),
     "a full replica drops rows": (
         {"scenario": "back-while-others-prune", "max_bytes": 10**8},
