@@ -80,6 +80,7 @@ class _Round:
     high: int
     named: _Names = field(default_factory=_Names)
     done: dict[int, int] = field(default_factory=dict)  # origin -> the stamp of its last batch
+    postponed: dict[Key, None] = field(default_factory=dict)  # batches of newcomers, read after the own ones
     keys: Iterator[Key] | None = None  # of the values here that are still to be checked, the most used first
     checking: list[Key] = field(default_factory=list)  # the next of those; an interrupted step finds them again
     own: array[int] = field(default_factory=lambda: array("I"))  # the names of those in the span, the most used first
@@ -263,6 +264,11 @@ class Rounds:
             entry, (stamp, origin, done) = lwwmap.table.entries[key], _HEAD.unpack_from(content)
             self._unanswered.pop(entry[ORIGIN], None)
             if self._round is not None and self._round.version == (stamp, origin):
+                if lwwmap.origin not in self._round.done and self._is_newcomer(entry[ORIGIN], stamp):
+                    self._round.postponed[key] = None
+                    continue
+                if done and entry[ORIGIN] == lwwmap.origin:
+                    lwwmap.journal.notes.update(self._round.postponed)
                 names = struct.unpack_from(f">{(len(content) - _HEAD.size) // 4}I", content, _HEAD.size)
                 self._round.named.update(names)
                 left -= len(names)
@@ -270,6 +276,16 @@ class Rounds:
                     self._round.done[entry[ORIGIN]] = entry[STAMP]
             elif (stamp, origin) > self._latest:
                 self._early[key] = None
+
+    def _is_newcomer(self, origin: int, stamp: int) -> bool:
+        """Whether some members may not know `origin` in the round of `stamp`, and forget without its names.
+
+        So this replica leaves out no name because a newcomer has written it.
+        """
+        member, own = self._state.members.known.get(origin), self._state.detector.own.generation
+        if member is None:
+            return origin != self._map.origin
+        return member.row.generation > max(own, stamp_ms(stamp) - self._patience_ms)
 
     def _name(self, current: _Round, reading: Reading) -> None:
         """Check the next values here. After the last one, write the names that no other member has written."""

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from array import array
 
+import pytest
+
 from crdtcache.core import key_listing
 from crdtcache.core.clock import NEVER
-from crdtcache.core.entry import GHOST, STATE
-from crdtcache.core.gc.evicted_keys import _Round
+from crdtcache.core.entry import GHOST, STATE, VALUE
+from crdtcache.core.gc.evicted_keys import _HEAD, _NAMES, _ROUND, _SPAN, _Round
 from crdtcache.core.map import expiry
 from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.large_values import Early
@@ -135,3 +137,21 @@ def test_a_backlog_of_unsent_writes_does_not_push_the_hottest_value_out_of_a_sma
         world.put("a", number, "unsent")
         if not number % 4:
             assert world["a"].table.promote("flag") is not None
+
+
+@pytest.mark.parametrize(("age_ms", "names"), [(50, 1), (2 * FAST.session_idle_ms, 0)])
+def test_a_value_is_named_again_if_only_a_newcomer_has_named_it(age_ms, names):
+    """A member that has not heard of the newcomer forgets without waiting for its names."""
+    world = World("a")
+    stamp, _ = world.put("a", "flag", "on")
+    world.step(100)
+    world.add("b")
+    world.link_all()
+    world.run(age_ms)
+    world["b"]._components.rounds._write(_ROUND, _SPAN.pack(0, stamp), world.reading("b"))
+    for _ in range(5):
+        world.step(1)
+    world.run(100, 1)
+    batch = world.held("a", (_NAMES, world["a"].origin, 1))[VALUE]
+    assert len(batch) == _HEAD.size + 4 * names
+    assert [world[name].report.stats()["rounds"] for name in "ab"] == [1, 1]
