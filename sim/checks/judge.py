@@ -142,10 +142,10 @@ class Judge:
             return "wrong clock"
         if any(given.is_misdated(c) for c in calls if c.kind in (*_VALUES, *_REMOVALS, "begin", "incr") or c.ttl_ms):
             return "wrong clock"
-        if expires and overlaps(given.faults, write.begin_ms) and overlaps(given.wrong_clocks, 0, read.end_ms):
-            return "wrong clock"  # its writer may have had the only copy
+        # A writer that was cut off had the only copy, and may have believed a wrong clock.
+        was_alone = overlaps(given.faults, write.begin_ms) and overlaps(given.wrong_clocks, 0, read.end_ms)
         was_due = any(0 < c.ttl_ms <= read.end_ms - c.begin_ms + 2 * self._skew_ms for c in calls)
-        at_stake = was_due or write.kind == "incr" or self._may_be_forgotten(write)
+        at_stake = was_due or (expires and was_alone) or write.kind == "incr" or self._may_be_forgotten(write)
         if at_stake and overlaps(given.long_absences, write.begin_ms, read.end_ms):
             return "long absence"
         if write.process in given.followers and overlaps(given.faults, write.begin_ms, write.end_ms):

@@ -92,7 +92,6 @@ EXEMPTIONS = {
         KeptInUse,
         "values-in-use-are-not-named",
     ),
-    "unsent writes are evicted last": (kitchen_sink(7000153), KeptInUse, "reads-are-no-use"),
     "a full replica drops rows": (
         {"scenario": "back-while-others-prune", "max_bytes": 10**8},
         Covered,
