@@ -20,14 +20,14 @@ def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone:
     These are own ones above the stamp `sent`, and large values that no other node has fetched yet.
     """
     table, spill = lwwmap.table, lwwmap.journal.spill
-    # Each spared value overtakes all others in the order of use. Too many would push the hottest out of a small cache.
-    spared, most_spared = 0, min(8, 1 + table.budget.live // 10)
+    spared = 0
     while count and table.budget.evicts():
         count -= 1
         key = table.oldest()
         entry = table.entries[key]
         unsent = entry[ORIGIN] == lwwmap.origin and sent < entry[STAMP]
-        if spared < most_spared and (unsent or lwwmap.large.is_alone(key, entry)):
+        # Each spared value overtakes all others. Too many would push the hottest out of a small cache.
+        if spared < 8 and (unsent or lwwmap.large.is_alone(key, entry)) and 10 * spared <= table.budget.live:
             spared += 1
             table.promote(key)
             continue
