@@ -35,12 +35,8 @@ class Timers:
         self, state: ReplicaState, components: Components, links: Links, operations: Operations, reading: Reading
     ) -> None:
         self.state, self.lwwmap, self.links, self.operations = state, state.map, links, operations
-        self.sweeper, self.memory, self.rounds, self.joining = (
-            components.sweeper,
-            components.memory,
-            components.rounds,
-            components.joining,
-        )
+        self.sweeper, self.memory = components.sweeper, components.memory
+        self.rounds, self.joining = components.rounds, components.joining
         self.forwarding, self.sessions, self.outbox = components.forwarding, components.sessions, components.outbox
         self.gossip_ns = reading.mono_ns
         self._expected_ns = 0  # when `advance` was due; shows whether this process was stalled

@@ -69,16 +69,16 @@ class Write:
         return version == self.seen or version[0] <= self.frontier.get(version[1], 0)
 
     def expires_ms(self) -> int:
-        """The expiry of the greatest expiry, in Unix ms; 0 for never."""
+        """The expiry with the latest stamp, in Unix ms; 0 for never."""
         return max(self.expiries)[2] if self.expiries else 0
 
     @property
     def may_expire(self) -> bool:
-        """Whether any of its expiries ends."""
+        """Whether it has ever had an expiry."""
         return any(expires for _, _, expires in self.expiries)
 
     def may_expire_by(self, unix_ms: int) -> bool:
-        """Whether any of its expiries has ended by then. A touch that comes too late may be lost with the entry."""
+        """Whether any of its expiries has passed by then. A touch that comes too late may be lost with the entry."""
         return any(0 < expires <= unix_ms for _, _, expires in self.expiries)
 
 

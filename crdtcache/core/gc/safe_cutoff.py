@@ -17,7 +17,7 @@ from crdtcache.core.spread.gaps import Gaps
 _SIGNED: Final = 8  # with more members than this, an idle one sends its frontier less often than every `keepalive_ms`
 
 
-class _Hearsay(NamedTuple):
+class _RelayedFrontier(NamedTuple):
     """The frontier of a member without a link here, as other members have passed it on."""
 
     settled: int  # the frontier that counts
@@ -32,7 +32,7 @@ class Absences:
         self._map, self._members, self._gaps, self._tuning = lwwmap, members, gaps, lwwmap.tuning
         self._seeded = seeded
         self._ended_ns: dict[int, int] = {}  # origin -> when this replica noticed that the member has ended
-        self._hearsay: dict[int, _Hearsay] = {}
+        self._relayed: dict[int, _RelayedFrontier] = {}
 
     @property
     def unmet(self) -> bool:
@@ -58,19 +58,19 @@ class Absences:
         return awaited
 
     def settled_frontiers(self, members: list[Member], now_ns: int) -> list[int]:
-        """G1: the frontiers of `members`, whose rows come through others, as they were `session_idle_ms` ago.
+        """G1: the frontiers of `members`, whose rows come through others, delayed by `session_idle_ms` or more.
 
         A member sends its row together with those of its followers and predecessors. A third one passes on that row at
         once, but theirs only when it has pulled their writes.
         """
-        before, self._hearsay = self._hearsay, {}
+        before, self._relayed = self._relayed, {}
         for member in members:
             origin, started = member.row.origin, member.row.generation << COUNTER_BITS
             frontier = self._map.context.reach(origin)
-            known = before.get(origin) or _Hearsay(max(member.heard_out, started), frontier, now_ns)
+            known = before.get(origin) or _RelayedFrontier(max(member.heard_out, started), frontier, now_ns)
             is_due = now_ns - known.since_ns >= self._tuning.session_idle_ms * MS
-            self._hearsay[origin] = _Hearsay(known.latest, frontier, now_ns) if is_due else known
-        return [known.settled for known in self._hearsay.values()]
+            self._relayed[origin] = _RelayedFrontier(known.latest, frontier, now_ns) if is_due else known
+        return [known.settled for known in self._relayed.values()]
 
     def missing(self, now_ns: int) -> list[int]:
         """The origins with writes that are known to be missing here: of members, followers or ended processes."""
