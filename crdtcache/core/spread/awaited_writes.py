@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from crdtcache.core import compat
 from crdtcache.core.clock import Reading, stamp_ms
@@ -43,12 +44,12 @@ class AwaitedWrites:
         """A function that says whether the writes that are missing now have come, with their large values."""
         gaps, lwwmap, links = self._state.gaps, self._map, self._links.values()
         named = {origin: gaps.target(origin) for link in links for origin in link.rows if gaps.target(origin)}
+        # Not a closure, because the simulator pickles replicas.
+        return partial(self._has_come, named, max([lwwmap.clock.last, *named.values()]))
 
-        def has_come(reading: Reading) -> bool:
-            if any(gaps.target(origin) and lwwmap.context.reach(origin) < stamp for origin, stamp in named.items()):
-                return False
-            earlier = [key for key, (stamp, _) in lwwmap.large.awaited.items() if stamp <= latest]
-            return not any(self._state.fetches.asks(key, reading.mono_ns) for key in earlier)
-
-        latest = max([lwwmap.clock.last, *named.values()])
-        return has_come
+    def _has_come(self, named: dict[int, int], latest: int, reading: Reading) -> bool:
+        gaps, lwwmap = self._state.gaps, self._map
+        if any(gaps.target(origin) and lwwmap.context.reach(origin) < stamp for origin, stamp in named.items()):
+            return False
+        earlier = [key for key, (stamp, _) in lwwmap.large.awaited.items() if stamp <= latest]
+        return not any(self._state.fetches.asks(key, reading.mono_ns) for key in earlier)
