@@ -52,6 +52,6 @@ def test_a_fault_of_the_correction_does_not_excuse_itself(monkeypatch):
     plan = find("rogue-clock").draw(5, None)
     with bugs.planted("t3-slowest-clock-followed"):
         assert run(plan, [Corrected]).violation.invariant == "I7"
-        assert run(plan, [Clients]).violation.invariant == "J6"
+        assert run(plan, [Clients]).violation.invariant == "J3"
         monkeypatch.setattr(world, "wrong_times", lambda _: WrongTimes([[(0, inf)]] * 4, [(0, inf)], inf))
         assert run(plan, [Corrected, Clients]).violation is None
