@@ -147,7 +147,9 @@ class Operations:
     @recovering
     def touch(self, key: Key, expires_at: int, reading: Reading) -> bool:
         """Give a visible entry a new expiry. False if there is none."""
-        return self._map.touch(key, expires_at, reading)
+        found = self._map.touch(key, expires_at, reading)
+        self._memory.keep(reading)  # another thread may have hidden the entry by a later reading
+        return found
 
     @recovering
     def evict(self, key: Key, reading: Reading) -> bool:

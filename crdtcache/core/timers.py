@@ -65,6 +65,7 @@ class Timers:
         for due_ns, run, eager in _TIMERS:
             if eager or due_ns(self) <= now:
                 run(self, reading)
+        self.memory.keep(reading)  # last: a comparison may have shown hidden entries again, and a round takes memory
         for link in self.state.links.values():
             if link.control:
                 self.state.ready[link.number] = None
@@ -90,9 +91,8 @@ def _clear(owner: Timers, reading: Reading) -> None:
     forgetting.clear_step(owner.lwwmap, reading)
 
 
-def _keep_limits(owner: Timers, reading: Reading) -> None:
+def _refetch(owner: Timers, reading: Reading) -> None:
     owner.sweeper.lead_ms = offset_of(*reading)
-    owner.memory.keep(reading)
     if owner.sweeper.refetches():
         owner.state.refetch.advance(reading.mono_ns, owner.state.gaps.target)
 
@@ -175,7 +175,7 @@ _TIMERS: Final = (
     _Timer(lambda owner: owner.lwwmap.large.due_ns(), _end_waits),
     # Memory. While a limit is exceeded or values can be fetched, the sweeper is due.
     _Timer(lambda owner: owner.memory.due_ns, lambda owner, now: owner.memory.compare_limits(now)),
-    _Timer(lambda _: NEVER, _keep_limits, eager=True),
+    _Timer(lambda _: NEVER, _refetch, eager=True),
     _Timer(lambda owner: owner.rounds.due_ns(), lambda owner, now: owner.rounds.step(now)),
     # Links. Without one, none of these wakes the process.
     _Timer(

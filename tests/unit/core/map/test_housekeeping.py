@@ -155,3 +155,24 @@ def test_a_value_is_named_again_if_only_a_newcomer_has_named_it(age_ms, names):
     batch = world.held("a", (_NAMES, world["a"].origin, 1))[VALUE]
     assert len(batch) == _HEAD.size + 4 * names
     assert [world[name].report.stats()["rounds"] for name in "ab"] == [1, 1]
+
+
+@pytest.mark.parametrize("call", ["touch", "comparison"])
+def test_the_limit_holds_when_an_older_reading_shows_an_expired_entry_again(call):
+    """A thread reads the clock, and another one hides the entry and fills its room before the first has the lock."""
+    world = World("ab", maxsize=2)
+    world.link_all()
+    world.run(50)
+    world.put("a", "brief", "v", 1)
+    world.step(0)
+    replica, older = world["a"], world.reading("a")
+    world.now_ms += 200
+    replica.operations.expire_step(world.reading("a"))
+    for key in "xy":
+        world.put("a", key, "v")
+    if call == "touch":
+        assert replica.operations.touch("brief", 0, older)
+    else:
+        replica._components.sweeper.swept_ns = replica._components.sessions._due_ns[0] = older.mono_ns
+        replica.advance(older)
+    assert replica.table.budget.live == 2
