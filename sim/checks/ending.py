@@ -260,8 +260,7 @@ class Bounded(Check):
             if limit is not None and not fresh and replica.table.budget.live > limit + 64:
                 raise self.fail(f"{replica.table.budget.live} live values, the limit is {limit}", node=node.index)
             budget = replica.table.budget
-            is_over = budget.crowded() and not fresh and budget.live > 64 and not replica.report.outgrown()
-            if self._persists(node, "bytes", is_over):  # a round takes memory, and the next sweep makes room for it
+            if budget.crowded() and not fresh and budget.live > 64 and not replica.report.outgrown():
                 raise self.fail(f"{budget.bytes} bytes, the limit is {budget.max_bytes}", node=node.index)
             if not fresh:
                 self._dead(node, replica)

@@ -86,7 +86,7 @@ EXEMPTIONS = {
         Flat,
         "no-round-begins",
     ),
-    "a round exceeds the limit until the next sweep": (kitchen_sink(8400386), Bounded, "room-is-made-late"),
+    "a round takes memory": (kitchen_sink(8400386), Bounded, "room-is-made-late"),
     "a side restarts from its disks": (
         {"scenario": "full-cache", "faults": RESTARTS_IN_A_CUT, "disk": "good"},
         KeptInUse,
