@@ -143,6 +143,7 @@ class Fetches:
 
     def _choose(self, key: Key, transfer: Transfer, now_ns: int) -> None:
         """Select the next source: the member that announced the write, else the nearest."""
+        self._withdraw_promises(key, transfer)  # the next source may be waiting for a member that waits for this one
         for number in [each for each in transfer.polled if each in transfer.refused or each not in self._links]:
             del transfer.polled[number]
         if transfer.polled:
@@ -341,6 +342,9 @@ class Fetches:
             del transfer.asked[part.offset]
             transfer.missing.append((part.offset, asked[0]))
             link.values.pace.waiting -= asked[0]
+            if not transfer.asked:  # it must keep no room: the peer may need another value from here first
+                self._restart(key, transfer)
+                self.due_ns = now_ns
             self._ask(link, now_ns)
             return
         if asked[1] == link.number:
@@ -446,7 +450,7 @@ class Fetches:
             or transfer.part(fetch.offset, 1)
             # No circle of members waits for each other: each waits for its announcer, or has a chunk already.
             or transfer.source in (None, link.number)
-            or not (transfer.source == transfer.announcer or transfer.got)
+            or not (transfer.got or (transfer.source == transfer.announcer and self._map.large.is_awaited(fetch.key)))
         ):
             self._answer_soon(link, fetch)
         elif transfer.got or transfer.far_ns is None or not link.hello.regional:  # up to 0.3.0, no peer knows PUSH
@@ -463,12 +467,16 @@ class Fetches:
         link.values.requests.append((fetch, entry if here else None))  # it may be evicted before the link is free
         self._ready[link.number] = None
 
-    def _serve_waiters(self, key: Key, transfer: Transfer, *, ends: bool = False) -> None:
-        """Answer the requests for chunks that are here now, in their order; all of them if the transfer ends."""
+    def _withdraw_promises(self, key: Key, transfer: Transfer) -> None:
+        """Let the peers whose requests were deferred ask again."""
         while transfer.deferred:
             if (link := self._links.get(transfer.deferred.popitem()[0])) is not None:
                 link.send(encode(Push(key, *transfer.version, 0, 0, ABSENT, b"")))
                 self._ready[link.number] = None
+
+    def _serve_waiters(self, key: Key, transfer: Transfer, *, ends: bool = False) -> None:
+        """Answer the requests for chunks that are here now, in their order; all of them if the transfer ends."""
+        self._withdraw_promises(key, transfer)
         while transfer.waiters and (ends or transfer.part(transfer.waiters[0][1].offset, 1)):
             number, fetch = transfer.waiters.popleft()
             link = self._links.get(number)

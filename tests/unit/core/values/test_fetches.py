@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from crdtcache.core.entry import VALUE
 from crdtcache.core.map import large_values
-from crdtcache.core.wire.messages import Fetch
+from crdtcache.core.values.fetches import PROMISED
+from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT
 from sim.engine.manual import MS
 from tests.protocol.test_large_values import LARGE, linked
@@ -61,3 +62,34 @@ def test_a_member_that_waits_for_a_chunk_is_answered_when_the_key_is_written_aga
     world.put("a", "page", LARGE[1:])
     world.carry(("a", "b"))
     assert state.fetches.answer(link).kind == ABSENT
+
+
+def test_a_promised_value_leaves_its_room_to_others():
+    world = linked("abc")
+    world["b"].map.large.largest = len(LARGE)
+    version = world.put("a", "promised", LARGE)
+    world.carry(("a", "b"))
+    fetches = world["b"]._state.fetches
+    world.put("c", "other", LARGE)
+    world.carry(("c", "b"))
+    assert list(fetches._begun) == ["promised"]
+    world.inject("a", "b", Push("promised", *version, 0, 0, PROMISED, b""))
+    for offset in list(fetches._transfers["promised"].asked):
+        world.inject("a", "b", Part("promised", *version, offset, 0, ABSENT, b""))
+    fetches.advance(world.reading("b").mono_ns)
+    assert list(fetches._begun) == ["other"]
+
+
+def test_a_gateway_that_turns_to_another_source_withdraws_its_promises():
+    """Otherwise three members may each wait for the next."""
+    world = linked("abc")
+    version = world.put("a", "page", LARGE)
+    world.carry(("a", "b"))
+    world["b"]._state.fetches._transfers["page"].far_ns = 0
+    promised = world["c"]._state.link_to(world["b"].origin).values.promised
+    world.inject("c", "b", Fetch("page", *version, 0, 100))
+    world.carry(("b", "c"))
+    assert promised == {"page": version}
+    world.inject("a", "b", Part("page", *version, 0, 0, ABSENT, b""))
+    world.carry(("b", "c"))
+    assert promised == {}
