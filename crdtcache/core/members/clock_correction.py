@@ -121,7 +121,8 @@ class Correction:
             order = "ahead of" if own > plain else "behind"
             others = f"the median of {len(peers) + 1} clocks" if len(peers) > 1 else "the clock of the only peer"
             self.reason = f"this node is {abs(own - plain) / 1_000:.1f} s {order} {others}"
-            if follows and abs(own + before - used) > self._half + error:
+            # Within twice the error, the measured time may be further from the peer's than the own time is.
+            if follows and abs(own + before - used) > max(self._half, error) + error:
                 ms = used - own
             elif not follows and 2 * abs(own - plain) < corrected_off:
                 ms = 0

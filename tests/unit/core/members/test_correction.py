@@ -541,3 +541,11 @@ def test_a_handshake_that_has_waited_through_a_pause_sets_no_clock_back(timer_is
         world.step()
     world["b"].links.connected(1, hello, world.reading("b"))
     assert error_ms(world, "b") == 0
+
+
+@pytest.mark.parametrize(("measured_ms", "moved_ms"), [(-3_600, 0), (-6_100, -6_100)])
+def test_a_correction_never_takes_a_clock_further_from_its_peer(measured_ms, moved_ms):
+    """The peer's frame has waited behind a backlog. If it is 0.6 s behind, it looks 3.6 s behind."""
+    correction = Correction(1_000, Reading(WALL_MS, 0))
+    peer = ClockOffset(WALL_MS + measured_ms, WALL_MS + measured_ms, error_ms=3_000, since_ns=0)
+    assert correction.judge([(True, peer)], 0) == moved_ms
