@@ -117,6 +117,7 @@ def _forget_ghosts(lwwmap: LWWMap, keys: list[Key]) -> None:
 
 def forget_early(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
     """Forget an entry although an older write of its key may still arrive (F5). False if its dots have no room."""
+    lwwmap.loads.needed = True  # the entry may be so recent that even the first load here would lose to it (A1)
     if not lwwmap.forget(key, entry, reading, silent=True):
         return False
     lwwmap.horizon.note([lwwmap.table.digest.keyhash64(key)], [entry])

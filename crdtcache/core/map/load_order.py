@@ -41,7 +41,7 @@ class LoadOrder:
         self._of_all = 0  # the latest forgotten change that may concern any key
         self._of_any = 0  # the latest one that may concern any key outside `loaded`
         self.latest_forgotten = 0  # no forgotten change of any key is later
-        self.needed = False  # a load has begun here, or a follower may load; else single keys are not noted
+        self.needed = False  # whether a load may depend on forgotten changes; else single keys are not noted
 
     def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
         """The `as_of` of a load of `key` that begins now: above every change that is known here, and below the next.

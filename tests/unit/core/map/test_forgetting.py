@@ -80,3 +80,15 @@ def test_the_digest_lets_go_of_forgotten_keys_when_it_is_tidied(monkeypatch):
     assert any(table.digest._groups)
     table.digest.tidy(range(merkle_digest.GROUPS))
     assert not any(table.digest._groups)
+
+
+def test_the_first_load_of_a_process_beats_a_delete_that_it_had_to_forget():
+    world = World("ab")
+    world.calm()
+    world.delete("b", "k")
+    world.carry()
+    lwwmap, reading = world["a"].map, world.reading("a")
+    assert forgetting.forget_early(lwwmap, "k", world.held("a", "k"), reading)
+    assert lwwmap.put_loaded("k", "loaded", 0, lwwmap.loads.began("k", reading), reading)
+    world.calm()
+    assert world.get("a", "k") == world.get("b", "k") == "loaded"
