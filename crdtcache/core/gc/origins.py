@@ -18,6 +18,7 @@ def to_prune(
     They are older than `forget_ms`. If there are more than `origins`, those that ended first may go earlier. A replica
     without peers prunes nothing, because no peer could restore the rows. Nor does a replica prune before it has adopted
     a greater mark of a peer. It may lack writes of processes without a row, and would answer them with GONE.
+    For the same reason, it sets its first mark only after a comparison with each region (D7, S1 and T5 drop rows).
 
     `only`: all other replicas that it knows have left. Then it needs no peer that agrees. Otherwise the rows of a
     service on one host would grow with each worker that ends.
@@ -26,6 +27,9 @@ def to_prune(
     least, mark = youngest(lwwmap, wall_ms), lwwmap.context.prune_mark
     full = full_links(links)
     if not (full or only) or any(mark < link.prune_mark <= least for link in full):
+        return []
+    compared = {link.hello.region for link in full if link.repairs.compared}
+    if not mark and any(link.hello.region not in compared for link in full):
         return []
     gone = sorted(
         (ends(origin), origin)

@@ -411,3 +411,16 @@ def test_what_had_to_make_room_is_not_covered_by_the_prune_mark() -> None:
     world.carry(("b", "a"))  # its rows come before a looks for rows to be pruned
     world.run(3_000)
     assert all(world.get("b", i) for i in range(24))
+
+
+def test_the_first_prune_mark_waits_for_a_comparison():
+    """The peer may store entries that no row names. The mark would cover them, and GONE would end them everywhere."""
+    world = met("ab")
+    wrote(world, "a", C, "k")
+    world.calm()
+    (link,) = world["b"]._state.links.values()
+    arguments = world["b"].map, {world["a"].origin}, [link], WALL_MS + world.now_ms + BRIEF.forget_ms + 1
+    link.repairs.compared = 0
+    assert to_prune(*arguments) == []
+    link.repairs.compared = 1
+    assert to_prune(*arguments) == [C]
