@@ -228,6 +228,7 @@ class Operations:
             loaders.update({key: by} if by else ())
         if sends:
             self._map.announce(key, expires_at, reading)
+            self._memory.keep(reading)
             if starts:
                 self._acks.ask(reading, region=home_of(key))
         return bool(sends)
@@ -281,6 +282,7 @@ class Operations:
         version, _ = self._map.delete(space_key(name), reading)
         self._sessions.interrupt()
         forgetting.clear_step(self._map, reading)
+        self._memory.keep(reading)
         return version
 
     @recovering

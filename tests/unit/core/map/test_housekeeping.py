@@ -176,3 +176,16 @@ def test_the_limit_holds_when_an_older_reading_shows_an_expired_entry_again(call
         replica._components.sweeper.swept_ns = replica._components.sessions._due_ns[0] = older.mono_ns
         replica.advance(older)
     assert replica.table.budget.live == 2
+
+
+@pytest.mark.parametrize("call", ["announce", "clear_space", "delete"])
+def test_an_entry_without_a_value_makes_room_for_itself(call):
+    world = World("ab", max_bytes=100_000)
+    world.calm()
+    for number in range(100):
+        world.put("a", number, "x" * 900)
+    replica, reading = world["a"], world.reading("a")
+    for number in range(10):
+        expiry = [reading.wall_ms + 1_000] if call == "announce" else []
+        getattr(replica.operations, call)(f"new{number}", *expiry, reading)
+        assert not replica.table.budget.crowded()
