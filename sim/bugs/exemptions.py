@@ -9,7 +9,7 @@ from typing import Any
 
 from crdtcache.core import replica
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import COUNT, EXPIRES, LIVE, STAMP, STATE, VALUE, Entry, Key, expired_entry
+from crdtcache.core.entry import COUNT, EXPIRES, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, expired_entry
 from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.core.gc.safe_cutoff import Absences
 from crdtcache.core.map import clock_rewind, eviction
@@ -104,3 +104,23 @@ def relayed_writes_expire_late() -> list[Patch]:
         return guarded(self, key, (*entry[:EXPIRES], later, *entry[EXPIRES + 1 :]), reading)
 
     return [Patch(FollowerRelay, "_guarded", broken)]
+
+
+@bug()
+def o2_the_older_value_wins() -> list[Patch]:
+    """O2: of two values within 100 ms, the newer one is forgotten, as if a delete had removed it."""
+    offer = LWWMap.offer
+
+    def broken(self: LWWMap, key: Key, entry: Entry, reading: Reading, *args: Any, **more: Any) -> Any:
+        stored = self.table.entries.get(key)
+        if (
+            stored is not None
+            and stored[STATE] <= entry[STATE] == GHOST
+            and 0 < abs(stored[STAMP] - entry[STAMP]) < 100 << 16
+        ):
+            newer = max(stored[:2], entry[:2])
+            self.context.leave_dot(*newer)
+            self.gone(key, newer, reading)
+        return offer(self, key, entry, reading, *args, **more)
+
+    return [Patch(LWWMap, "offer", broken)]

@@ -191,6 +191,8 @@ class NothingLost(Check):
                 continue
             elif any(w > best and w.removal and world.is_unshared(w) and outlives(world, shows, w) for w in writes):
                 continue  # other nodes had this delete before its writer forgot it
+            elif any(w > best and self._may_be_a_delete(w) and outlives(world, shows, w) for w in writes):
+                continue
             elif any(w > best and w.version in world.oracle.given_away for w in writes):
                 continue  # a later write had replaced it, and was forgotten; I22 judges what may come after that
             elif best.may_expire_by(latest_ms(self.world)):
@@ -199,6 +201,10 @@ class NothingLost(Check):
                 raise self.fail(
                     f"shows {_text(shows)}, but {best.kind} {text_of(best.version)} of n{best.node} is newer", key=key
                 )
+
+    def _may_be_a_delete(self, write: Write) -> bool:
+        """Whether a follower's set was given up. If it was late, or the queue was full, it arrived as a delete (N3)."""
+        return bool(write.applied_at) and write.version in self.world.oracle.waived
 
     def _holds_on(self, write: Write) -> bool:
         """Whether its writer runs, and has not stamped it again. Otherwise only nodes that believed it have it."""

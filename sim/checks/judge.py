@@ -28,6 +28,7 @@ __all__ = ["Finding", "Judge"]
 _VALUES = ("put", "load")
 _REMOVALS = ("delete", "clear", "clear_space")
 _READS = ("get", "use", "ready", "final")
+_IN_USE_MS = 200  # a value counts as in use for so long after its last use
 _ON_ITS_WAY_MS = 1_000  # a write that is so young at the start of a process may reach it after it is ready
 
 
@@ -47,7 +48,10 @@ class Judge:
         self._by_key: dict[str, list[Call]] = defaultdict(list)
         self._clears: list[Call] = []
         self.excused: Counter[tuple[str, str]] = Counter()
+        self._last_write_ms = 0.0
         for call in calls:
+            if call.kind in _VALUES:
+                self._last_write_ms = max(self._last_write_ms, call.end_ms)
             (self._clears if call.kind in ("clear", "clear_space") else self._by_key[call.key]).append(call)
 
     def findings(self) -> list[Finding]:
@@ -131,11 +135,16 @@ class Judge:
         is_plain = write.kind in _VALUES and write.process not in given.followers and given.full_ms == inf
         return not (is_plain and given.safe_until.get(write.process) == inf)
 
+    def _keeps_using(self, read: Call, calls: list[Call]) -> bool:
+        """Whether the process has found the value, and has gone on using it until `read`, or until the last write."""
+        uses = [call for call in calls if call.kind == "use" and call.process == read.process]
+        has_found = any(use.value not in (None, EVICTED) for use in uses)
+        return has_found and uses[-1].end_ms + _IN_USE_MS >= min(read.end_ms, self._last_write_ms)
+
     def _may_miss(self, write: Call, read: Call, calls: list[Call]) -> str:
         """The reason why `read` may miss `write`, which has not expired; "" if there is none."""
         given, expires = self._given, any(c.ttl_ms for c in calls)
-        uses = any(c.kind == "use" and c.process == read.process and c.value not in (None, EVICTED) for c in calls)
-        in_use = uses and not overlaps(given.faults, 0, write.end_ms)
+        in_use = self._keeps_using(read, calls) and not overlaps(given.faults, 0, write.end_ms)
         if given.full_ms <= read.end_ms and not in_use:
             return "full index"
         if expires and given.may_expire_early(read):

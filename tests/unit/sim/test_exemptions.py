@@ -8,7 +8,7 @@ import pytest
 
 from sim.bugs import planted
 from sim.checks.clients import Clients
-from sim.checks.ending import Bounded, Quiet
+from sim.checks.ending import Bounded, NothingLost, Quiet
 from sim.checks.loads import FreshLoads
 from sim.checks.pruning import Prunes
 from sim.checks.safety import Covered, Expiry, Monotonic
@@ -33,6 +33,13 @@ def plan_of(scenario, seed=0, faults=(), tuning=(), ops=(), **of_each_machine):
 
 def kitchen_sink(seed):
     return {"scenario": "kitchen-sink", "seed": seed}
+
+
+class NoOlderValue(NothingLost):
+    """I4 without its findings of absent keys."""
+
+    def _absent(self, *_):
+        pass
 
 
 LONG_ABSENCE = {"faults": [cut(((0, 1), (0, 2)), 1_000, 9_000)], "tuning": {"gc_hold_ms": 2_000}}
@@ -90,6 +97,12 @@ EXEMPTIONS = {
     "a side restarts from its disks": (
         {"scenario": "full-cache", "faults": RESTARTS_IN_A_CUT, "disk": "good"},
         KeptInUse,
+        "values-in-use-are-not-named",
+    ),
+    "a follower's set arrives as a delete": (kitchen_sink(8701401), NoOlderValue, "o2-the-older-value-wins"),
+    "a value is no longer in use": (
+        {"scenario": "full-cache", "ops": [Op(1_500_000, 0, "put", "once", "v"), Op(1_600_000, 0, "use", "once")]},
+        Clients,
         "values-in-use-are-not-named",
     ),
     "a full replica drops rows": (

@@ -171,3 +171,11 @@ def test_the_judge_alone_tells_a_run_with_a_bug_from_one_without(bug, scenario, 
     assert run(plan, (Clients,)).violation is None
     with bugs.planted(bug):
         assert run(plan, (Clients,)).violation.invariant.startswith("J")
+
+
+def test_a_full_cache_may_forget_a_value_only_if_others_were_written_after_its_last_use():
+    calls = [call(1, "a", "put", 1), call(2, "a", "use", 1), call(9, "a", "final")]
+    other = call(5, "a", "put", 2, key="other")
+    assert broken([*calls, other], full_ms=0) == []
+    assert broken(calls, full_ms=0) == ["J6"]
+    assert broken([*calls, other, call(5, "a", "use")], full_ms=0) == ["J6"]
