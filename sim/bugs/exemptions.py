@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core import replica
-from crdtcache.core.clock import Reading
+from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import COUNT, EXPIRES, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, expired_entry
 from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.core.gc.safe_cutoff import Absences
@@ -16,6 +16,7 @@ from crdtcache.core.map import clock_rewind, eviction
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.timers import Timers
 from crdtcache.core.values.refetch import Refetch
+from crdtcache.followers.protocol.follower import Follower
 from sim.bugs import Patch, bug
 
 
@@ -116,7 +117,7 @@ def o2_the_older_value_wins() -> list[Patch]:
         if (
             stored is not None
             and stored[STATE] <= entry[STATE] == GHOST
-            and 0 < abs(stored[STAMP] - entry[STAMP]) < 100 << 16
+            and 0 < abs(stored[STAMP] - entry[STAMP]) < 100 << COUNTER_BITS
         ):
             newer = max(stored[:2], entry[:2])
             self.context.leave_dot(*newer)
@@ -124,3 +125,15 @@ def o2_the_older_value_wins() -> list[Patch]:
         return offer(self, key, entry, reading, *args, **more)
 
     return [Patch(LWWMap, "offer", broken)]
+
+
+@bug("followers")
+def follower_stamps_go_back() -> list[Patch]:
+    """T1: a follower dates each delete a second back, below its earlier writes."""
+    delete = Follower.delete
+
+    def broken(self: Follower, key: Key, reading: Reading) -> Any:
+        self.clock.last = self._last = 0
+        return delete(self, key, reading._replace(wall_ms=reading.wall_ms - 1_000))
+
+    return [Patch(Follower, "delete", broken)]

@@ -213,7 +213,7 @@ class Stamps(Check):
 
     def __init__(self, world: Watched) -> None:
         super().__init__(world)
-        self._last: dict[int, int] = {}
+        self._last: dict[int, tuple[int, int]] = {}  # origin -> its greatest stamp, and when that write was made
         self._drift_ms = world.tuning.max_drift_ms
         self._off_ms = inf
 
@@ -222,9 +222,11 @@ class Stamps(Check):
         stamp, origin = write.version
         if write.applied_at and write.version in self.world.oracle.waived:
             return  # a follower has given it up, and later writes have overtaken it
-        if stamp <= self._last.get(origin, 0):
-            raise self.fail(f"stamp {stamp:x} is not above {self._last[origin]:x}", node=node.index, key=write.key)
-        self._last[origin] = stamp
+        last, made_at = self._last.get(origin, (0, 0))
+        if stamp > last:
+            self._last[origin] = stamp, write.at
+        elif stamp == last or write.at > made_at or not write.applied_at:  # two upstreams may apply them out of order
+            raise self.fail(f"stamp {stamp:x} is not above {last:x}", node=node.index, key=write.key)
         for other in self.world.nodes:
             replica = other.replica
             if replica is not None and other is not node and replica.map.context.frontier.get(origin, 0) >= stamp:

@@ -11,7 +11,7 @@ from sim.checks.clients import Clients
 from sim.checks.ending import Bounded, NothingLost, Quiet
 from sim.checks.loads import FreshLoads
 from sim.checks.pruning import Prunes
-from sim.checks.safety import Covered, Expiry, Monotonic
+from sim.checks.safety import Covered, Expiry, Monotonic, Stamps
 from sim.checks.touches import Touched
 from sim.checks.upkeep import Stalled, StaysForgotten
 from sim.checks.useful import Flat, KeptInUse, Refetched
@@ -100,6 +100,7 @@ EXEMPTIONS = {
         "values-in-use-are-not-named",
     ),
     "a follower's set arrives as a delete": (kitchen_sink(8701401), NoOlderValue, "o2-the-older-value-wins"),
+    "two upstreams apply writes out of order": (kitchen_sink(9000286), Stamps, "follower-stamps-go-back"),
     "a value is no longer in use": (
         {"scenario": "full-cache", "ops": [Op(1_500_000, 0, "put", "once", "v"), Op(1_600_000, 0, "use", "once")]},
         Clients,
