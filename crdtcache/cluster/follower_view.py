@@ -11,7 +11,7 @@ from crdtcache.cluster.readiness import BOOTSTRAP_S
 from crdtcache.cluster.repair_on_request import RepairReport
 from crdtcache.cluster.replica_view import Changer
 from crdtcache.cluster.view import Cluster, Readiness, Trace
-from crdtcache.cluster.wait_replicated import Reach, Replicated, check_reach
+from crdtcache.cluster.wait_replicated import Reach, Replicated, check_reach, report_losses
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Key, Value, Version
 from crdtcache.core.map.internal_keys import text_of
@@ -214,7 +214,9 @@ class FollowerView:
                 ok, acked, missing, _, why = reply[:5]
                 if reach != to and why.startswith("to="):
                     why = f"to={to}, and only {len(acked) + len(missing)} of the other hosts can be reached"
-                return Replicated(ok, [*upstream * (not self.follows_process), *acked], [*missing], now() - began, why)
+                acks = Replicated(ok, [*upstream * (not self.follows_process), *acked], [*missing], now() - began, why)
+                with self.lock:
+                    return acks if skips else report_losses(acks, follower.queue)
             why = f"not yet heard from {upstream[0]}" if upstream else "no other node is known to be up"
             why = why if self.connection.running else "this node does not run: call start()"
             return Replicated(False, [], upstream, now() - began, why)

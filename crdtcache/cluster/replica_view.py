@@ -166,7 +166,7 @@ class ReplicaView:
             own = version is None or (self.former is not None and version.origin in self.former.versions)
             written = self._replica.operations.written
         versions = partial(self._versions, self.former, written) if own else lambda: [version or written]
-        return self._acks(versions, to, skips=skips, asks_for=own)
+        return self._acks(versions, to, skips=skips, asks_for=own, writer=self.former)
 
     def _versions(self, served: FollowerState | None, *others: Version) -> list[Version] | None:
         """`others`, and the last writes for a follower. None while some of these cannot be spread yet (N4)."""
@@ -186,6 +186,7 @@ class ReplicaView:
         skips: bool,
         asks_for: bool = True,
         caller: FollowerState | None = None,
+        writer: FollowerState | None = None,
     ) -> AckWait:
         barriers = self.upstream.barriers if self.upstream is not None else None
         followed = caller is not None or (self.upstream is not None and bool(self.upstream.followers))
@@ -202,6 +203,7 @@ class ReplicaView:
             asks_for=asks_for,
             barriers=barriers,
             caller=caller,
+            writer=writer if asks_for and not skips else None,
             commit=self._commit if followed else None,
         )
 
@@ -317,7 +319,7 @@ class ReplicaView:
             return self._versions(served)
 
         others = 0 if to == "one" else max(0, to - 1) if to.__class__ is int else to
-        return self._acks(versions, others, skips=bool(skips), asks_for=own, caller=served)
+        return self._acks(versions, others, skips=bool(skips), asks_for=own, caller=served, writer=served)
 
     def _admits_pin_for(self, _served: FollowerState, key: Key, size: int) -> Wait[object]:
         check_numbers(size)

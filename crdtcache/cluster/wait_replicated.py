@@ -19,6 +19,7 @@ from crdtcache.core.report import Peer
 from crdtcache.followers.protocol.barrier import Barrier, Barriers
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.served_followers import FollowerState
+from crdtcache.followers.protocol.write_queue import Queue
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable, now
 
@@ -59,12 +60,25 @@ def check_reach(to: object) -> None:
         raise ValueError(f"wait_replicated(to={to!r}): one, region, majority, regions, all, or a number of nodes")
 
 
+def report_losses(result: Replicated, writer: FollowerState | Queue) -> Replicated:
+    """Turn a success into a failure if writes of a follower were dropped. The acks cover those, too.
+
+    Decision: each loss fails one wait, as with `fsync`. Otherwise no wait of that process would ever succeed again.
+    """
+    if not (result.ok and writer.unreported):
+        return result
+    count, writer.unreported = writer.unreported, 0
+    why = f"{count} of this follower's writes may be lost: too late for its upstream, too large, or its queue was full"
+    return result._replace(ok=False, why=why)
+
+
 class AckWait:
     """One wait for acks: call `step` until it returns True or the time is over, then `result`.
 
     `versions` returns the last awaited write of each origin, or None while they are not known. `asks_for` means that
     these are writes of this replica or of its followers, so the members can be asked for acks. `stalled` is shared by
-    the waits that skip stalled nodes. A skipped node is awaited again once its ack has arrived.
+    the waits that skip stalled nodes. A skipped node is awaited again once its ack has arrived. The lost writes
+    of `writer` are reported.
 
     "region" and "all" promise that readers see the writes. So they also wait for followers: for those of `barriers`
     except the `caller`, and, through the members' acks, for the members' followers. All other waits count only nodes
@@ -88,11 +102,12 @@ class AckWait:
         asks_for: bool = True,
         barriers: Barriers | None = None,
         caller: FollowerState | None = None,
+        writer: FollowerState | None = None,
         commit: Callable[[], Callable[[], bool]] | None = None,
     ) -> None:
         self._replica, self._lock, self._clock, self._driver = replica, lock, clock, driver
         self._find, self._to, self._alone_is_enough = versions, to, alone_is_enough
-        self._stalled, self._asks_for, self._caller = stalled, asks_for, caller
+        self._stalled, self._asks_for, self._caller, self._writer = stalled, asks_for, caller, writer
         self._shown = to in ("region", "all")
         self._barriers = barriers if self._shown else None
         self._barrier: Barrier | None = None
@@ -149,7 +164,8 @@ class AckWait:
                     self._stalled.setdefault(node, self._versions)
             acked, missing = [peer.name for peer in self._acked], [peer.name for peer in self._missing]
             missing += [follower.name for follower in self._lagging]
-            return Replicated(ok, acked, missing, now() - self._began, "" if ok else self._why())
+            result = Replicated(ok, acked, missing, now() - self._began, "" if ok else self._why())
+            return result if self._writer is None else report_losses(result, self._writer)
 
     def _has(self, versions: list[Version]) -> set[int]:
         return set.intersection(*({*self._replica.acks.acknowledged(each, shown=self._shown)} for each in versions))

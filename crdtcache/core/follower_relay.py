@@ -70,6 +70,7 @@ class FollowerRelay:
         self._memory = memory
         self._unspread: dict[int, int] = {}  # origin -> its frontier before the writes that `finish` will send
         self.loaders: dict[Key, int] = {}
+        self.dropped = 0  # the number of writes that came too late (N3)
 
     def watch(self, changed: Callable[[Key | None], None] | None, keys: dict[Key, int] | None = None) -> None:
         """Call `changed` with None for a clear, and with the key of each entry that changes, at least if in `keys`."""
@@ -172,6 +173,7 @@ class FollowerRelay:
         return stamp_ms(stamp) < reading.wall_ms - tuning.min_dead_age_ms + 2 * tuning.max_drift_ms
 
     def _note_dropped(self, reading: Reading) -> None:
+        self.dropped += 1
         self._map.horizon.refused += 1
         self._map.journal.pressed["late followers"] = reading.wall_ms
 

@@ -236,6 +236,7 @@ class Roles:
             upstream = self._serve(host_lock) or Upstream(replica, random.Random(), {}, lambda: None)
             replica.operations.listening = False  # the follower has sent the events of its own writes
             local.former = upstream.inherit(attachment, reading)
+            local.former.unreported += connection.follower.queue.unreported
             state.listen()
             view.successor = local
             if connection.missed:

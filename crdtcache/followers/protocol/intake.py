@@ -44,6 +44,7 @@ class Intake:
             self._holders.track(follower, checked_key(key))
         replica.take_events()  # those so far are not this follower's own
         self._holders.writing, written, known = (follower, key), replica.operations.written, None
+        dropped = self._relay.dropped
         if code == messages.WRITE:
             known = checked_entry(request[5]) if key is not None else None
             self._relay_write(follower, Record(request[1], request[2], request[3], key, known), reading)
@@ -55,6 +56,7 @@ class Intake:
         replica.take_events()
         self._holders.writing = None  # a call in the same frame may change this key, as a confirmed add does
         follower.applied += 1
+        follower.unreported += self._relay.dropped - dropped
         if replica.operations.written != written:
             follower.versions[replica.origin] = replica.operations.written.stamp
         if key is not None and (known is None or self.view(follower, reading, key) != known):

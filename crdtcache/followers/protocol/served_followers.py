@@ -55,6 +55,7 @@ class FollowerState:
     backlog: int = 0  # the number of writes in its queue when it attached
     applied: int = 0  # the number of its writes that were applied
     safe: int = 0  # the number of those that it need not keep
+    unreported: int = 0  # the number of its lost writes that no `wait_replicated` has reported
     number: int = 0  # of the last report
     acknowledged: int = 0  # the last report that it has acknowledged
     news: int = 0  # the last report that changed its cache

@@ -92,9 +92,21 @@ class Queue:
     """The queued writes, of at most `most_bytes` (None: no limit). `lost` counts those that were buried or dropped.
 
     `sent`, `applied` and `safe` count the writes on the current connection. `spoiled` has the keys of lost writes.
+    `unreported` counts the lost writes that no `wait_replicated` has reported.
     """
 
-    __slots__ = ("_unapplied", "_unsafe", "bytes", "lost", "most_bytes", "of_key", "safe", "spoiled", "unsent")
+    __slots__ = (
+        "_unapplied",
+        "_unsafe",
+        "bytes",
+        "lost",
+        "most_bytes",
+        "of_key",
+        "safe",
+        "spoiled",
+        "unreported",
+        "unsent",
+    )
 
     def __init__(self, most_bytes: int | None) -> None:
         self.most_bytes = most_bytes
@@ -103,7 +115,7 @@ class Queue:
         self._unsafe: deque[QueuedWrite] = deque()
         self.of_key: dict[Key | None, list[QueuedWrite]] = {}  # those that are not applied
         self.spoiled: list[Key] = []
-        self.bytes = self.lost = self.safe = 0
+        self.bytes = self.lost = self.unreported = self.safe = 0
 
     def __len__(self) -> int:
         return len(self.unsent) + len(self._unapplied) + len(self._unsafe)
@@ -223,6 +235,7 @@ class Queue:
 
     def _lose(self, write: QueuedWrite) -> None:
         self.lost += 1
+        self.unreported += 1
         if write.key is not None:
             self.spoiled.append(write.key)
 

@@ -11,6 +11,7 @@ import pytest
 
 from crdtcache import JoinRefused, Node, Tuning
 from crdtcache.config.security import new_secret
+from crdtcache.core.follower_relay import FollowerRelay
 from tests.ports import free_port
 from tests.system.followers.support import Worker, address_of, following, led, upstream_of
 from tests.unit.network.test_certificates import Authority
@@ -253,3 +254,20 @@ def test_a_deploy_may_lower_max_bytes():
         assert all(node.wait_ready(40, min_peers=1) for node in new)
         eventually(lambda: all(node.status()["bytes"] <= 200_000 for node in new))
         assert [node.fetch(address) for node in new for address in addresses] == ["latest"] * 4
+
+
+# ---- lost writes ----
+
+
+@pytest.mark.parametrize("cause", ["too late", "too large"])
+def test_a_wait_reports_a_lost_write_once(cause, monkeypatch):
+    with Node(listen=ANY, max_value_bytes="100kB") as upstream, following(address_of(upstream)) as follower:
+        with monkeypatch.context() as patch:
+            patch.setattr(FollowerRelay, "_is_late", lambda *_: cause == "too late")
+            follower["lost"] = os.urandom(200_000 if cause == "too large" else 1)
+            assert follower.wait_replicated(timeout=20, skip_stalled=True), "a request waits only to be seen"
+        result = follower.wait_replicated(timeout=20)
+        assert (result.ok, upstream.get("lost")) == (False, None)
+        assert result.why.startswith("1 of this follower's writes may be lost")
+        follower["next"] = 1
+        assert follower.wait_replicated(timeout=20)
