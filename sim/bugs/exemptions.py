@@ -32,7 +32,7 @@ def refetch_stops_half_way() -> list[Patch]:
     return [Patch(Refetch, "advance", broken)]
 
 
-@bug("fast-clock-alone")
+@bug("written-alone", "fast-clock-alone")
 def lone_replica_expires_early() -> list[Patch]:
     """D2: a replica without links ends the entries that only it has, although even its clock says that they live."""
     cutoff = Absences.cutoff

@@ -33,7 +33,7 @@ def pending_writes_are_not_merged() -> list[Patch]:
     return [Patch(Queue, "over", broken)]
 
 
-@bug("followers")
+@bug("frozen-readers", "followers")
 def registers_change_no_sum() -> list[Patch]:
     """N1: a follower that holds a counter is not notified of the increments of others."""
     changed = Holders.changed
@@ -91,7 +91,7 @@ def all_values_count_as_late() -> list[Patch]:
     return [Patch(FollowerRelay, "_guarded", broken)]
 
 
-@bug("followers")
+@bug("upstream-dies-unheard", "followers")
 def applied_counts_as_safe() -> list[Patch]:
     """N4: a follower lets go of a write that only its upstream has."""
 
@@ -112,13 +112,13 @@ def increments_are_sent_again() -> list[Patch]:
     return [Patch(Queue, "rewind", broken)]
 
 
-@bug("followers")
+@bug("frozen-readers", "followers")
 def leases_never_end() -> list[Patch]:
     """N6: a follower that was frozen shows what it cached before."""
     return [Patch(Follower, "check_lease", _nothing)]
 
 
-@bug("followers")
+@bug("frozen-readers", "followers")
 def followers_are_not_waited_for() -> list[Patch]:
     """N7: a replica confirms a write before its followers have acknowledged it."""
     return [Patch(FollowerState, "owes", _nothing)]
@@ -130,7 +130,7 @@ def former_followers_are_not_waited_for() -> list[Patch]:
     return [Patch(Barriers, "expect", _nothing)]
 
 
-@bug("followers")
+@bug("jobs-in-a-row", "followers")
 def origins_are_lent_while_in_use() -> list[Patch]:
     """N8: an origin that was returned once goes to all followers that come after."""
     welcome = vars(Upstream)["_welcome"]

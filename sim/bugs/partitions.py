@@ -91,7 +91,7 @@ def g3_lost_member_awaited_for_ever() -> list[Patch]:
     return [Patch(tombstones, "watermark", broken)]
 
 
-@bug("rogue-clock")
+@bug("sessions-beside-a-slow-clock", "rogue-clock")
 def t3_slowest_clock_followed() -> list[Patch]:
     """T3: replicas take the time of the slowest clock instead of the median, so one wrong clock misleads all."""
     judge = Correction.judge

@@ -23,7 +23,7 @@ def sessions_export_regional_values() -> list[Patch]:
     return [Patch(frames, "restricted", broken)]
 
 
-@bug("lagging-source")
+@bug("loaded-within-the-lag", "lagging-source")
 def lag_ignores_late_changes() -> list[Patch]:
     """A5: a load from a lagging source beats a change that was made within the lag, and had not arrived."""
 

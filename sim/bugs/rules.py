@@ -257,7 +257,7 @@ def correction_without_new_origin() -> list[Patch]:
     return [Patch(Replica, "_take_back", broken)]
 
 
-@bug()
+@bug("read-then-write")
 def accepted_left_out() -> list[Patch]:
     """Clock: accepted stamps do not move the own clock."""
 
@@ -281,7 +281,7 @@ def o4_dead_stored_again() -> list[Patch]:
     return [Patch(LWWMap, "offer", broken)]
 
 
-@bug()
+@bug("logout-behind-a-backlog")
 def relayed_behind_a_gap() -> list[Patch]:
     """Relay: a node that has a slice behind a gap forwards it as if it had all writes before it."""
     make_slice = delta_slices.make_slice

@@ -41,7 +41,7 @@ def backlog_starts_over_once() -> list[Patch]:
     return [Patch(Outbox, "poll", broken)]
 
 
-@bug("slow-link")
+@bug("logout-behind-a-backlog", "slow-link")
 def versions_wait_for_values() -> list[Patch]:
     """X4: nothing overtakes a backlog."""
 

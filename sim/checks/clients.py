@@ -26,7 +26,7 @@ _POLLED = 16  # keys that each client reads at each sample
 
 
 class Clients(Check):
-    """J1 to J9: the guarantees as clients see them (`judge`)."""
+    """J1 to J10: the guarantees as clients see them (`judge`)."""
 
     name = "J"
 

@@ -51,7 +51,8 @@ def circumstances_of(plan: Plan, lifetimes: dict[Hashable, Span]) -> Circumstanc
     for process, (first_ms, last_ms) in lifetimes.items():
         assert isinstance(process, tuple)
         if process in followers or replaced:
-            safe_until[process] = -inf if overlaps(faults, first_ms, inf) else inf
+            is_kept = not (replaced or mishaps) and _queues_suffice(plan)
+            safe_until[process] = inf if is_kept or not overlaps(faults, first_ms, inf) else -inf
             continue
         own = [
             life for life in lives if life.node == process[0] and life.begin_ms <= first_ms <= last_ms <= life.end_ms
@@ -64,6 +65,7 @@ def circumstances_of(plan: Plan, lifetimes: dict[Hashable, Span]) -> Circumstanc
         wrong_clocks=wrong_clocks(plan),
         long_absences=long_absences(plan),
         faults=faults,
+        connected_until_ms=_connected_until_ms(plan),
         full_ms=_full_ms(plan),
         outages=_outages(plan, mishaps),
         in_memory=_in_memory(plan),
@@ -141,6 +143,26 @@ def _outages(plan: Plan, mishaps: list[Span]) -> list[Span]:
         ends = [(fault.start_ms, fault.start_ms + down_ms), (fault.end_ms, fault.end_ms)]
         spans += ends if fault.kind in ENDS else [(fault.start_ms, fault.end_ms)]
     return _widened(plan, spans)
+
+
+def _queues_suffice(plan: Plan) -> bool:
+    """Whether at most one replica is killed, and all faults end long before a follower's write is late (N3, N4)."""
+    kinds, instants = [f.kind for f in plan.faults], [at for f in plan.faults for at in (f.start_ms, f.end_ms)]
+    is_brief = 3 * (max(instants, default=0) - min(instants, default=0)) < plan.tuned().min_dead_age_ms
+    return is_brief and {*kinds} <= {"cut", "crash"} and kinds.count("crash") < min(2, len(plan.machines))
+
+
+def _connected_until_ms(plan: Plan) -> float:
+    """The first fault. A frozen follower is none, nor is a plan's only bottleneck, or its only takeover of a host."""
+    if any(m.start_ms or m.partial or m.outgrows or m.pod or m.runs_release(0) for m in plan.machines):
+        return 0
+    faults = plan.faults
+    if len(faults) == 1:
+        hosts = [plan.machines[index] for index in faults[0].nodes]
+        is_takeover = faults[0].kind == "crash" and all(host.workers and not host.disk for host in hosts)
+        faults = () if is_takeover or faults[0].kind == "bottleneck" else faults
+    starts = [op.at_us / 1_000 for op in plan.ops if op.kind == "retire"] + [first for first, _ in wrong_clocks(plan)]
+    return min([inf, *starts, *(fault.start_ms for fault in faults)])
 
 
 def _in_memory(plan: Plan) -> frozenset[str]:

@@ -37,7 +37,8 @@ class Call(NamedTuple):
     #: When it began; for a load, when its function did; for wait, ack and seen, when the write did.
     begin_ms: float
     end_ms: float
-    #: The value that was written or read; None for a miss. For a touch, whether it found the key; for a wait, `ok`.
+    #: The value that was written or read; None for a miss. For a touch or an incr, whether it found the key.
+    #: For a wait, `ok`.
     value: object = None
     #: 0 for none.
     ttl_ms: float = 0
@@ -62,6 +63,8 @@ class Circumstances:
     long_absences: Sequence[Span] = ()
     #: When a connection or a process had any fault.
     faults: Sequence[Span] = ()
+    #: Until then every write spreads without a hindrance that the guarantees allow for.
+    connected_until_ms: float = 0
     #: From this time on, more keys were written than the smallest index holds.
     full_ms: float = inf
     #: When a wait may fail: a fault lasts, or a process has ended and may not be known as down yet.

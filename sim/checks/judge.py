@@ -9,6 +9,7 @@ J6  An entry is there until it is removed or expires, however long touches exten
 J7  A counter is at least the increments that have outlived their processes, and at most those since its reset.
 J8  A wait for all members succeeds, also soon after one of them has crashed.
 J9  A value is in memory if all values fit, or if the process keeps using it.
+J10 While all are connected, no process reads a replaced value after a wait for all, or after two seconds and its lease.
 
 Decision: only `Circumstances` excuse a result, and only for the calls that they touch. Refused: to ask the core whether
 it had to give something up. A fault of the core would then excuse itself.
@@ -28,6 +29,7 @@ __all__ = ["Finding", "Judge"]
 _VALUES = ("put", "load")
 _REMOVALS = ("delete", "clear", "clear_space")
 _READS = ("get", "use", "ready", "final")
+_STALE_MS = 2_000  # for so long a replica may show a replaced value
 _IN_USE_MS = 200  # a value counts as in use for so long after its last use
 _ON_ITS_WAY_MS = 1_000  # a write that is so young at the start of a process may reach it after it is ready
 
@@ -49,6 +51,7 @@ class Judge:
         self._clears: list[Call] = []
         self.excused: Counter[tuple[str, str]] = Counter()
         self._last_write_ms = 0.0
+        self._has_read: set[tuple[Call, Call]] = set()  # a write, and one whose value its process had read before
         for call in calls:
             if call.kind in _VALUES:
                 self._last_write_ms = max(self._last_write_ms, call.end_ms)
@@ -85,7 +88,7 @@ class Judge:
     def _is_before(self, first: Call, second: Call) -> bool:
         """Whether `second` must win over `first`, whatever correct clocks say."""
         in_turn = first.process == second.process and second.kind != "load" and first.end_ms < second.begin_ms
-        return in_turn or self._latest(first) < self._earliest(second)
+        return in_turn or self._latest(first) < self._earliest(second) or (second, first) in self._has_read
 
     def _expiries(self, write: Call, calls: list[Call], until_ms: float) -> list[float]:
         """The expiry of `write`, and of each touch that may have found it."""
@@ -149,7 +152,9 @@ class Judge:
             return "full index"
         if expires and given.may_expire_early(read):
             return "wrong clock"
-        if any(given.is_misdated(c) for c in calls if c.kind in (*_VALUES, *_REMOVALS, "begin", "incr") or c.ttl_ms):
+        dated = [c for c in calls if c.kind in (*_VALUES, *_REMOVALS, "begin", "incr") or c.ttl_ms]
+        has_no_rival = dated == [write] and not (expires or self._may_be_forgotten(write))
+        if any(map(given.is_misdated, dated)) and not has_no_rival:
             return "wrong clock"
         # A writer that was cut off had the only copy, and may have believed a wrong clock.
         was_alone = overlaps(given.faults, write.begin_ms) and overlaps(given.wrong_clocks, 0, read.end_ms)
@@ -171,6 +176,8 @@ class Judge:
         for call in calls:
             sources = [call] if call.kind in _VALUES + _REMOVALS else []
             begun[call.begin_ms] += sources
+            if call.kind in ("put", "delete") and call.process in known and call.process not in self._given.followers:
+                self._has_read.add((call, known[call.process]))
             if call.kind in _VALUES:
                 written[call.value].append(call)
             elif call.kind in ("ack", "seen"):
@@ -185,6 +192,7 @@ class Judge:
                     continue
                 yield from self._is_fresh(call, sources, [known[call.process]] if call.process in known else [], calls)
                 yield from self._is_alive(call, sources, calls)
+                yield from self._is_recent(call, sources, calls)
             if len(sources) == 1:
                 known[call.process] = max(sources[0], known.get(call.process, sources[0]), key=self._earliest)
                 if self._given.is_safe(call) and sources[0] not in lasting:
@@ -212,6 +220,26 @@ class Judge:
         if late_ms > 2 * self._skew_ms:
             wrong = any(map(self._given.is_misdated, [read, *sources, *(c for c in calls if c.kind == "touch")]))
             yield "J5", read, f"reads {read.value!r:.40} {late_ms:.0f} ms after its expiry", "wrong clock" * wrong
+
+    def _due(self, read: Call, calls: list[Call]) -> list[Call]:
+        """The changes by replicas that must have reached the process of `read`."""
+        given = self._given
+        if read.end_ms >= given.connected_until_ms:
+            return []
+        waited = {c.begin_ms for c in calls if c.kind == "wait" and c.value and c.end_ms < read.begin_ms}
+        old_ms = read.begin_ms - _STALE_MS - self._tuning.silent_ms * (read.process in given.followers)
+        changes = [c for c in calls if c.kind in ("put", "incr", *_REMOVALS) and c.process not in given.followers]
+        return [c for c in changes if c.begin_ms in waited or (c.end_ms < old_ms and given.is_safe(c))]
+
+    def _is_recent(self, read: Call, sources: list[Call], calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
+        def is_replaced(old: Call, new: Call) -> bool:
+            caught_up_ms, margin_ms = new.end_ms + old.lag_ms, 2 * self._skew_ms  # when a lagging source shows `new`
+            lags = old.lag_ms > 0 and old.begin_ms + margin_ms < caught_up_ms < read.begin_ms - margin_ms
+            return lags or self._is_before(old, new)
+
+        for new in self._due(read, calls):
+            if all(is_replaced(old, new) for old in sources):
+                yield "J10", read, f"still reads {read.value!r:.40} after the {new.kind} of {_when(new)}", ""
 
     def _are_equal(self, finals: list[Call], calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
         for final in finals[1:]:
@@ -253,8 +281,12 @@ class Judge:
         given, users = self._given, set()
         all_fit = bool(writes) and writes[0].key in given.in_memory and all(map(given.is_safe, writes))
         for call in calls:
-            is_use = call.kind == "use" and len(writes) == 1 and call.process not in given.followers
-            if call.value == EVICTED and ((is_use and call.process in users) or (call.kind == "final" and all_fit)):
+            follows = call.process in given.followers
+            is_use = (
+                call.kind == "use" and len(writes) == 1 and not (follows and overlaps(given.faults, 0, call.end_ms))
+            )
+            is_lost = call.value == EVICTED or (is_use and follows and call.value is None and not writes[0].ttl_ms)
+            if is_lost and ((is_use and call.process in users) or (call.kind == "final" and all_fit)):
                 yield "J9", call, "has evicted a value that it keeps using, or has room for", ""
             elif is_use and call.value not in (None, EVICTED):
                 users.add(call.process)
@@ -267,12 +299,15 @@ class Judge:
         safe = [c for c in added if given.is_safe(c) and c.process not in given.followers]
         lasting = [reset for reset in resets if given.is_safe(reset)]
         most = sum(not any(self._is_before(each, reset) for reset in lasting) for each in added)
+        yield from self._counts_soon(calls)
+        touches = [call for call in calls if call.kind == "touch"]
         for final in calls:
             total = final.value or 0
             if final.kind != "final" or not isinstance(total, int):
                 continue
-            is_plain = not (resets or any(call.kind == "touch" for call in calls))
-            least = sum(not self._may_have_expired(each, final, added) for each in safe) if is_plain else 0
+            least = 0 if resets or touches else sum(not self._may_have_expired(each, final, added) for each in safe)
+            if len(touches) == 1 and not resets:
+                least = int(self._extends(touches[0], final))
             text = f"reads {total}, of {least} to {most} increments"
             if total < least:
                 yield "J7", final, text, self._may_miss(added[0], final, calls)
@@ -281,9 +316,24 @@ class Judge:
                 excuse = self._may_return(added[0], final, calls) or "full index" * is_full
                 yield "J7", final, text, excuse if total <= len(added) else ""
 
+    def _counts_soon(self, calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
+        """J10 for a counter that never ends."""
+        if self._given.full_ms < inf or any(call.ttl_ms or call.kind in _REMOVALS for call in calls):
+            return
+        for read in calls:
+            if read.kind == "get" and isinstance(read.value, int) and read.value < (due := len(self._due(read, calls))):
+                yield "J10", read, f"still reads {read.value} after {due} increments", ""
+
+    def _extends(self, touch: Call, read: Call) -> bool:
+        """Whether `touch` has found its counter, and lets it live until `read`."""
+        lasts = not touch.ttl_ms or touch.begin_ms + touch.ttl_ms > read.end_ms + 2 * self._skew_ms
+        return lasts and bool(touch.value) and self._given.is_safe(touch) and touch.process not in self._given.followers
+
     def _may_have_expired(self, increment: Call, read: Call, added: list[Call]) -> bool:
         """The first TTL of a counter applies. An increment ends with any other that may have begun its window."""
         margin_ms = 2 * self._skew_ms + self._tuning.max_drift_ms
+        if increment.value is False and increment.ttl_ms:  # it has begun the window itself
+            added = [increment]
         return any(
             c.ttl_ms and increment.begin_ms - margin_ms <= c.end_ms + c.ttl_ms <= read.end_ms + margin_ms for c in added
         )

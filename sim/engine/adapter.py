@@ -630,7 +630,7 @@ class SimNode:
         result: object = value
         if kind == "delete" and process > 0:  # a replica's client sees what it deletes, as with `pop`
             self.record(process, "get", key, "", 0, found)
-        elif kind == "touch":
+        elif kind == "touch" or (kind == "incr" and process > 0):
             result = found is not None
         elif kind in ("get", "use", "final", "ready"):
             result = None if found is None else EVICTED if found[STATE] == GHOST else found[VALUE]

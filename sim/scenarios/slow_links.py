@@ -73,3 +73,13 @@ def slow_link(seed: int, nodes: int | None) -> Plan:
 def slow_link_crashes(seed: int, nodes: int | None) -> Plan:
     """As `slow-link`, but a writer or a gateway crashes during the backlog, or the backlog exceeds the log."""
     return _overload("slow-link-crashes", seed, nodes, is_rough=True)
+
+
+@scenario
+def logout_behind_a_backlog(seed: int, nodes: int | None) -> Plan:
+    """As `slow-link`, with a session that is deleted at the peak of the backlog, and read in the other region."""
+    plan = _overload("logout-behind-a-backlog", seed, nodes, is_rough=False)
+    ops = []
+    for key, at_us in (("early", 5_000_000), ("late", 8_000_000)):
+        ops += [Op(1_500_000, 0, "put", key, "in"), Op(at_us, 0, "delete", key), Op(at_us + 2_001_000, 1, "get", key)]
+    return plan.but(ops=tuple(sorted([*plan.ops, *ops])))

@@ -102,3 +102,83 @@ def counted_by_a_fast_clock(seed: int, nodes: int | None) -> Plan:
         Fault("wrong", 0, 5_000, nodes=(0,), amount=600_000),
     ]
     return make(name, seed, nodes=count, calm_ms=6_000, faults=broken, ops=ops, count=0)
+
+
+@scenario
+def frozen_readers(seed: int, nodes: int | None) -> Plan:
+    """Followers stall during a logout, for a moment or beyond their lease. They show no old session, and no old sum."""
+    rng, count = rng_of("frozen-readers", seed), nodes or 2
+    ops = [Op(at_us, count - 1, "incr", "c") for at_us in (1_500_000, 2_500_000)]
+    ops += [Op(at_us, 0, "get", "c", by=3) for at_us in (2_000_000, 6_000_000)]
+    for by, kind, frozen_ms in ((1, "confirm", rng.randrange(100, 400)), (2, "delete", rng.randrange(3_500, 4_000))):
+        ops += [Op(1_500_000, 0, "put", f"session{by}", "in"), Op(2_000_000, 0, "get", f"session{by}", by=by)]
+        ops += [Op(2_000_000 + 500_000 * by, 0, "freeze", "", "", frozen_ms, by)]
+        ops += [Op(2_010_000 + 500_000 * by, count - 1, kind, f"session{by}")]
+    return make("frozen-readers", seed, nodes=count, calm_ms=7_500, ops=ops, count=0, machines={0: {"workers": 3}})
+
+
+@scenario
+def upstream_dies_unheard(seed: int, nodes: int | None) -> Plan:
+    """A replica is killed before it could pass on the writes of its workers. They send them to its successor."""
+    name = "upstream-dies-unheard"
+    rng, count = rng_of(name, seed), nodes or 2
+    ops = [Op(rng.randrange(2_960_000, 2_990_000), 0, "put", f"k{n}", "v", by=1 + n % 2) for n in range(8)]
+    broken = [
+        faults.cut(faults.between([0], range(1, count)), 3_000, 3_900, "one"),
+        Fault("crash", 3_500, 3_900, nodes=(0,)),
+    ]
+    machines = {0: {"workers": 2}}
+    return make(name, seed, nodes=count, calm_ms=6_000, faults=broken, ops=ops, count=0, machines=machines, rtt_ms=100)
+
+
+@scenario
+def jobs_in_a_row(seed: int, nodes: int | None) -> Plan:
+    """Followers end, and their successors write at the same instants. Each write reaches all replicas."""
+    rng, count = rng_of("jobs-in-a-row", seed), nodes or 2
+    ops = [Op(1_500_000, 0, "put", "first", "v", by=1), Op(2_500_000, 0, "quit", "", "", 100, 1)]
+    ops.append(Op(2_500_000, 0, "kill", "", "", 200, 2))
+    for at_us in rng.sample(range(6_000_000, 6_500_000), 4):
+        ops += [Op(at_us, 0, "put", f"k{at_us}.{by}", "v", by=by) for by in (1, 2)]
+    return make("jobs-in-a-row", seed, nodes=count, calm_ms=7_000, ops=ops, count=0, machines={0: {"workers": 2}})
+
+
+@scenario
+def read_then_write(seed: int, nodes: int | None) -> Plan:
+    """A node replaces values that it has just read. It wins, although the first writer's clock is a little ahead."""
+    rng, count, ops = rng_of("read-then-write", seed), nodes or 2, []
+    for at_us in rng.sample(range(1_500_000, 3_000_000), 4):
+        key = f"k{at_us}"
+        ops += [Op(at_us, 0, "put", key, "old"), Op(at_us + 5_000, 1, "get", key)]
+        ops.append(Op(at_us + 6_000, 1, "put", key, "new"))
+    return make("read-then-write", seed, nodes=count, calm_ms=3_500, ops=ops, count=0, machines={0: {"offset_ms": 50}})
+
+
+@scenario
+def written_alone(seed: int, nodes: int | None) -> Plan:
+    """A node that is cut off begins sessions. They live there, and everywhere after the heal."""
+    rng, count = rng_of("written-alone", seed), nodes or 3
+    ops = [Op(rng.randrange(7_000_000, 8_000_000), 0, "put", f"session{n}", "in", 60_000) for n in range(4)]
+    cut = faults.cut(faults.between([0], range(1, count)), 2_000, 10_000, "one")
+    return make("written-alone", seed, nodes=count, calm_ms=10_000, faults=[cut], ops=ops, count=0)
+
+
+@scenario
+def sessions_beside_a_slow_clock(seed: int, nodes: int | None) -> Plan:
+    """One clock is set back. On all other nodes, sessions still end on time."""
+    name = "sessions-beside-a-slow-clock"
+    rng, count = rng_of(name, seed), max(nodes or 3, 3)
+    ops = [
+        Op(1_500_000, 1, "put", "session", "in", 6_000),
+        Op(rng.randrange(7_600_000, 8_000_000), 2, "get", "session"),
+    ]
+    step = Fault("step", 5_000, 9_000, nodes=(0,), amount=-2_000)
+    return make(name, seed, nodes=count, calm_ms=9_000, faults=[step], ops=ops, count=0)
+
+
+@scenario
+def loaded_within_the_lag(seed: int, nodes: int | None) -> Plan:
+    """A far node loads from a lagging source while the delete is on its way. The old row does not stay."""
+    name, at_us = "loaded-within-the-lag", rng_of("loaded-within-the-lag", seed).randrange(3_100_000, 3_150_000)
+    ops = [Op(3_000_000, 0, "delete", "price"), Op(at_us, 1, "begin", "price"), Op(5_500_000, 1, "get", "price")]
+    ops.append(Op(at_us + 5_000, 1, "lagged", "price", "old", 1_000))
+    return make(name, seed, nodes=nodes or 2, calm_ms=6_000, ops=ops, count=0, rtt_ms=360, tuning={"max_drift_ms": 50})

@@ -214,7 +214,10 @@ class Process:
         self.frozen -= 1
         if self.running and not self.frozen:
             for key in list(self.follower.table.entries):
-                self.crowd.read(self, key, self.follower.entry(key, self.reading()))
+                entry = self.follower.entry(key, self.reading())
+                self.crowd.read(self, key, entry)
+                if entry is not None and isinstance(key, str):
+                    self.node.record(-self.number, "get", key, "", 0, entry)
             self.turn()
 
     def end(self, *, power: bool = False, leave: bool = False) -> None:

@@ -31,6 +31,7 @@ from crdtcache.followers.protocol.messages import Broken
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.followers.protocol.stream_and_lease import Attachment
 from crdtcache.followers.protocol.upstream import Upstream
+from sim.checks.history import Call
 from sim.checks.losses import is_unrecorded
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
@@ -273,6 +274,7 @@ class Confirming:
     def __init__(self, server: UpstreamProcess, caller: FollowerState | None, key: Key, order: Order) -> None:
         self._server, self._caller, self._key, self._order = server, caller, key, order
         self._version = Version(*order[1:])
+        self._began = server.node.engine.now
         self._until = server.node.engine.now + _WAIT
         self._confirmed: set[int] = set()
         reading = server.node.reading()
@@ -290,6 +292,10 @@ class Confirming:
             if origin not in self._confirmed:
                 self._confirmed.add(origin)
                 server.crowd.confirmed(origin, self._key, self._order, self._caller)
+        node, peers = server.node, [p.origin for p in replica.report.peers() if p.standing in ("alive", "suspect")]
+        if self._caller is None and self._confirmed >= {replica.origin, *peers}:
+            span = self._began / MS, node.engine.now / MS
+            node.calls.append(Call((node.index, node.process), "wait", str(self._key), *span, value=True))
         return len(self._confirmed) > replica.report.stats()["links_up"] or server.node.engine.now >= self._until
 
     def result(self) -> int:

@@ -164,6 +164,22 @@ def test_a_later_wrong_clock_excuses_only_a_write_that_may_still_be_queued(follo
         ("absent-item-left-out", "away-across-collection", 0),
         ("g1-hearsay-counts-at-once", "split-writers", 2),
         ("g1-hearsay-counts-at-once", "split-writers", 3),
+        ("leases-never-end", "frozen-readers", 0),
+        ("followers-are-not-waited-for", "frozen-readers", 0),
+        ("registers-change-no-sum", "frozen-readers", 0),
+        ("former-followers-are-not-waited-for", "frozen-at-a-takeover", 3),
+        ("applied-counts-as-safe", "upstream-dies-unheard", 0),
+        ("origins-are-lent-while-in-use", "jobs-in-a-row", 0),
+        ("hits-of-followers-are-no-use", "read-by-followers", 0),
+        ("accepted-left-out", "read-then-write", 0),
+        ("lone-replica-expires-early", "written-alone", 0),
+        ("t3-slowest-clock-followed", "sessions-beside-a-slow-clock", 0),
+        ("t5-values-become-tombstones", "counted-by-a-fast-clock", 0),
+        ("versions-wait-for-values", "logout-behind-a-backlog", 0),
+        ("relayed-behind-a-gap", "logout-behind-a-backlog", 0),
+        ("lag-ignores-late-changes", "loaded-within-the-lag", 0),
+        ("i18-an-increment-takes-back-a-touch", "touched-counters", 0),
+        ("i18-an-expiry-ends-the-whole-counter", "windows", 0),
     ],
 )
 def test_the_judge_alone_tells_a_run_with_a_bug_from_one_without(bug, scenario, seed):
@@ -179,3 +195,18 @@ def test_a_full_cache_may_forget_a_value_only_if_others_were_written_after_its_l
     assert broken([*calls, other], full_ms=0) == []
     assert broken(calls, full_ms=0) == ["J6"]
     assert broken([*calls, other, call(5, "a", "use")], full_ms=0) == ["J6"]
+
+
+@pytest.mark.parametrize(
+    ("second", "follower", "connected_until_ms", "guarantees"),
+    [
+        (21.9, "", inf, []),
+        (22.1, "", inf, ["J10"]),
+        (22.1, "", 22_000, []),
+        (24.9, "c", inf, []),
+        (25.1, "c", inf, ["J10"]),
+    ],
+)
+def test_a_deleted_value_is_read_for_two_seconds_and_a_lease(second, follower, connected_until_ms, guarantees):
+    calls = [*UNDONE[:2], call(second, "c", "get", "stale")]
+    assert broken(calls, followers=frozenset(follower), connected_until_ms=connected_until_ms) == guarantees
