@@ -130,7 +130,7 @@ def former_followers_are_not_waited_for() -> list[Patch]:
     return [Patch(Barriers, "expect", _nothing)]
 
 
-@bug("jobs-in-a-row", "followers")
+@bug("followers", "jobs-in-a-row")
 def origins_are_lent_while_in_use() -> list[Patch]:
     """N8: an origin that was returned once goes to all followers that come after."""
     welcome = vars(Upstream)["_welcome"]
