@@ -131,11 +131,14 @@ def _uncover(lwwmap: LWWMap, origin: int) -> None:
     """Account for no write of `origin`, and drop the context that came from the disk.
 
     That context may cover a delete of such a write. A delete is covered only together with what it had seen (C3).
+    The horizon takes over from O3: it refuses these writes if a later change of their keys was forgotten here.
     """
-    context, born = lwwmap.context, lwwmap.horizon.born
+    context, born, once_covered = lwwmap.context, lwwmap.horizon.born, lwwmap.horizon.once_covered
+    context.know(origin)
     saved = [] if context.uncovered else [each for each, now in context.frontier.items() if now <= born]
     for each in (origin, *saved):
         if each != lwwmap.origin:
+            once_covered[each] = max(context.ends(each), once_covered.get(each, 0))
             context.uncover(each)
             lwwmap.log.prune([each], 0)
 

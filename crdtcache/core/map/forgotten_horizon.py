@@ -22,7 +22,7 @@ from operator import sub
 from typing import Final, NamedTuple
 
 from crdtcache.core.clock import COUNTER_BITS
-from crdtcache.core.entry import AS_OF, STAMP, Entry, Key, is_pinned
+from crdtcache.core.entry import AS_OF, ORIGIN, STAMP, Entry, Key, is_pinned
 from crdtcache.core.table.table import Table
 
 _TICK_BITS: Final = COUNTER_BITS + 6  # the array counts in steps of 64 ms, which last for eight years
@@ -48,7 +48,8 @@ class Horizon:
         self._table = table
         self.forgetting = False  # a key GC round is forgetting keys, so comparing digests is useless
         self.born = 0  # the start of the process, as a stamp
-        self.since = 0  # writes up to this stamp are never refused
+        self.since = 0  # writes up to this stamp are not refused, unless they are `once_covered`
+        self.once_covered: dict[int, int] = {}  # origin -> how far it was accounted for before D7 gave that up
         self.latest = 0  # the greatest `as_of` that was noted
         self.refused = 0  # the number of refused writes
         self.unsaved: list[int] | None = None  # the shares noted since the last checkpoint; None without a disk
@@ -92,7 +93,9 @@ class Horizon:
 
     def refuses(self, key: Key, entry: Entry) -> bool:
         """Whether a newer entry of `key` may have been forgotten here. A pin is never refused on a suspicion."""
-        if entry[AS_OF] > self.latest or entry[STAMP] <= self.since or is_pinned(entry):
+        if entry[AS_OF] > self.latest or is_pinned(entry):
+            return False
+        if self.once_covered.get(entry[ORIGIN], 0) < entry[STAMP] <= self.since:
             return False
         noted = self._ticks[self._table.digest.keyhash64(key) * len(self._ticks) >> 64]
         return noted > 0 and min((entry[AS_OF] >> _TICK_BITS) - self._zero, _LAST_TICK) <= noted

@@ -9,6 +9,7 @@ from crdtcache.core.map import eviction, forgetting
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.table import merkle_digest
 from sim.engine.manual import WALL_MS, World
+from tests.unit.core.map.test_checkpoint import Disk
 
 
 def test_a_horizon_of_another_size_raises_only_the_shares_that_overlap():
@@ -92,3 +93,26 @@ def test_the_first_load_of_a_process_beats_a_delete_that_it_had_to_forget():
     assert lwwmap.put_loaded("k", "loaded", 0, lwwmap.loads.began("k", reading), reading)
     world.calm()
     assert world.get("a", "k") == world.get("b", "k") == "loaded"
+
+
+def test_a_delete_holds_although_a_lone_replica_drops_its_tombstone_and_the_context_of_its_disk():
+    world = World("ab")
+    disk = Disk(world["a"])
+    world.put("b", "session", "in")
+    for number in range(24):
+        world.put("b", number, "x" * 2_000 if number % 2 else "x", 1_000)
+    world.calm()
+    disk.save()
+    world.cut("a", "b")
+    world.run(100)
+    replica = world.add("a", seeded=True, max_bytes=60_000)
+    replica.persistence.restore(disk.entries.items(), world.reading("a"))
+    assert replica.persistence.account(disk.accounted, whole=True)
+    world.delete("a", "session")
+    assert forgetting.forget_early(replica.map, "session", world.held("a", "session"), world.reading("a"))
+    world.run(1_500)
+    for number in range(40):
+        world.put("a", f"new{number}", "x" * 500)
+    assert replica.map.context.uncovered
+    world.calm()
+    assert world.get("a", "session") is world.get("b", "session") is None
