@@ -50,7 +50,7 @@ class FreshLoads(Check):
         world = self.world
         now_ms = world.unix_ms + world.skew_ms
         for key, loads in self._loads.items():
-            writes = world.oracle.writes[key]
+            writes = world.oracle.writes.get(key, [])  # none, if a corrected clock took them back
             if not world.is_intact(key):
                 continue
             by_version = {load.version: load for load in loads}
