@@ -80,7 +80,7 @@ def as_key(key: object, limits: Limits) -> Key:
 
 def as_keys(keys: object, limits: Limits) -> list[Key]:
     names = list(as_list(keys))
-    short = names and {*map(type, names)} == {str} and max(map(len, names)) * 4 < limits.key_bytes
+    short = {*map(type, names)} == {str} and max(map(len, names)) * 4 < limits.key_bytes
     if not short:
         names = [as_key(key, limits) for key in names]
     if len(frozenset(names)) != len(names):
