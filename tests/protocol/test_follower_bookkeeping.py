@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from crdtcache.core.clock import COUNTER_BITS, NEVER
+from crdtcache.core.entry import dead_entry, live_entry
 from crdtcache.core.events import PeerDown, PeerUp
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.calls import Calls
-from crdtcache.followers.protocol.messages import Broken, Identity
+from crdtcache.followers.protocol.messages import Broken, Identity, checked_entry
 from sim.engine.manual import FAST
 from tests.protocol.following import cluster
 
@@ -165,3 +166,56 @@ def test_it_stops_showing_a_former_value_when_its_upstream_does(world, process):
         world.step(50)
         process.exchange()
     assert process.held("page") != "old"
+
+
+def test_a_followers_write_leaves_the_own_writes_of_its_upstream_unsent():
+    world = cluster("ab")
+    process = world.follower("a")
+    version = world.put("a", "own", "v")
+    process.put("k", "v")
+    process.send()
+    assert world["a"].map.sent < version.stamp
+
+
+@pytest.mark.parametrize("obstacle", ["", "unsent write", "no lease"])
+def test_a_lookup_skips_the_queue_only_within_the_lease_and_behind_all_writes(obstacle):
+    process = cluster("a").follower("a")
+    if obstacle == "unsent write":
+        process.delete("k")
+    elif obstacle:
+        process.follower.lease_ms = process.now.wall_ms
+    assert (process.attachment.ask_at_once("k", process.now) is None) is bool(obstacle)
+
+
+def test_local_hits_keep_a_value_in_the_upstream():
+    world = cluster("a", maxsize=5)
+    process = world.follower("a")
+    process.put("hot", "v")
+    for number in range(10):
+        process.follower.table.promote("hot")
+        world.run(world.tuning.keepalive_ms)
+        world.put("a", number, "v")
+    assert world.get("a", "hot") == "v"
+
+
+def test_entries_with_too_many_fields_are_refused_by_both_sides():
+    process = cluster("a").follower("a")
+    with pytest.raises(Broken):
+        checked_entry(dead_entry(64, 5, (1, 2, 3)))
+    with pytest.raises(Broken):
+        process.attachment._cache("k", (*live_entry(64, 5, 0, 1), "v"), process.now, used=True)
+
+
+def test_a_follower_on_another_host_is_no_sibling():
+    world = cluster("a")
+    world.follower("a")
+    assert world.upstream("a").siblings() == []
+
+
+def test_a_bad_argument_of_a_call_is_answered_with_its_error():
+    world = cluster("a")
+    process = world.follower("a")
+    world.upstream("a")._services["number"] = lambda _, text: int(text)
+    call = process.follower.call("number", ("five",), process.now.mono_ns + 10**9)
+    process.exchange()
+    assert "five" in call.error

@@ -424,3 +424,15 @@ def test_the_first_prune_mark_waits_for_a_comparison():
     assert to_prune(*arguments) == []
     link.repairs.compared = 1
     assert to_prune(*arguments) == [C]
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_replica_without_links_prunes_only_if_each_seed_has_answered(is_own):
+    world = World("a", tuning=BRIEF, seeded=True)
+    links = world["a"].links
+    links.learn_seeds(["seed:2738"], world.reading("a"))
+    links.directory.book.failed("seed:2738", world.reading("a").mono_ns, own=is_own)
+    wrote(world, "a", C, "k")
+    world.now_ms += BRIEF.forget_ms + 1
+    links.prune(world.reading("a"))
+    assert known(world, "a") == ([] if is_own else [C])

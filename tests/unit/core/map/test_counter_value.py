@@ -9,7 +9,7 @@ import pytest
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import COUNT, EXPIRES, VALUE, Entry, Key, dead_entry, expired_entry, live_entry
 from crdtcache.core.map import expiry, forgetting
-from crdtcache.core.map.counter_value import Tally
+from crdtcache.core.map.counter_value import Tally, sum_of
 from crdtcache.core.map.internal_keys import FOLDED, register_key
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.tuning import Tuning
@@ -95,3 +95,7 @@ def test_the_cached_sum_is_the_function_in_all_orders_of_three_registers_a_delet
             assert stored.table.shown("hits") == stored.counters.tally("hits").value(now.wall_ms), order
         shown = stored.table.shown("hits")
         assert (shown and shown[VALUE]) == expected, order
+
+
+def test_a_later_register_without_an_expiry_does_not_make_a_counter_last_for_ever():
+    assert sum_of([(7, 1, 7, 1, 500, 7, COUNT, 1), (9, 2, 9, 2, 0, 9, COUNT, 1)])[EXPIRES] == 500

@@ -12,6 +12,7 @@ from crdtcache.core.map.counter_value import Tally
 from crdtcache.core.map.internal_keys import counter_of, register_key
 from crdtcache.errors import CounterError, KeyTypeError
 from sim.engine.manual import FAST, World
+from tests.protocol.test_large_values import linked
 
 
 def add(world: World, name: str, key: str = "hits", delta: int = 1, ttl_ms: int = 0) -> int:
@@ -668,3 +669,17 @@ def test_a_node_that_missed_that_a_counter_would_end_does_not_begin_it_again() -
     world.link_all()
     world.run(1_500)
     assert sums(world) == [None, None, None]
+
+
+def test_an_increment_does_not_go_to_a_register_that_a_clear_has_yet_to_remove():
+    world = linked()
+    world["a"].operations.add("c", 100, 0, world.reading("a"))
+    world.carry()
+    world["b"].operations.clear(world.reading("b"))
+    world["b"].operations.add("c", 1, 0, world.reading("b"))
+    lwwmap, own = world["a"].map, world["b"].map.counters.counting["c"]
+    lwwmap.raise_clear_mark(world["b"].map.context.clear_mark)
+    lwwmap.offer(own, world.held("b", own), world.reading("a"), None)
+    world["a"].operations.add("c", 1, 0, world.reading("a"))
+    world.calm()
+    assert world.get("a", "c") == world.get("b", "c") == 2

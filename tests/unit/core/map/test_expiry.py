@@ -10,6 +10,7 @@ import tracemalloc
 import pytest
 
 from crdtcache.core.table.expiry_wheel import Wheel
+from sim.engine.manual import World
 
 START_MS = 1_700_000_000_000
 
@@ -120,3 +121,10 @@ def test_one_key_that_stays_does_not_hold_the_memory_of_those_that_have_left_its
     own = snapshot.filter_traces([tracemalloc.Filter(True, inspect.getfile(Wheel))])  # other threads allocate too
     assert 0 < sum(trace.size for trace in own.traces) < 5_000
     assert wheel.due(START_MS, lambda _: START_MS) == [0]
+
+
+def test_the_list_of_expired_values_does_not_grow_with_those_that_have_died():
+    world = World("a")
+    world["a"].map.expired_entries.valued = list(range(2_000))
+    world["a"].operations.expire_step(world.reading("a"))
+    assert world["a"].map.expired_entries.valued == []

@@ -8,7 +8,8 @@ from crdtcache.core.entry import GHOST
 from crdtcache.core.map import eviction, forgetting
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.table import merkle_digest
-from sim.engine.manual import WALL_MS, World
+from sim.engine.manual import FAST, WALL_MS, World
+from tests.protocol.test_large_values import linked
 from tests.unit.core.map.test_checkpoint import Disk
 
 
@@ -116,3 +117,55 @@ def test_a_delete_holds_although_a_lone_replica_drops_its_tombstone_and_the_cont
     assert replica.map.context.uncovered
     world.calm()
     assert world.get("a", "session") is world.get("b", "session") is None
+
+
+@pytest.mark.parametrize(("deletes", "dropped"), [(0, range(1, 40)), (1_000, [0])])
+def test_counters_go_in_bounded_steps_and_only_if_they_take_half_of_the_memory(deletes, dropped):
+    world = linked()
+    lwwmap, reading = world["a"].map, world.reading("a")
+    for number in range(10 if deletes else 300):
+        world["a"].operations.add(f"c{number}", 1, 0, reading)
+    for number in range(deletes):
+        world.delete("a", number)
+    lwwmap.table.budget.max_bytes = 40_000
+    forgetting.drop_counters(lwwmap, reading, 1)
+    assert lwwmap.journal.dropped_counters in dropped
+
+
+def test_a_load_beats_a_write_that_a_round_has_forgotten():
+    world = linked()
+    version = world.put("b", "k", "old")
+    world.carry()
+    lwwmap, reading = world["a"].map, world.reading("a")
+    lwwmap.evict("k", reading)
+    forgetting.forget_unnamed(lwwmap, ["k"], (0, version.stamp), None, 0, reading)
+    assert world.held("a", "k") is None
+    assert lwwmap.loads.began("k", reading) > version.stamp
+
+
+def test_a_refused_late_write_is_noted_for_the_conditions():
+    world = linked()
+    world.put("b", "k", "old")
+    world.now_ms += 1
+    world.delete("a", "k")
+    forgetting.forget_early(world["a"].map, "k", world.held("a", "k"), world.reading("a"))
+    world.carry(("b", "a"))
+    assert (world.get("a", "k"), world["a"].map.journal.pressed) == (None, {"late writes": world.wall_ms("a")})
+
+
+@pytest.mark.parametrize(("age_ms", "spares"), [(10, True), (FAST.min_dead_age_ms, False)])
+def test_the_only_seed_spares_the_keys_of_its_disk_until_members_had_time_to_call(age_ms, spares):
+    world = World("a")
+    world.now_ms += age_ms
+    assert world["a"]._components.rounds._low([1], 1, 100, world.reading("a")) == world["a"].map.horizon.born * spares
+
+
+def test_a_round_that_spares_an_absent_member_leaves_the_low_end_for_the_next():
+    world = World("ab", maxsize=5, max_bytes=40_000)
+    world.calm()
+    world.cut("a", "b")
+    world.run(20)
+    while not world["a"].report.stats()["rounds"]:
+        world.put("a", world.now_ms, "v")
+        world.run(5)
+    assert world["a"]._components.rounds._spared > world["a"].map.horizon.born

@@ -8,6 +8,7 @@ import pytest
 
 from crdtcache.core.entry import AS_OF, STAMP
 from sim.engine.manual import FAST, World
+from tests.protocol.test_large_values import linked
 
 
 def began(world: World, name: str, key: str = "k") -> int:
@@ -200,3 +201,24 @@ def test_a_load_does_not_replace_a_write_that_was_made_and_evicted_meanwhile(thr
     assert world.held("a", "k") is None, "evicted, and not even a ghost is left"
     assert not store(world, "a", "old", as_of)
     assert store(world, "a", "newer", began(world, "a"))
+
+
+def test_an_announcement_waits_for_the_own_region_and_ends_with_the_value():
+    world = linked()
+    operations = world["a"].operations
+    operations.announce("k", world.wall_ms("a") + 1_000, world.reading("a"))
+    assert (operations.announces("k"), operations.is_announced("k", near=True)) == (True, False)
+    world.carry()
+    assert operations.is_announced("k", near=True)
+    world.put("a", "k", "v")
+    assert not operations.announces("k")
+
+
+def test_a_member_whose_link_was_closed_as_needless_before_its_load_is_waited_for():
+    world = linked()
+    world.cut("a", "b")
+    world["a"].members.mesh = {}
+    world.now_ms += 10
+    world["b"].map.announce("k", world.wall_ms("b") + 1_000, world.reading("b"))
+    world["a"].map.offer("k", world.held("b", "k"), world.reading("a"), None)
+    assert world["a"].operations.loads_elsewhere("k", world.reading("a"))

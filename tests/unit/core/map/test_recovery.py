@@ -12,7 +12,10 @@ import pytest
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, VALUE, dead_entry
+from crdtcache.core.map.exception_recovery import recover
 from crdtcache.core.replica import Replica
+from sim.engine.manual import World
+from tests.protocol.test_large_values import linked
 
 _START = Reading(1_700_000_000_000, 1_000)
 
@@ -169,3 +172,55 @@ def test_a_counter_that_began_after_a_number_had_expired_is_still_there() -> Non
     entry = replica.operations.entry("ends", later)
     assert entry is not None
     assert entry[VALUE] == 5
+
+
+def test_a_fork_amid_a_change_rebuilds_the_table_and_finishes_a_clear():
+    world = World("a")
+    for number in range(50):
+        world.put("a", number, "cleared")
+    replica = world["a"]
+    replica.operations.clear(world.reading("a"))
+    world.put("a", "kept", "v")
+    replica.table.hide("kept")
+    replica.map.clears.pending = []
+    replica.renamed(77, "child", world.wall_ms("a"), world.reading("a"), dirty=True)
+    assert replica.table.shown("kept")[VALUE] == "v"
+    world.run(500)
+    assert list(replica.table.entries) == ["kept"]
+
+
+def test_a_recovery_does_not_log_the_touch_of_a_peer_as_its_own():
+    world = linked()
+    version = world.put("a", "k", "v")
+    world.carry()
+    world.touch("b", "k", 60_000)
+    world.carry(("b", "a"))
+    recover(world["a"].map, 0)
+    assert world["a"].map.context.last[version.origin] == version.stamp
+
+
+def test_an_interrupted_write_is_logged_before_its_exception_reaches_the_caller(monkeypatch):
+    world = World("a")
+    lwwmap = world["a"].map
+    store = lwwmap.replace
+
+    def interrupted(*arguments, **keywords):
+        store(*arguments, **keywords)
+        raise TimeoutError
+
+    monkeypatch.setattr(lwwmap, "replace", interrupted)
+    with pytest.raises(TimeoutError):
+        world.put("a", "k", "v")
+    assert lwwmap.context.covers(*world.held("a", "k")[:2])
+
+
+def test_a_counter_goes_on_after_the_removal_of_its_register_was_interrupted():
+    world = linked()
+    for name in "ab":
+        world[name].operations.add("c", 1, 0, world.reading(name))
+    world.carry()
+    lwwmap = world["a"].map
+    own = lwwmap.counters.counting["c"]
+    lwwmap.table.replace(own, None, lwwmap.table.entries[own])
+    recover(lwwmap, 0)
+    assert world["a"].operations.add("c", 5, 0, world.reading("a")) == 6

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import DEAD, LIVE, STATE, Key, live_entry
+from crdtcache.core.entry import DEAD, GHOST, LIVE, STATE, Key, live_entry
+from crdtcache.core.map import bulk
 from crdtcache.core.map.delta_slices import apply_slice, make_slice
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Item, Pull, Slice
 from crdtcache.tuning import Tuning
-from sim.engine.manual import FAST, WALL_MS, World
+from sim.engine.manual import FAST, MS, WALL_MS, World
+from tests.protocol.test_large_values import LARGE, linked
 
 A, B, C = 0xA1B2C3D4E5F60718, 0xB1B2C3D4E5F60718, 0xC1B2C3D4E5F60718
 NOW = Reading(WALL_MS, 1)
@@ -135,3 +137,42 @@ def test_a_slice_that_was_encoded_is_not_sent_again_once_an_entry_of_it_has_chan
         if name == "d":
             world["b"].map.gone("k", world.held("b", "k")[:2], world.reading("b"))
     assert sent == [LIVE, LIVE, DEAD]
+
+
+def test_the_fast_path_leaves_a_slice_with_an_expired_entry_or_stamps_out_of_order():
+    first, second = live_entry(64, 5, 0, "v"), live_entry(128, 5, 1_000, "v")
+    assert bulk._plain_stamps([first, second], 5, 999) == (64, 128)
+    assert bulk._plain_stamps([first, second], 5, 1_000) == bulk._plain_stamps([second, first], 5, 999) == ()
+
+
+def test_a_large_value_that_replaces_another_in_a_backlog_is_only_announced():
+    world = linked()
+    world.put("a", "page", "small")
+    world.put("a", "other", "v")
+    version = world.put("a", "page", LARGE)
+    part = make_slice(world["a"].map, version.origin, 0, 10**9, version.stamp)
+    assert [item.entry[STATE] for item in part.items if item.key == "page"] == [GHOST]
+
+
+def test_an_early_version_waits_a_moment_for_a_slice_that_no_row_has_named():
+    world = linked()
+    lwwmap, reading = world["a"].map, world.reading("a")
+    for stamp in (reading.wall_ms << 16, (reading.wall_ms + 1) << 16):
+        if stored := world.held("a", "k"):
+            lwwmap.gone("k", stored[:2], reading)
+        lwwmap.offer("k", (stamp, 5, stamp, 5, 0, stamp, GHOST, None), reading, None, capped=True)
+    assert lwwmap.large.unbrought(lwwmap.context, reading.mono_ns, lambda _: 0) == []
+    later_ns = reading.mono_ns + world.tuning.context_ms * MS
+    assert [key for key, _ in lwwmap.large.unbrought(lwwmap.context, later_ns, lambda _: 0)] == ["k"]
+
+
+def test_an_origin_that_a_session_is_fetching_may_have_more_dots_and_an_empty_slice_is_no_duplicate():
+    world = World("ab")
+    world.calm()
+    world.inject("b", "a", Slice(5, 0, 0, 0, (0, 0), (), []))
+    assert world["a"].report.stats()["duplicates"] == 0
+    world["a"]._state.link_to(world["b"].origin).too_old[5] = 1_000
+    for stamp in range(WALL_MS << 16, (WALL_MS << 16) + 2 * FAST.dots_per_origin):
+        item = Item(stamp, stamp, None, "k", live_entry(stamp, 5, 0, stamp))
+        world.inject("b", "a", Slice(5, stamp - 1, stamp, stamp, (0, 0), (), [item]))
+        assert world.get("a", "k") == stamp

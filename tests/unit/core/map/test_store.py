@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import DEAD, EXPIRES, GHOST, STATE, VALUE, Packed
+from crdtcache.core.entry import DEAD, EXPIRES, GHOST, STATE, VALUE, Packed, live_entry, merge
 from crdtcache.core.replica import Replica
+from crdtcache.core.table.python_table import PythonTable
 from crdtcache.tuning import Tuning
+from sim.engine.manual import World
+from tests.protocol.test_large_values import linked
 
 START_MS = 1_700_000_000_000
 KEYS = ("a", b"a", 1, ("a", 1), "ä")
@@ -130,3 +134,32 @@ def test_digests_are_equal_where_visible_entries_are(one: list[tuple], other: li
         visible = {k: e[:STATE] for k, e in replica.table.entries.items() if e[STATE] != DEAD}
         pictures.append((visible, replica.report.digest()))
     assert (pictures[0][0] == pictures[1][0]) == (pictures[0][1] == pictures[1][1])
+
+
+@pytest.mark.parametrize("values", [(1, True), (1, 1.0), (0.0, -0.0)])
+def test_equal_values_with_different_bytes_merge_alike_in_both_orders(values):
+    first, second = (live_entry(64, 5, 0, value) for value in values)
+    assert repr(merge(first, second)) == repr(merge(second, first))
+
+
+def test_a_key_without_an_expiry_leaves_the_wheel():
+    world = World("a")
+    world.put("a", "k", "v", 60_000)
+    world.delete("a", "k")
+    assert len(world["a"].table.expiring) == 0
+
+
+def test_values_of_peers_make_own_ones_old_until_a_quarter_is_young():
+    table = PythonTable(None, None)
+    for number in range(600):
+        table.replace(number, live_entry(64, 5, 0, "v"), None)
+    table.budget.maxsize = 2_000
+    table.add([(f"k{number}", live_entry(64, 6, 0, "v")) for number in range(64)])
+    assert len(table.young) == 500
+
+
+def test_the_fast_path_evicts_to_a_disk_only_beside_peers():
+    for names, evicts in (("a", False), ("ab", True)):
+        replica = linked(names)["a"]
+        replica.map.journal.spill = lambda *_: True
+        assert bool(replica.batches.permit(evicts=True).evictions) is evicts

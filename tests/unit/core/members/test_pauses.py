@@ -163,3 +163,26 @@ def test_a_pause_does_not_count_as_a_search_for_the_cluster():
     assert not world["a"].joining.ready
     world.run(30_000, 100)
     assert world["a"].joining.ready
+
+
+def test_a_silent_peer_is_awaited_for_as_long_as_a_new_dial_would_take():
+    world = cluster()
+    pauses, began_ms = world["a"].joining.pauses, world.now_ms + 10_000
+    world.now_ms = began_ms
+    while is_behind(world):
+        world.now_ms += 100
+        pauses.advance(world.reading("a"))
+    assert world.now_ms - began_ms == 100 + world.tuning.silent_ms + world.tuning.dial_timeout_ms
+
+
+def test_a_member_without_an_address_gets_time_to_call_again():
+    world = World("a", tuning=Tuning())
+    world.add("b", advertise="")
+    world.link("b", "a")
+    world.run(1_000)
+    world.now_ms += 10_000
+    world.cut("a", "b")
+    world.step()
+    assert is_behind(world)
+    world.run(world.tuning.redial_ms + 100)
+    assert not is_behind(world)

@@ -5,10 +5,14 @@ from __future__ import annotations
 import random
 from itertools import pairwise
 
+import pytest
+
 from crdtcache.core.members.directory import Directory
 from crdtcache.core.members.member_list import Members, Standing
+from crdtcache.core.members.redial import Contact
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.tuning import Tuning
+from tests.protocol.test_large_values import linked
 
 _MS = 1_000_000
 _S = 1_000 * _MS
@@ -234,3 +238,29 @@ def test_members_without_a_useful_link_are_dialled_only_after_the_others_have_fa
     assert directory.book.calls(20 * _S) == ["10.0.0.1:2738"]
     directory.book.failed("10.0.0.1:2738", 20 * _S)
     assert len(directory.book.calls(30 * _S)) == 3
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+def test_the_end_of_a_long_link_counts_as_a_failed_dial_only_if_the_member_has_left(leaves):
+    world = linked()
+    world.run(world.tuning.silent_ms)
+    if leaves:
+        world["b"].links.leave()
+        world.carry()
+    world.cut("a", "b")
+    assert bool(world["a"].links.directory.book.addresses["b:2738"].failures) is leaves
+
+
+def test_a_shared_seed_is_wanted_although_its_last_answer_is_linked():
+    world = linked()
+    book, origin = world["a"].links.directory.book, world["b"].origin
+    assert [book._wanted(Contact(0, origin=origin, seed=True, shared=each)) for each in (False, True)] == [False, True]
+
+
+def test_a_suspect_seems_dead_if_nothing_listens_at_its_address():
+    world = linked()
+    world.cut("a", "b")
+    book, member = world["a"].links.directory.book, world["a"].members.known[world["b"].origin]
+    member.claim = member.claim._replace(standing=Standing.SUSPECT)
+    contacts = [Contact(0, failures=1, origin=member.row.origin, vacant=each) for each in (False, True)]
+    assert list(map(book._seems_dead, contacts)) == [False, True]

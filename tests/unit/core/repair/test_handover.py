@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from crdtcache.core.entry import VALUE
 from sim.engine.manual import FAST, World
 
@@ -139,3 +141,17 @@ def test_two_that_leave_at_the_same_time_do_not_rely_on_each_other():
                 del leaving[name]
         world.run(10)
     assert world.get("c", "x") == 1
+
+
+@pytest.mark.parametrize("has_evicted", [False, True])
+def test_a_small_replica_names_its_hot_keys_to_a_larger_one_only_if_it_had_to_choose(has_evicted):
+    world = World("ab", max_bytes=10**8)
+    world.add("small", max_bytes=10**5)
+    world.put("small", "k", "v")
+    world.calm()
+    world.run(300)
+    world["small"].map.journal.evicted = int(has_evicted)
+    while not world["small"].handover.step(world.reading("small")):
+        assert world.now_ms < 10_000
+        world.run(10)
+    assert world["small"].handover._named is has_evicted

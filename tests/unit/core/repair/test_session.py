@@ -9,7 +9,8 @@ from itertools import pairwise
 import pytest
 
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, STATE, VALUE, Entry, dead_entry, live_entry
-from crdtcache.core.repair.session import EXPECTED, Phase
+from crdtcache.core.repair.session import EXPECTED, Comparison, Phase
+from crdtcache.core.table.merkle_digest import ROOT
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Busy, Equal, InSession, List, Message, Nodes, Offer, Open, Slice, Turn, Want
 from sim.engine.manual import FAST, HOUR_MS, World
@@ -488,3 +489,13 @@ def test_what_expires_while_two_compare_is_listed_and_moved_by_neither() -> None
     assert [world[name].report.stats()["sessions"] for name in "ab"] == [0, 0]
     assert world.agree()
     assert not world.visible("a")
+
+
+def test_a_branch_with_equal_counts_is_charged_as_one_leaf():
+    world = World("a")
+    for number in range(100):
+        world.put("a", number, "v")
+    comparison = Comparison(1, world["a"].map, opener=False)
+    for _ in range(FAST.session_leaves):
+        comparison.compare_node(ROOT, 1, 100)
+    assert not comparison.limited

@@ -8,8 +8,11 @@ import pytest
 
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import dead_entry
+from crdtcache.core.members.connection import JoinStage
+from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.flow_control import Window
-from crdtcache.core.wire.messages import MemberRow, Routes
+from crdtcache.core.spread.topology import Delivery, Role
+from crdtcache.core.wire.messages import Ahead, MemberRow, Routes
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 from tests.protocol.test_large_values import LARGE, linked
 
@@ -148,3 +151,94 @@ def test_slices_and_conflicts_are_counted():
     world.put("a", "k", "kept")
     world.carry(("a", "b"))
     assert world["b"].report.stats()["overwritten"] == 1
+
+
+def test_a_gap_is_a_backlog_only_once_it_is_late():
+    world = linked()
+    gaps, now = world["a"]._state.gaps, world.reading("a").mono_ns
+    gaps.want(5, 100, now, 50)
+    assert [world["a"].report.has_backlog(at) for at in (now, now + (gaps.turn_ms + 1) * MS)] == [False, True]
+
+
+def test_a_member_whose_clock_is_unknown_has_no_lag():
+    world = linked()
+    world["a"].members.known[world["b"].origin].clock_ms = 0
+    assert [peer.lag_ms for peer in world["a"].report.peers()] == [None]
+
+
+def test_an_old_slice_does_not_make_later_writes_unsent():
+    world = linked()
+    versions = [world.put("a", number, "x" * 100) for number in range(8)]
+    world.carry()
+    world["a"]._components.outbox._encode("", world["a"].origin, 0, 200, (False, False), None)
+    assert world["a"].map.sent >= versions[-1].stamp
+
+
+@pytest.mark.parametrize(("waiting", "is_sent"), [(0, True), (2_000_000, False)])
+def test_versions_are_passed_on_at_once_unless_the_neighbour_reads_nothing(waiting, is_sent):
+    world = linked()
+    replica = world["a"]
+    link = replica._state.link_to(world["b"].origin)
+    link.waiting = waiting
+    replica.ready()
+    replica._components.forwarding.pass_ahead(Ahead(5, 100, []), Role.GATEWAY, news=True)
+    assert (link.waiting > waiting, link.number in replica.ready()) == (is_sent, is_sent)
+
+
+@pytest.mark.parametrize("is_gateway", [False, True])
+def test_a_joiner_gets_versions_ahead_only_if_it_forwards_them(is_gateway, monkeypatch):
+    world, messages = regions("eu", "us"), []
+    link = world["eu"]._state.link_to(world["us"].origin)
+    link.peer.stage, link.feed.gateway = JoinStage.SEARCHING, {5: is_gateway}
+    monkeypatch.setattr(versions_ahead, "overtake", lambda *_: [(b"ahead", 1)])
+    world["eu"]._components.outbox._overtake(link, messages, 0, world.reading("eu"))
+    assert bool(messages) is is_gateway
+
+
+def test_the_view_is_computed_at_once_when_a_full_mesh_ends_and_later_with_many_links():
+    world, waits = World("a"), []
+    replica, reading = world["a"], world.reading("a")
+    forwarding = replica._components.forwarding
+    replica.links.meet([MemberRow(n, 1, f"m{n}", "", "", f"m{n}:1", 0) for n in range(1, 80)], reading)
+    forwarding.changed(reading)
+    assert replica.members.mesh is not None
+    for links in (10, 300):
+        replica.members.mesh, forwarding.due_ns = dict.fromkeys(range(links)), NEVER
+        forwarding.changed(reading)
+        waits.append(forwarding.due_ns - reading.mono_ns)
+    assert waits[1] == 3 * waits[0]
+
+
+def test_a_pull_of_all_writes_that_is_repeated_half_way_still_counts_as_a_join():
+    world = linked()
+    gaps, link = world["a"]._state.gaps, world["a"]._state.link_to(world["b"].origin)
+    link.rows[5] = 100
+    gaps.want(5, 100, 0)
+    for frontier in (0, 50):
+        assert gaps.pulls(world.reading("a"), {5: frontier}.get, [link])
+        gaps.answered(5, link.number, 0)
+    assert gaps.role(5, link.number) is Role.JOINED
+
+
+@pytest.mark.parametrize("frontier", [0, 50])
+def test_only_a_pull_of_all_writes_waits_for_a_better_source(frontier, monkeypatch):
+    world = linked()
+    gaps, link = world["a"]._state.gaps, world["a"]._state.link_to(world["b"].origin)
+    monkeypatch.setattr("crdtcache.core.compat.awaits_fill", lambda *_: True)
+    link.rows[5] = 100
+    gaps.want(5, 100, 0)
+    assert bool(gaps.pulls(world.reading("a"), lambda _: frontier, [link])) == bool(frontier)
+
+
+def test_a_gateway_that_stayed_for_its_backlog_is_replaced_when_that_ends(monkeypatch):
+    world = regions("eu", "us")
+    world.add("second", region="us")
+    world.calm()
+    forwarding, reading = world["eu"]._components.forwarding, world.reading("eu")
+    (link,) = [each for each in forwarding.link_of.values() if each.feed.carries is not Delivery.GATEWAY]
+    with monkeypatch.context() as patch:
+        patch.setattr(forwarding, "_keep_gateways", lambda *_: {link.hello.origin: Delivery.GATEWAY})
+        forwarding.changed(reading)
+    assert link.feed.carries is Delivery.GATEWAY
+    forwarding.drained(link, reading)
+    assert link.feed.carries is not Delivery.GATEWAY

@@ -7,6 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtcache import ConfigError, Node
+from crdtcache.core.entry import live_entry
+from crdtcache.core.table.python_table import PythonTable
 
 
 class Published:
@@ -103,3 +105,11 @@ def test_a_key_that_is_written_again_soon_after_its_eviction_outlasts_a_scan(bet
 def test_another_policy_is_refused() -> None:
     with pytest.raises(ConfigError, match=r"policy='lfu': .*lru.*sieve"):
         Node(policy="lfu")
+
+
+def test_a_value_counts_as_used_from_its_first_read():
+    table = PythonTable(10, None, "sieve")
+    table.replace("k", live_entry(64, 5, 0, "v"), None)
+    assert not table.is_used("k")
+    table.promote("k")
+    assert table.is_used("k")

@@ -56,3 +56,9 @@ def test_a_busy_host_is_not_taken_for_a_full_link() -> None:
     carry(pace, 100_000, 0.5)
     came = carry(pace, 100_000, 0.5, busy_ms=10, since_ms=2_001)
     assert came > 0.5 * 2_000 * 100_000
+
+
+def test_it_requests_twice_the_window_of_the_sender():
+    pace = FetchPace()
+    pace.follow(100_000)
+    assert pace.window == 200_000

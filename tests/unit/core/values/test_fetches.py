@@ -7,7 +7,7 @@ from crdtcache.core.map import large_values
 from crdtcache.core.values.fetches import PROMISED
 from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT
-from sim.engine.manual import MS
+from sim.engine.manual import MS, World
 from tests.protocol.test_large_values import LARGE, linked
 
 
@@ -93,3 +93,36 @@ def test_a_gateway_that_turns_to_another_source_withdraws_its_promises():
     world.inject("a", "b", Part("page", *version, 0, 0, ABSENT, b""))
     world.carry(("b", "c"))
     assert promised == {}
+
+
+def test_a_chunk_is_passed_on_before_the_whole_value_is_here():
+    world = linked("abc")
+    version = world.put("a", "page", LARGE)
+    world.carry(("a", "b"))
+    world.inject("c", "b", Fetch("page", *version, 0, 100))
+    world.carry(("b", "a"))
+    state = world["b"]._state
+    while state.fetches.bytes_here("page") == 0:
+        assert world.pump("a", "b")
+        world.deliver("a", "b")
+    assert state.fetches.bytes_here("page") < len(LARGE)
+    assert len(state.fetches.answer(state.link_to(world["c"].origin)).data) == 100
+
+
+def test_a_caller_that_joins_a_refetch_gets_a_poll_that_ignores_answers_about_other_versions():
+    world = World([])
+    for name, region in zip("abcd", ("us", "eu", "eu", "ap"), strict=True):
+        world.add(name, region=region)
+    version = world.put("a", "k", "v")
+    world.calm()
+    for name in "bc":
+        world[name].operations.evict("k", world.reading(name))
+    fetches, now = world["b"]._state.fetches, world.reading("b").mono_ns
+    fetches.fetch_value("k", now)
+    fetches.fetch_value("k", now, within_ms=1_000)
+    world.carry(("b", "c"), ("c", "b"))
+    assert len(fetches._transfers["k"].polled) == 2
+    for name in "ad":
+        world.inject(name, "b", Part("k", version.stamp - 1, version.origin, 0, 0, ABSENT, b""))
+    world.carry()
+    assert world.get("b", "k") == "v"
