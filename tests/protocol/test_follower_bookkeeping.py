@@ -188,13 +188,13 @@ def test_a_lookup_skips_the_queue_only_within_the_lease_and_behind_all_writes(ob
 
 
 def test_local_hits_keep_a_value_in_the_upstream():
-    world = cluster("a", maxsize=5)
+    world = cluster("ab", maxsize=5)
     process = world.follower("a")
     process.put("hot", "v")
     for number in range(10):
         process.follower.table.promote("hot")
         world.run(world.tuning.keepalive_ms)
-        world.put("a", number, "v")
+        world.put("b", number, "v")
     assert world.get("a", "hot") == "v"
 
 
