@@ -9,7 +9,7 @@ from typing import Any
 
 from crdtcache.core import replica
 from crdtcache.core.clock import COUNTER_BITS, Reading
-from crdtcache.core.entry import COUNT, EXPIRES, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, expired_entry
+from crdtcache.core.entry import COUNT, EXPIRES, GHOST, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, expired_entry
 from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.core.gc.safe_cutoff import Absences
 from crdtcache.core.map import clock_rewind, eviction
@@ -93,6 +93,16 @@ def t5_registers_count_twice() -> list[Patch]:
 def t5_values_become_tombstones() -> list[Patch]:
     """T5: when a clock is set back, values without an expiry die."""
     return _after_a_rewind(lambda entry: expired_entry(entry) if entry[STATE] == LIVE and not entry[EXPIRES] else None)
+
+
+@bug("counted-by-a-fast-clock")
+def t5_values_get_new_stamps() -> list[Patch]:
+    """T5: when a clock is set back, values come back under a stamp that nobody has issued."""
+
+    def later(entry: Entry) -> Entry | None:
+        return (entry[STAMP] + 1, *entry[ORIGIN:]) if entry[STATE] == LIVE else None
+
+    return _after_a_rewind(later)
 
 
 @bug("followers")

@@ -172,6 +172,13 @@ class Oracle:
         if mark not in [version for version, _, _ in self.clears]:
             self._move_clears(origin, above, mark, stored)
 
+    def sent_again(self, version: Version) -> None:
+        """A follower repeats a write under its old stamp (N1). If that was taken back, it is believed after all."""
+        write = self.by_version.get(version)
+        if write is not None and self.set_back and write not in self.writes.get(write.key, ()):
+            self._add(write)
+            self.waived.add(version)
+
     def _move_clears(self, origin: int, above: int, mark: Version, stored: Collection[Version]) -> None:
         """Replace the clears above a stamp by `mark`, also those of other nodes.
 

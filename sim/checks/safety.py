@@ -319,7 +319,7 @@ class Expiry(Check):
                 known = self._known.get(write.version, ((0, 0), 0, (0, 0)))[2]
                 if any(0 < expiry[2] <= now_ms and expiry[:2] >= known for expiry in write.expiries):
                     continue
-                above = [w for w in world.oracle.writes[str(key)] if w.order > write.order]
+                above = [w for w in world.oracle.writes.get(str(key), ()) if w.order > write.order]
                 if any(w.removal or w.may_expire or w.version in world.oracle.waived for w in above):
                     continue  # a peer has answered GONE, and there was no room for the dot
                 raise self.fail(

@@ -221,6 +221,7 @@ class Crowd:
         made.servers.append(server)
         if len(made.servers) > 1:
             self.world.count("follower sends again")
+            oracle.sent_again(version)
             return made
         made.applied_at, entry = self.world.now, made.entry
         if made.given_up and any(each.replica.map.context.covers(*version) for each in self.past):
