@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from crdtcache.cluster.status import Conflict, Region
     from crdtcache.cluster.wait_replicated import Replicated
     from crdtcache.config.security import TLS
-    from crdtcache.config.units import DEFAULT, MISSING
+    from crdtcache.config.times_and_sizes import DEFAULT, MISSING
     from crdtcache.core.entry import Version
     from crdtcache.core.report import Peer
     from crdtcache.errors import (
@@ -69,8 +69,8 @@ __all__ = [
 ]
 
 _MODULES = {
-    "DEFAULT": "crdtcache.config.units",
-    "MISSING": "crdtcache.config.units",
+    "DEFAULT": "crdtcache.config.times_and_sizes",
+    "MISSING": "crdtcache.config.times_and_sizes",
     "TLS": "crdtcache.config.security",
     "ConfigError": "crdtcache.errors",
     "Conflict": "crdtcache.cluster.status",

@@ -14,10 +14,10 @@ from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.writing import Writer
-from crdtcache.cluster.readiness import BOOTSTRAP_S
 from crdtcache.cluster.status import lag_conditions
+from crdtcache.cluster.wait_ready import BOOTSTRAP_S
 from crdtcache.config.settings import Settings
-from crdtcache.config.units import DEFAULT
+from crdtcache.config.times_and_sizes import DEFAULT
 from crdtcache.core.entry import Key, Value
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.replica import Replica
@@ -33,9 +33,9 @@ from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
 from crdtcache.process.wait import now
 from crdtcache.runtime.backends import Components, new_follower, new_replica
+from crdtcache.runtime.blocking_calls import Waiting
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
-from crdtcache.runtime.waiting import Waiting
 from crdtcache.server import PortCounts
 
 if TYPE_CHECKING:  # these import trio, or the packages of the web port

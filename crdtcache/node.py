@@ -53,7 +53,17 @@ from crdtcache.config.env_and_url import from_env, from_url, in_variables
 from crdtcache.config.ports import read_token
 from crdtcache.config.security import TLS
 from crdtcache.config.settings import Peers, Settings
-from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds, milliseconds, moment, seconds, span_ms
+from crdtcache.config.times_and_sizes import (
+    DEFAULT,
+    MISSING,
+    Default,
+    Missing,
+    Seconds,
+    milliseconds,
+    moment,
+    seconds,
+    span_ms,
+)
 from crdtcache.core.entry import EXPIRES, VALUE, Entry, Packed, Version, version_of
 from crdtcache.core.report import STATS, Peer
 from crdtcache.core.wire.regional import regional_key
@@ -74,7 +84,7 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.event_loops import aside, event_loop, in_thread, refuse_loop
 from crdtcache.process.reloads import close_in_supervisor
 from crdtcache.process.wait import await_until, wait_until
-from crdtcache.runtime.waiting import as_version
+from crdtcache.runtime.blocking_calls import as_version
 from crdtcache.tuning import Tuning
 from crdtcache.values.custom_codec import Codec
 from crdtcache.values.format import PLAIN

@@ -33,7 +33,7 @@ import trio
 import trio.testing
 
 from crdtcache import Node
-from crdtcache.config.units import Seconds, seconds
+from crdtcache.config.times_and_sizes import Seconds, seconds
 from crdtcache.core.clock import Reading
 from crdtcache.process.event_loops import refuse_loop
 from crdtcache.testing import LocalCluster

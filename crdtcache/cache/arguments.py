@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar, cast
 from crdtcache.cache import tags as tagging
 from crdtcache.cache.long_keys import short_key
 from crdtcache.config.settings import Settings, digest_seed
-from crdtcache.config.units import DEFAULT, MAX_MS, Default, Seconds, milliseconds, moment_ms
+from crdtcache.config.times_and_sizes import DEFAULT, MAX_MS, Default, Seconds, milliseconds, moment_ms
 from crdtcache.core.entry import Key, Packed, Value
 from crdtcache.core.map.internal_keys import counter_of, space_of
 from crdtcache.core.wire.regional import home_of, plain_key_of

@@ -6,7 +6,7 @@ import threading
 from typing import Any
 
 from crdtcache.cache.backend import NodeMapping
-from crdtcache.config.units import Default, Seconds
+from crdtcache.config.times_and_sizes import Default, Seconds
 from crdtcache.process.fork_hooks import free, in_children
 
 _taking = threading.RLock()  # two threads must not both take the same count

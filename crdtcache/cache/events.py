@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Literal, TypeAlias
 
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.entry import LIVE, STATE, VALUE, Entry, Key, Packed, Version, version_of
 from crdtcache.core.events import Change, PeerDown, PeerGone, PeerUp
 from crdtcache.core.events import Event as Outcome

@@ -20,7 +20,7 @@ from typing import Any, Final
 from crdtcache.cache.arguments import Forms
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
-from crdtcache.config.units import DEFAULT, MISSING, milliseconds
+from crdtcache.config.times_and_sizes import DEFAULT, MISSING, milliseconds
 from crdtcache.core.batched_writes import Batch, Batches
 from crdtcache.core.entry import Version
 from crdtcache.native import compiled, extension

@@ -17,7 +17,7 @@ from crdtcache.cache.backend import NodeMapping
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.cache.writing import Writer
-from crdtcache.config.units import DEFAULT, MAX_MS, MISSING, Default, Seconds, source_lag_ms
+from crdtcache.config.times_and_sizes import DEFAULT, MAX_MS, MISSING, Default, Seconds, source_lag_ms
 from crdtcache.core.clock import NEVER, Reading, stamp_ms
 from crdtcache.core.entry import (
     AS_OF,

@@ -21,7 +21,7 @@ from crdtcache.cache.arguments import Forms
 from crdtcache.cache.hot_keys import HotKeys
 from crdtcache.cache.state import State
 from crdtcache.cache.tags import PREFIX, TaggedHits, accepts
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STATE, VALUE, Entry, Key, Packed, is_key
 from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.errors import EncodeError, KeyTypeError

@@ -25,7 +25,7 @@ from operator import itemgetter
 from typing import Any, Final, cast
 
 from crdtcache.cache.backend import Backend
-from crdtcache.config.units import MAX_MS, MISSING
+from crdtcache.config.times_and_sizes import MAX_MS, MISSING
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import (
     AS_OF,

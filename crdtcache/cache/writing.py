@@ -20,7 +20,7 @@ from crdtcache.cache import tags as tagging
 from crdtcache.cache.arguments import SHORT_KEY, Forms, several
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
-from crdtcache.config.units import DEFAULT, MISSING, Default, Seconds
+from crdtcache.config.times_and_sizes import DEFAULT, MISSING, Default, Seconds
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import EXPIRES, LIVE, STATE, VALUE, Entry, Key, Value, Version
 from crdtcache.core.map.counter_value import number_of

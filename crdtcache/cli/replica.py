@@ -30,7 +30,7 @@ import trio
 from crdtcache import TLS, Node, Tuning
 from crdtcache.core.entry import LOADING, STATE
 from crdtcache.core.report import peer_of
-from crdtcache.followers.channel import await_readable
+from crdtcache.followers.framed_socket import await_readable
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.messages import Identity

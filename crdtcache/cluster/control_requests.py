@@ -25,7 +25,7 @@ from typing import Any
 
 from crdtcache.cache.loader_api import Loads
 from crdtcache.config.host_defaults import program_name
-from crdtcache.config.units import DEFAULT, MISSING
+from crdtcache.config.times_and_sizes import DEFAULT, MISSING
 from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.errors import CrdtCacheError
 from crdtcache.values.pickled import sealed

@@ -7,10 +7,10 @@ from functools import cache
 from typing import Any, Final, Generic, TypeVar
 
 from crdtcache.cluster.confirmed_add import add_here
-from crdtcache.cluster.readiness import BOOTSTRAP_S
 from crdtcache.cluster.repair_on_request import RepairReport
 from crdtcache.cluster.replica_view import Changer
 from crdtcache.cluster.view import Cluster, Readiness, Trace
+from crdtcache.cluster.wait_ready import BOOTSTRAP_S
 from crdtcache.cluster.wait_replicated import Reach, Replicated, check_reach, report_losses
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Key, Value, Version

@@ -8,10 +8,10 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value, has_all_voters
-from crdtcache.cluster.readiness import ReplicaReadiness
 from crdtcache.cluster.repair_on_request import Repairing
 from crdtcache.cluster.replica_conditions import isolation_of, pressure_of
 from crdtcache.cluster.view import Trace
+from crdtcache.cluster.wait_ready import ReplicaReadiness
 from crdtcache.cluster.wait_replicated import AckWait, Reach, Stalled, check_reach
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Entry, Key, Value, Version, version_of

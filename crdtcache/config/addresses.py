@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from crdtcache.config.host_defaults import WORKER
-from crdtcache.config.units import QUOTES
+from crdtcache.config.times_and_sizes import QUOTES
 from crdtcache.errors import ConfigError
 
 DEFAULT_PORT = 2738 + WORKER  # "CRDT" on a phone pad

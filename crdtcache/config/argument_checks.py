@@ -21,7 +21,7 @@ from typing import Any
 
 from crdtcache.config.addresses import parse, parse_peers, split_peers, without_scheme
 from crdtcache.config.security import TLS
-from crdtcache.config.units import NUMBER, byte_count, milliseconds, span_ms
+from crdtcache.config.times_and_sizes import NUMBER, byte_count, milliseconds, span_ms
 from crdtcache.core.table.python_table import POLICIES
 from crdtcache.errors import ConfigError
 from crdtcache.tuning import Tuning

@@ -22,7 +22,7 @@ from urllib.parse import parse_qsl, unquote
 
 from crdtcache.config.security import read_file
 from crdtcache.config.settings import ARGUMENTS
-from crdtcache.config.units import QUOTES, bare
+from crdtcache.config.times_and_sizes import QUOTES, bare
 from crdtcache.errors import ConfigError
 from crdtcache.native import SWITCH
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from math import log2
 from pathlib import Path
 
-from crdtcache.config.units import bare
+from crdtcache.config.times_and_sizes import bare
 from crdtcache.errors import ConfigError
 
 LEAST_BITS = 80  # of a secret that others can test guesses against

@@ -22,7 +22,7 @@ from crdtcache.config import argument_checks
 from crdtcache.config.host_defaults import beyond_limit, memory_limit, own_cluster, program_name
 from crdtcache.config.ports import PortAddress, read_http, read_redis
 from crdtcache.config.security import TLS, exposed, read_secrets
-from crdtcache.config.units import byte_count, milliseconds, source_lag_ms
+from crdtcache.config.times_and_sizes import byte_count, milliseconds, source_lag_ms
 from crdtcache.core.table.budget import INDEX_BYTES, weight
 from crdtcache.errors import ConfigError
 from crdtcache.tuning import LONGEST_KEY, Tuning

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
 from crdtcache import ConfigError, CounterError, EncodeError, ValueTooLarge
-from crdtcache.config.units import MAX_MS, seconds
+from crdtcache.config.times_and_sizes import MAX_MS, seconds
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.node import assembly_of
 from crdtcache.values.pickled import Pickles, in_use

@@ -31,7 +31,7 @@ except ImportError as error:
     raise ImportError(f"crdtcache.contrib.django needs Django ({error}): pip install django") from error
 
 from crdtcache import Node
-from crdtcache.config.units import MISSING, seconds
+from crdtcache.config.times_and_sizes import MISSING, seconds
 from crdtcache.contrib.adapter import WAIT_S, pickles_of, time_to_live, wait_of
 from crdtcache.contrib.django_redis_methods import DjangoRedisMethods
 from crdtcache.contrib.django_responses import plain_response

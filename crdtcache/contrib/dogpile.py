@@ -25,7 +25,7 @@ except ImportError as error:
     raise ImportError(f"crdtcache.contrib.dogpile needs dogpile.cache ({error}): pip install dogpile.cache") from error
 
 from crdtcache.config.settings import ARGUMENTS
-from crdtcache.config.units import seconds
+from crdtcache.config.times_and_sizes import seconds
 from crdtcache.contrib.adapter import Adapter, wait_of
 from crdtcache.contrib.first_use import FirstUse, shared
 from crdtcache.contrib.lock import Lock, LockError

@@ -22,7 +22,7 @@ except ImportError as error:
     raise ImportError(f"crdtcache.contrib.fastapi needs FastAPI ({error}): pip install fastapi") from error
 
 from crdtcache import Node
-from crdtcache.config.units import Seconds
+from crdtcache.config.times_and_sizes import Seconds
 
 __all__ = ["Cache", "current", "lifespan"]
 

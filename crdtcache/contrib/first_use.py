@@ -19,7 +19,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from crdtcache import JoinRefused, Node
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.locations import Location, inherited, moved
 from crdtcache.node import assembly_of
 from crdtcache.process.event_loops import event_loop

@@ -27,7 +27,7 @@ except ImportError as error:
     raise ImportError(f"crdtcache.contrib.flask needs Flask-Caching ({error}): pip install flask-caching") from error
 
 from crdtcache import Node
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.adapter import Adapter, pickles_of, time_to_live, wait_of
 from crdtcache.contrib.first_use import FirstUse, shared
 from crdtcache.contrib.flask_responses import buffered, plain_response

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapp
 from typing import Any, TypeAlias
 
 from crdtcache import Node
-from crdtcache.config.units import Seconds, seconds
+from crdtcache.config.times_and_sizes import Seconds, seconds
 from crdtcache.contrib.adapter import WAIT_S
 from crdtcache.contrib.first_use import adapted_nodes
 from crdtcache.node import assembly_of

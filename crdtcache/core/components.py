@@ -16,7 +16,7 @@ from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.acks import AckBook
 from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.core.spread.forwarding import Forwarding
-from crdtcache.core.values.pushes import Pushes
+from crdtcache.core.value_transfer.pushes import Pushes
 
 
 class Components:

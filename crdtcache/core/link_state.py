@@ -9,11 +9,11 @@ from itertools import islice
 
 from crdtcache.core.clock import MS
 from crdtcache.core.entry import Entry, Key
-from crdtcache.core.members.connection import ControlLink
+from crdtcache.core.members.control_link import ControlLink
 from crdtcache.core.repair.session import Session
 from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.topology import Delivery
-from crdtcache.core.values.chunk_pacing import FetchPace
+from crdtcache.core.value_transfer.chunk_pacing import FetchPace
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Gone, Hello, Question, Row, TooOld
 

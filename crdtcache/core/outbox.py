@@ -26,7 +26,7 @@ from crdtcache.core.repair.answers import offer_of
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.regional_batches import Deferral
-from crdtcache.core.values.pushes import Pushes
+from crdtcache.core.value_transfer.pushes import Pushes
 from crdtcache.core.wire.frames import encode, frame
 from crdtcache.core.wire.messages import ContextMessage, ItemColumns, Offer, Row
 from crdtcache.tuning import LARGEST_FRAME

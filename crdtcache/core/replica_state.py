@@ -10,17 +10,17 @@ from typing import Concatenate, ParamSpec, Protocol, TypeVar
 from crdtcache.core.clock import Reading
 from crdtcache.core.compat import PartialMembers
 from crdtcache.core.events import Event
-from crdtcache.core.gc.safe_cutoff import Absences
+from crdtcache.core.gc.absent_members import Absences
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.exception_recovery import recover
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.core.members.directory import Directory
 from crdtcache.core.members.failure_detector import Detector
 from crdtcache.core.members.member_list import Members
-from crdtcache.core.spread.gaps import Gaps
-from crdtcache.core.values.fetches import Fetches
-from crdtcache.core.values.refetch import DiskReads, Refetch
+from crdtcache.core.spread.catch_up import Gaps
+from crdtcache.core.value_transfer.fetches import Fetches
+from crdtcache.core.value_transfer.refetch import DiskReads, Refetch
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Message
 from crdtcache.errors import CounterError, KeyTypeError

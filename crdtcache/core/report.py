@@ -9,7 +9,7 @@ from crdtcache.core.clock import MS, stamp_ms
 from crdtcache.core.components import Components
 from crdtcache.core.entry import COUNT, DEAD, GHOST, Entry, Key, Version, cleared
 from crdtcache.core.link_state import Link
-from crdtcache.core.map.journal import Journal
+from crdtcache.core.map.change_journal import Journal
 from crdtcache.core.members.member_list import Standing
 from crdtcache.core.replica_state import COUNTS, ReplicaState, recovering
 from crdtcache.core.spread import versions_ahead

@@ -16,7 +16,7 @@ from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.compat import full_members
 from crdtcache.core.components import Components
 from crdtcache.core.events import Dial
-from crdtcache.core.links import Links
+from crdtcache.core.link_lifecycle import Links
 from crdtcache.core.map import forgetting
 from crdtcache.core.members.clock_correction import offset_of
 from crdtcache.core.operations import Operations

@@ -1,7 +1,7 @@
 """The bytes of a value, for values that travel apart from their entry.
 
 A large value is announced by its size and hash. Other nodes then request its bytes in chunks, from any node that has it
-(`values.fetches`). The hash proves that all chunks belong to one value.
+(`value_transfer.fetches`). The hash proves that all chunks belong to one value.
 
     >>> announced("abc")[0], part_of("abc", 1, 2)
     (3, (2, 3, b'bc'))

@@ -22,7 +22,7 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.event_loops import event_loop
 
 if TYPE_CHECKING:
-    from crdtcache.followers.channel import Channel
+    from crdtcache.followers.framed_socket import Channel
 
 
 _THREAD_NS: Final = 1_000_000_000

@@ -17,10 +17,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from crdtcache.errors import ConfigError
-from crdtcache.followers.channel import Channel, await_readable
 from crdtcache.followers.connection import Connection
+from crdtcache.followers.framed_socket import Channel, await_readable
+from crdtcache.followers.host_upstream import Source
 from crdtcache.followers.protocol.role_machine import RoleMachine
-from crdtcache.followers.sources import Source
 from crdtcache.network.control_socket import Control
 from crdtcache.network.status_conditions import PASSING_S, Conditions
 from crdtcache.process.event_loops import sleeper

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 from crdtcache.core.clock import Reading
 from crdtcache.followers import shared_memory
-from crdtcache.followers.channel import Channel
+from crdtcache.followers.framed_socket import Channel
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.messages import FRAME_BYTES, Broken
 from crdtcache.followers.protocol.upstream import Upstream

@@ -22,7 +22,7 @@ from typing import Final
 
 from crdtcache.core.entry import Packed
 from crdtcache.core.table.table import Table
-from crdtcache.followers.channel import Channel
+from crdtcache.followers.framed_socket import Channel
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 from crdtcache.process.platforms import forbid_shrinking

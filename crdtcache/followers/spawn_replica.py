@@ -32,11 +32,11 @@ from crdtcache.config.addresses import parse_peers
 from crdtcache.config.ports import PortAddress
 from crdtcache.config.settings import ARGUMENTS, Settings
 from crdtcache.errors import ConfigError
-from crdtcache.followers.channel import Channel
 from crdtcache.followers.connection import Connection
+from crdtcache.followers.framed_socket import Channel
 from crdtcache.followers.host_lock import HostLock
+from crdtcache.followers.host_upstream import HostSource
 from crdtcache.followers.protocol.calls import Call
-from crdtcache.followers.sources import HostSource
 from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.pids import command_line, is_stopped, own_process, supervisor
 from crdtcache.process.platforms import now

@@ -17,13 +17,13 @@ from typing import Any, Final, TypeVar
 
 from crdtcache.config.addresses import Address, parse, parse_peers
 from crdtcache.config.settings import Settings
-from crdtcache.core.links import WIRE_MAX, WIRE_MIN
+from crdtcache.core.link_lifecycle import WIRE_MAX, WIRE_MIN
 from crdtcache.core.members.redial import PATIENT
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
-from crdtcache.followers.channel import ANY_LENGTH, Channel
 from crdtcache.followers.connection import Connection
-from crdtcache.followers.sources import FIRST_PAUSE_S, Source
+from crdtcache.followers.framed_socket import ANY_LENGTH, Channel
+from crdtcache.followers.host_upstream import FIRST_PAUSE_S, Source
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.handshake import WRONG_SECRET, NotAPeer, Refused, check_hello, shake_hands
 from crdtcache.network.tls import NONE, Credentials, CredentialSource, TlsStream

@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import Final
 
 from crdtcache.cache.loader_api import Loads
-from crdtcache.config.units import Default, Seconds
+from crdtcache.config.times_and_sizes import Default, Seconds
 from crdtcache.core.entry import Value
 from crdtcache.core.wire.regional import home_of
 from crdtcache.loading.transactions import Transaction, at_end

@@ -26,7 +26,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, cast, overload
 
 from crdtcache.cache.loader_api import Loads
-from crdtcache.config.units import MISSING, Default, Seconds, milliseconds, span_ms
+from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ConfigError
 from crdtcache.loading.after_commit import Saving

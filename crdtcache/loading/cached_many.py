@@ -27,7 +27,7 @@ from contextlib import suppress
 from typing import Any, Final, ParamSpec, TypeVar
 
 from crdtcache.cache.loader_api import Loads
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.errors import ConfigError
 from crdtcache.loading.cached import Cached, Options, check_function, is_async
 from crdtcache.loading.call_keys import KeyOf, TagsOf, explicit_key, listed, tag_maker

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from crdtcache.cache.loader_api import Loads
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.failure_backoff import Outages
 from crdtcache.loading.results import Load, Rule
 from crdtcache.loading.sync_and_async import Step, Steps, Until

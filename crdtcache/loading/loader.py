@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any
 
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.cluster_single_flight import SLOW_S
-from crdtcache.loading.execution import Execution, Source, arguments_of
 from crdtcache.loading.miss import Call
 from crdtcache.loading.results import Load, store, store_natively
+from crdtcache.loading.run_and_store import Execution, Source, arguments_of
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.sync_and_async import Run, await_, block, inherit
 from crdtcache.loading.transactions import current, unseen

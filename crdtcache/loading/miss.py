@@ -19,14 +19,14 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any
 
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading import cluster_single_flight
 from crdtcache.loading.background_refresh import is_connection
 from crdtcache.loading.call_keys import Call as Arguments
 from crdtcache.loading.cluster_single_flight import SLOW_S
-from crdtcache.loading.execution import Execution, Source, arguments_of
 from crdtcache.loading.failure_backoff import is_outage
 from crdtcache.loading.results import Load
+from crdtcache.loading.run_and_store import Execution, Source, arguments_of
 from crdtcache.loading.single_flight import Flight, Flights, Joining
 from crdtcache.loading.sync_and_async import Steps, inherit, running
 from crdtcache.loading.transactions import Transaction, current, has_changed

@@ -33,7 +33,7 @@ from typing import Any, Self, TypeVar, cast
 from crdtcache.cache.arguments import several
 from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.reading import Items, Values
-from crdtcache.config.units import DEFAULT, MISSING, Default, Missing, Seconds
+from crdtcache.config.times_and_sizes import DEFAULT, MISSING, Default, Missing, Seconds
 from crdtcache.core.entry import Version, key_bytes
 from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.errors import ConfigError

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.call_keys import KeyOf, TagsOf
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.sync_and_async import inside

@@ -25,7 +25,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from crdtcache.cache.loader_api import Loads
-from crdtcache.config.units import DEFAULT, Default, Seconds, milliseconds
+from crdtcache.config.times_and_sizes import DEFAULT, Default, Seconds, milliseconds
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.after_commit import Saving
 from crdtcache.loading.cached import Cached, check_function

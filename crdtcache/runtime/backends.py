@@ -18,11 +18,11 @@ from crdtcache.core.table import new_table
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.driver import FollowerDriver
 from crdtcache.followers.host_lock import HostLock
+from crdtcache.followers.host_upstream import HostSource, Source
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.near_cache import follower_limits
 from crdtcache.followers.protocol.role_machine import RoleMachine
-from crdtcache.followers.sources import HostSource, Source
 from crdtcache.network.control_socket import Control
 from crdtcache.network.run_phase import Run
 

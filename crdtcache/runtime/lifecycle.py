@@ -57,7 +57,7 @@ if TYPE_CHECKING:  # these import trio
 
     from crdtcache.network.driver import Driver
     from crdtcache.runtime.trio_loop import TrioLoop
-    from crdtcache.storage.saver import Saver
+    from crdtcache.storage.change_log_thread import Saver
 
 
 _RESUME_S: Final = 1.0  # the longest wait of the first call in a forked child for its port; it usually takes a few ms

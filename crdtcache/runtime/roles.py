@@ -21,17 +21,17 @@ from typing import TYPE_CHECKING, Any
 
 from crdtcache.cache.backend import Backend
 from crdtcache.cluster.follower_view import FollowerView
-from crdtcache.cluster.readiness import ReplicaReadiness
 from crdtcache.cluster.replica_view import ReplicaView
 from crdtcache.cluster.view import Cluster, Readiness
+from crdtcache.cluster.wait_ready import ReplicaReadiness
 from crdtcache.config.settings import Settings, digest_seed
 from crdtcache.core.events import Event
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer
 from crdtcache.core.wire.messages import MemberRow
-from crdtcache.followers.channel import Channel
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.driver import FollowerDriver
+from crdtcache.followers.framed_socket import Channel
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import ADD, Identity
@@ -57,7 +57,7 @@ from crdtcache.runtime.backends import (
 if TYPE_CHECKING:
     from crdtcache.network.admission import Admitted
     from crdtcache.network.driver import Driver
-    from crdtcache.storage.saver import Saver
+    from crdtcache.storage.change_log_thread import Saver
 
 
 _log = logging.getLogger("crdtcache")
@@ -166,7 +166,7 @@ class Roles:
         """Make `replica` the backend. After a takeover, the other arguments go to `ReplicaReadiness.take_over`."""
         state, run, settings, saver = self._state, self._components.run, self.settings, None
         if settings.path is not None:
-            from crdtcache.storage.saver import Saver
+            from crdtcache.storage.change_log_thread import Saver
 
             saver = Saver(
                 Path(settings.path), replica, state.lock, state.clock, settings.max_disk_bytes, self._read_back

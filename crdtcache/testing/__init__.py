@@ -31,7 +31,7 @@ from typing import Any, Self, TypeAlias, overload
 import trio
 
 from crdtcache import Node, Tuning
-from crdtcache.config.units import Seconds, moment_ms, seconds, span_ms
+from crdtcache.config.times_and_sizes import Seconds, moment_ms, seconds, span_ms
 from crdtcache.core.clock import Reading
 from crdtcache.node import assembly_of
 from crdtcache.process.event_loops import refuse_loop

@@ -35,9 +35,9 @@ import msgpack
 from crdtcache.core.entry import Packed, Value
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.native import compiled, extension
+from crdtcache.values.object_graphs import Graph, NeedsGraph, Table, reading, writing
 from crdtcache.values.registry import BUILT_IN, WRITERS, for_extension, home, read_like, read_named, register, writer_of
-from crdtcache.values.shared_objects import Graph, NeedsGraph, Table, reading, writing
-from crdtcache.values.sizes import CONTAINERS, least_size, room_after
+from crdtcache.values.size_precheck import CONTAINERS, least_size, room_after
 from crdtcache.values.subclasses import plain_writer
 from crdtcache.values.value_types import ATOM_READERS, zone_bytes
 
@@ -61,7 +61,7 @@ def encode(value: object, limit: int | None = None) -> Value:
 
 
 def encode_tree(value: object, limit: int | None = None) -> Value:
-    """As `encode`, but no two parts share relatives (`shared_objects`). For keys, whose bytes must not change."""
+    """As `encode`, but no two parts share relatives (`object_graphs`). For keys, whose bytes must not change."""
     with writing(None):
         return encode(value, limit)
 
@@ -242,7 +242,7 @@ def _pack_container(value: object, limit: int | None) -> tuple[Packed, bool]:
 
 
 def _pack_whole(value: object, limit: int | None) -> tuple[Value, bool]:
-    """As `_pack_container`. Two or more objects that may share their relatives get a table (`shared_objects`)."""
+    """As `_pack_container`. Two or more objects that may share their relatives get a table (`object_graphs`)."""
     try:
         return _pack_container(value, limit)
     except NeedsGraph as needed:

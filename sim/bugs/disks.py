@@ -9,7 +9,7 @@ from crdtcache.core.link_state import Link
 from crdtcache.core.map import checkpoint, eviction
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.removal_queues import ExpiredEntries
-from crdtcache.core.values.transfer import Transfer
+from crdtcache.core.value_transfer.transfer import Transfer
 from sim.bugs import Patch, bug
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.follower_relay import FollowerRelay
-from crdtcache.core.map.log import Log
+from crdtcache.core.map.replication_log import Log
 from crdtcache.core.repair.handover import Handover
-from crdtcache.core.spread.gaps import Gaps
+from crdtcache.core.spread.catch_up import Gaps
+from crdtcache.followers.protocol.apply_writes import Intake
 from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.follower import Follower
-from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import LISTEN, USED
 from crdtcache.followers.protocol.served_followers import FollowerState, Holders
 from crdtcache.followers.protocol.stream_and_lease import Attachment

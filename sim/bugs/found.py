@@ -8,14 +8,14 @@ from crdtcache.core import clock, outbox
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Value, cleared
 from crdtcache.core.gc import tombstones
-from crdtcache.core.gc.safe_cutoff import Absences
+from crdtcache.core.gc.absent_members import Absences
 from crdtcache.core.map import delta_slices, lwwmap
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.replica_state import ReplicaState
-from crdtcache.core.spread.gaps import Gaps
-from crdtcache.core.values.refetch import Refetch
+from crdtcache.core.spread.catch_up import Gaps
+from crdtcache.core.value_transfer.refetch import Refetch
 from crdtcache.core.wire.messages import Item
 from sim.bugs import Patch, bug
 

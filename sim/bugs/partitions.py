@@ -7,7 +7,7 @@ from typing import Any
 from crdtcache.core import timers
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.gc import tombstones
-from crdtcache.core.gc.safe_cutoff import Absences
+from crdtcache.core.gc.absent_members import Absences
 from crdtcache.core.map.forgotten_horizon import Horizon
 from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.members.clock_correction import Correction

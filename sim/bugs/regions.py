@@ -6,8 +6,8 @@ from crdtcache.core.entry import Key
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.load_order import SourceLag
 from crdtcache.core.spread.detours import Detours
-from crdtcache.core.values.fetches import Fetches
-from crdtcache.core.values.transfer import Transfer
+from crdtcache.core.value_transfer.fetches import Fetches
+from crdtcache.core.value_transfer.transfer import Transfer
 from crdtcache.core.wire import frames, regional
 from crdtcache.core.wire.messages import Message, Offer
 from sim.bugs import Patch, bug

@@ -12,13 +12,13 @@ from crdtcache.core import inbox, outbox
 from crdtcache.core.clock import Clock, Guard, Reading
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, cleared
 from crdtcache.core.gc import origins, tombstones
-from crdtcache.core.gc.safe_cutoff import Absences
+from crdtcache.core.gc.absent_members import Absences
 from crdtcache.core.link_state import FrameTimes, Link
 from crdtcache.core.map import delta_slices
 from crdtcache.core.map.causal_context import Context
-from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import Cutoff
+from crdtcache.core.map.replication_log import Log
 from crdtcache.core.operations import Operations
 from crdtcache.core.outbox import Outbox
 from crdtcache.core.repair.anti_entropy import Sessions

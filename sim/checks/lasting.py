@@ -9,7 +9,7 @@ from collections import Counter, deque
 from collections.abc import Container, Iterator, Sized
 
 from crdtcache.core.entry import LIVE, STATE, VALUE, Entry, Key
-from crdtcache.core.map.log import Log
+from crdtcache.core.map.replication_log import Log
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Watched
 from sim.checks.followers import FollowerCheck

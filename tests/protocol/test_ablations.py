@@ -20,9 +20,9 @@ from crdtcache.core.gc import tombstones
 from crdtcache.core.link_state import FrameTimes, Link
 from crdtcache.core.map import clock_rewind
 from crdtcache.core.map.causal_context import Context
-from crdtcache.core.map.log import Log
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import ExpiredEntries
+from crdtcache.core.map.replication_log import Log
 from crdtcache.core.members.clock_correction import Correction, offset_of
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.repair.session import Session

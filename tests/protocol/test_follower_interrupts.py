@@ -12,8 +12,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from crdtcache.followers.channel import Channel
 from crdtcache.followers.connection import Connection
+from crdtcache.followers.framed_socket import Channel
 from tests.protocol.following import cluster
 
 LIMIT = 1_000_000

@@ -10,7 +10,7 @@ import pytest
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Packed, Value
 from crdtcache.core.value_bytes import announced, part_of, value_of
-from crdtcache.core.values.fetches import Fetches
+from crdtcache.core.value_transfer.fetches import Fetches
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Fetch, Part, Push, Slice
 from crdtcache.tuning import Tuning

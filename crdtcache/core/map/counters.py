@@ -25,10 +25,10 @@ from crdtcache.core.entry import (
     Key,
     cleared,
 )
+from crdtcache.core.map.change_journal import Journal
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counter_value import Tally, amount, sum_of
 from crdtcache.core.map.internal_keys import FOLDED, counter_of, named
-from crdtcache.core.map.journal import Journal
 from crdtcache.core.map.removal_queues import ExpiredEntries
 from crdtcache.core.table.merkle_digest import GROUPS
 from crdtcache.core.table.table import Table

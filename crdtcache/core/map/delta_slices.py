@@ -40,8 +40,8 @@ from crdtcache.core.entry import (
     order_of,
 )
 from crdtcache.core.map.bulk import take_new
-from crdtcache.core.map.log import Log, Record
 from crdtcache.core.map.lwwmap import UNSETTLED, LWWMap, Verdict
+from crdtcache.core.map.replication_log import Log, Record
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.messages import ItemColumns, Slice, span_of
 

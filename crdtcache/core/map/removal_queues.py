@@ -13,7 +13,7 @@ from crdtcache.tuning import Tuning
 
 
 class Cutoff(NamedTuple):
-    """Which expired entries may die at one moment. `gc.safe_cutoff` computes it. Times are in Unix ms."""
+    """Which expired entries may die at one moment. `gc.absent_members` computes it. Times are in Unix ms."""
 
     #: Entries that expired until this time are due, if the frontiers allow it.
     usual_ms: int

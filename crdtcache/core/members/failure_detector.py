@@ -33,8 +33,8 @@ import random
 from collections.abc import Collection, Iterable, Mapping
 
 from crdtcache.core.clock import MS, NEVER
-from crdtcache.core.members.connection import ControlLink
-from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.address_directory import Directory
+from crdtcache.core.members.control_link import ControlLink
 from crdtcache.core.members.member_list import MOST, Claim, Member, Standing, Suspicion
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Claims, Heard, Probe, Statement

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from crdtcache.core.clock import MS, NEVER, Reading
-from crdtcache.core.members.connection import ControlLink
-from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.address_directory import Directory
+from crdtcache.core.members.control_link import ControlLink
 from crdtcache.core.members.redial import IN_VAIN_MS
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Probe

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from crdtcache.core.clock import MS, NEVER, Reading
-from crdtcache.core.members.connection import ControlLink, JoinStage
-from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.address_directory import Directory
+from crdtcache.core.members.control_link import ControlLink, JoinStage
 from crdtcache.core.members.member_list import Standing
 from crdtcache.core.members.pauses import Pauses
 from crdtcache.core.members.redial import ANSWERS, IN_VAIN_MS, Contact, host_of, is_localhost

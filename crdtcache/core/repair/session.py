@@ -33,7 +33,7 @@ from itertools import filterfalse, islice
 from crdtcache.core.entry import DEAD, GHOST, ORIGIN, STAMP, STATE, Entry, Key
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.members.connection import PeerFault
+from crdtcache.core.members.control_link import PeerFault
 from crdtcache.core.repair.answers import Answers, offer_of
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.merkle_digest import LEAF, ROOT

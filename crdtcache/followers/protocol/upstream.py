@@ -20,9 +20,9 @@ from crdtcache.core.report import Peer, row_of
 from crdtcache.core.spread.topology import GROUPS
 from crdtcache.errors import KeyTypeError
 from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.apply_writes import Intake
 from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.calls import Done, Until, Wait
-from crdtcache.followers.protocol.intake import Intake
 from crdtcache.followers.protocol.messages import Broken, Identity, check_numbers, checked_key, pack, portable
 from crdtcache.followers.protocol.served_followers import Batch, FollowerState, Holders, Pending
 from crdtcache.followers.protocol.stream_and_lease import Attachment

@@ -15,7 +15,7 @@ from crdtcache.cache.hot_keys import HotKeys
 from crdtcache.cache.state import State
 from crdtcache.cache.upstream_lookups import Remote
 from crdtcache.cluster.view import Cluster
-from crdtcache.config.units import MAX_MS, MISSING
+from crdtcache.config.times_and_sizes import MAX_MS, MISSING
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key, Packed, Value
 from crdtcache.core.map.counter_value import fits

@@ -2,7 +2,7 @@
 
 An object comes back detached, with the columns and relationships that were loaded. Related objects refer to each other
 in circles, so an object is stored as a table of all objects that it reaches, and a relationship as positions in it.
-The objects of one value share that table (`values.shared_objects`).
+The objects of one value share that table (`values.object_graphs`).
 
 Decision: no query is made to encode an object. One that is expired, or that has changes which are not flushed, is
 refused. Its copy would raise at the first use, or show values that the database never had.
@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from crdtcache.errors import EncodeError
 from crdtcache.values.libraries import Encoding, class_named, exactly, is_mapped, loaded, name_of
-from crdtcache.values.shared_objects import Table, position_of, resolve
+from crdtcache.values.object_graphs import Table, position_of, resolve
 
 _written: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()  # local classes, too
 

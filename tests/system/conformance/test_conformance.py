@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from crdtcache.core.entry import COUNT, EXPIRES, STATE, Entry
-from crdtcache.core.links import Links
+from crdtcache.core.link_lifecycle import Links
 from crdtcache.network.driver import Driver
 from sim import bugs
 from sim.checks.base import Check, Violation

@@ -20,13 +20,13 @@ from crdtcache.cache.state import State
 from crdtcache.cluster import follower_view
 from crdtcache.core.entry import VALUE
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.followers.channel import Channel
+from crdtcache.followers.framed_socket import Channel
 from crdtcache.followers.protocol.calls import Calls
 from crdtcache.network.run_phase import Run
 from crdtcache.node import Node, assembly_of
+from crdtcache.runtime.blocking_calls import Waiting
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
-from crdtcache.runtime.waiting import Waiting
 from tests.system.followers.support import Worker, address_of, led
 from tests.waiting import eventually
 

@@ -237,7 +237,9 @@ def test_a_fetch_waits_until_the_killed_full_node_has_let_go_of_its_disk(host):
         dying["session"] = "Ada"
         with Worker(host, first.address, path=folder) as second:
             assert second("cache.wait_ready()")
-            second("setattr(__import__('importlib').import_module('crdtcache.storage.saver'), '_DYING_S', 10)")
+            second(
+                "setattr(__import__('importlib').import_module('crdtcache.storage.change_log_thread'), '_DYING_S', 10)"
+            )
             first.process.kill()
             first.process.wait()
             closing = threading.Timer(0.2, dying.close)

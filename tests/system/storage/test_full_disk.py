@@ -13,7 +13,8 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.core.entry import live_entry
-from crdtcache.storage import overflow_file, overflow_thread, saver
+from crdtcache.storage import change_log_thread as saver
+from crdtcache.storage import overflow_file, overflow_thread
 from tests.waiting import eventually
 
 

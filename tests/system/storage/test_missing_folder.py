@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from crdtcache import Node
-from crdtcache.storage import saver
+from crdtcache.storage import change_log_thread as saver
 from tests.waiting import eventually
 
 

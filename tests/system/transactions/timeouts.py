@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
 from crdtcache import MISSING
-from crdtcache.loading import after_commit, execution, failure_backoff
+from crdtcache.loading import after_commit, failure_backoff, run_and_store
 from crdtcache.testing import LocalCluster
 from tests.system.transactions.contention import Django, SqlAlchemy
 
@@ -85,7 +85,7 @@ def main(kind, folder, seconds, blind=None):
     database = {"django": Django, "sqlalchemy": SqlAlchemy}[kind](folder)
     failure_backoff._FIRST_MS = failure_backoff._LONGEST_MS = 5  # or nearly all calls would fall into a pause
     if blind:
-        execution.has_broken = lambda *_: False
+        run_and_store.has_broken = lambda *_: False
     database.run("drop table if exists item, orders")
     database.run(f"create table item as select id, 0 as price from generate_series(0, {ROWS - 1}) as id")
     database.run("create table orders (id int)")

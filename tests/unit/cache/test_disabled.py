@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.node import Node
 

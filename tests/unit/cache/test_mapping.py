@@ -6,7 +6,7 @@ import collections
 
 import pytest
 
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.errors import KeyTypeError
 from crdtcache.node import Node
 from tests.backends import storing

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.node import Node
 from tests.backends import checked
 from tests.node_clock import FakeClock

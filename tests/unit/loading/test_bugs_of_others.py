@@ -26,7 +26,7 @@ from types import SimpleNamespace
 import pytest
 
 from crdtcache import ConfigError, EncodeError, Node
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading import single_flight, sync_and_async
 from tests.unit.loading.test_cached import in_threads, waiters
 from tests.waiting import eventually

@@ -14,7 +14,7 @@ from uuid import UUID
 import pytest
 import trio
 
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.errors import ConfigError, EncodeError, KeyTypeError, ValueTooLarge, WouldBlock
 from crdtcache.loading import single_flight
 from crdtcache.node import Node

@@ -9,7 +9,7 @@ import threading
 import pytest
 import trio
 
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.node import Node
 from tests.unit.loading.test_cached import in_threads, waiters
 from tests.waiting import eventually

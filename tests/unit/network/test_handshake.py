@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtcache.config.settings import digest_seed
-from crdtcache.core.links import WIRE_MAX, WIRE_MIN
+from crdtcache.core.link_lifecycle import WIRE_MAX, WIRE_MIN
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError, JoinRefused
 from crdtcache.network.certificates import from_secrets

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from crdtcache import Tuning
-from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.member_list import Members
 from crdtcache.core.wire.messages import Hello
 from tests.memory import MemoryCluster

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from crdtcache.core.clock import STEP, Clock, Guard
 from crdtcache.core.entry import live_entry
 from crdtcache.core.map.causal_context import Context
-from crdtcache.core.map.log import Column, Log
-from crdtcache.core.spread.gaps import Gaps
+from crdtcache.core.map.replication_log import Column, Log
+from crdtcache.core.spread.catch_up import Gaps
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import ContextMessage, Item, Pull, Row, Slice, TooOld
 from sim.engine.manual import FAST, WALL_MS, World

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.link_state import Link
-from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.failure_detector import Detector
 from crdtcache.core.members.member_list import Claim, Member, Members, Standing
 from crdtcache.core.wire.frames import Limits, decode, frame

@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import pairwise
 
 from crdtcache.core.events import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
-from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.member_list import Members, Standing
 from crdtcache.core.wire.messages import MemberRow, Pull
 from sim.engine.manual import FAST, HOUR_MS, MS, World

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.core.members.connection import JoinStage
+from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.members.redial import IN_VAIN_MS
 from sim.engine.manual import World
 

@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import pytest
 
-from crdtcache.core.members.directory import Directory
+from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.member_list import Members, Standing
 from crdtcache.core.members.redial import Contact
 from crdtcache.core.wire.messages import Hello, MemberRow

@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import dead_entry
-from crdtcache.core.members.connection import JoinStage
+from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.topology import Delivery, Role

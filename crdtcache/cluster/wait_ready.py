@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 from typing import Final
 
 from crdtcache.cluster.view import Readiness
-from crdtcache.core.members.connection import JoinStage
+from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.replica import Replica
 from crdtcache.errors import JoinRefused
 from crdtcache.followers.protocol.upstream import Upstream

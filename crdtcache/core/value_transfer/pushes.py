@@ -20,7 +20,7 @@ from crdtcache.core.entry import LIVE, STATE, VALUE, Key
 from crdtcache.core.link_state import Link, Outgoing
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.value_bytes import part_of, value_of
-from crdtcache.core.values.fetches import PROMISED
+from crdtcache.core.value_transfer.fetches import PROMISED
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT, is_foreign

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crdtcache.core.entry import VALUE
 from crdtcache.core.map import large_values
-from crdtcache.core.values.fetches import PROMISED
+from crdtcache.core.value_transfer.fetches import PROMISED
 from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT
 from sim.engine.manual import MS, World

@@ -10,7 +10,7 @@ import pytest
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.replica import Replica
-from crdtcache.core.spread.gaps import Gaps
+from crdtcache.core.spread.catch_up import Gaps
 from crdtcache.tuning import Tuning
 
 _WALL_MS = 1_700_000_000_000

@@ -12,7 +12,7 @@ from crdtcache.core.clock import COUNTER_BITS, MS, Reading, stamp_ms
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.members.member_list import Member, Members
-from crdtcache.core.spread.gaps import Gaps
+from crdtcache.core.spread.catch_up import Gaps
 
 _SIGNED: Final = 8  # with more members than this, an idle one sends its frontier less often than every `keepalive_ms`
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.tags import VOID
-from crdtcache.config.units import MISSING
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.clock import stamp_ms
 from crdtcache.loading import cluster_single_flight
 from crdtcache.loading.call_keys import KeyOf

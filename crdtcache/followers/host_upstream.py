@@ -11,8 +11,8 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from crdtcache.followers.channel import ANY_LENGTH, Channel
 from crdtcache.followers.connection import Connection
+from crdtcache.followers.framed_socket import ANY_LENGTH, Channel
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.process.platforms import now, other_user

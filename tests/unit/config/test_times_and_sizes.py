@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtcache.config.units import byte_count, milliseconds, moment_ms
+from crdtcache.config.times_and_sizes import byte_count, milliseconds, moment_ms
 
 
 @pytest.mark.parametrize(

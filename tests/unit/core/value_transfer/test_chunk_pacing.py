@@ -6,7 +6,7 @@ from collections import deque
 
 import pytest
 
-from crdtcache.core.values.chunk_pacing import FetchPace
+from crdtcache.core.value_transfer.chunk_pacing import FetchPace
 
 _MS = 1_000_000
 

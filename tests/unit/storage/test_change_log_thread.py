@@ -14,7 +14,8 @@ import pytest
 from crdtcache.core.entry import VALUE, live_entry
 from crdtcache.core.map.forgetting import forget_early
 from crdtcache.errors import NotSaved
-from crdtcache.storage import change_log_file, saver
+from crdtcache.storage import change_log_file
+from crdtcache.storage import change_log_thread as saver
 from tests.unit.storage.support import Process
 from tests.waiting import eventually
 

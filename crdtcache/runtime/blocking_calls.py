@@ -17,7 +17,7 @@ from crdtcache.cluster.confirmed_add import add_here
 from crdtcache.cluster.repair_on_request import RepairReport
 from crdtcache.cluster.view import Readiness
 from crdtcache.cluster.wait_replicated import Reach, Replicated
-from crdtcache.config.units import MISSING, Default, Seconds, seconds
+from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, seconds
 from crdtcache.core.entry import Version
 from crdtcache.core.table.budget import weight
 from crdtcache.followers.protocol.calls import Done, Wait

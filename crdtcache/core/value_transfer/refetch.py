@@ -16,7 +16,7 @@ from crdtcache.core.entry import GHOST, STATE, Key
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.large_values import Early
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.values.fetches import Fetches
+from crdtcache.core.value_transfer.fetches import Fetches
 from crdtcache.core.wire.messages import Fetch
 from crdtcache.core.wire.regional import is_foreign
 

@@ -1,4 +1,4 @@
-"""The writes that are known to be missing here. Each gap is filled by a pull, one per origin at a time.
+"""Chooses the peer from which missing writes are pulled, one origin at a time. A bootstrap begins here, too.
 
 A gap is a target: a stamp of an origin that a row or a slice named, and that the own frontier has not reached. It first
 waits `graft_delay`, because the writes may be on their way. Then the replica pulls the slice after its frontier. It
