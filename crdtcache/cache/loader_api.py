@@ -35,7 +35,7 @@ from crdtcache.core.entry import (
     Version,
     key_bytes,
 )
-from crdtcache.core.map.load_order import SourceLag
+from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.core.wire.regional import home_of, regional_key
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.format import size

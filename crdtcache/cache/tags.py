@@ -42,7 +42,7 @@ from crdtcache.core.entry import (
     Version,
     version_of,
 )
-from crdtcache.core.map.load_order import SourceLag
+from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.core.wire.regional import GUARD
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.tag_envelope import Marks, is_tagged, unwrap, wrap

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crdtcache.core.entry import Key
 from crdtcache.core.link_state import Link
-from crdtcache.core.map.load_order import SourceLag
+from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.core.spread.detours import Detours
 from crdtcache.core.value_transfer.fetches import Fetches
 from crdtcache.core.value_transfer.transfer import Transfer

@@ -20,7 +20,7 @@ from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, GHOST, ORIGIN, STAMP, STATE, VALUE, Entry, Key, Order, Version
 from crdtcache.core.events import Anew, Change, Dial, LinkBroken, PeerGone
 from crdtcache.core.map.internal_keys import counter_of, space_key
-from crdtcache.core.map.load_order import SourceLag
+from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.core.members.clock_correction import Correction, offset_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.python_table import PythonTable

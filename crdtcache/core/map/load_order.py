@@ -1,4 +1,4 @@
-"""A1 to A5: the order of values that a function computed, also from a source that lags.
+"""A1 to A4: the order of values that a function computed.
 
 `began` gives the time of a load before it starts, and `LWWMap.put_loaded` stores the result as of that time.
 `entry.merge` does the rest on every node. An announcement expires soon, so the death of the loading node delays the
@@ -8,10 +8,8 @@ others only briefly.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
-from typing import NamedTuple, Protocol
 
-from crdtcache.core.clock import COUNTER_BITS, STEP, Clock, Reading, stamp_ms
+from crdtcache.core.clock import COUNTER_BITS, STEP, Clock, Reading
 from crdtcache.core.entry import AS_OF, STAMP, Entry, Key
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counters import Counters
@@ -142,46 +140,3 @@ def ending(
         return None  # the clock was set back since then, so nothing shows which changes came later
     # Other nodes keep a tombstone only for a limited time. So a load counts as at most `load_ms` long.
     return stamp, max(as_of, stamp - (tuning.load_ms() << COUNTER_BITS))
-
-
-class Changes(Protocol):
-    """The operations of a replica, or a follower."""
-
-    tuning: Tuning
-
-    def latest(self, key: Key) -> int:
-        """The stamp of the latest change of `key` that is known here."""
-
-
-class SourceLag(NamedTuple):
-    """The lag of the source of one load.
-
-        0 s   a row changes, and its key is invalidated in all regions
-        1 s   a far region misses, and reads the old row from its replica     with source_lag=3, it is kept until 3 s
-        3 s   the next miss reads the new row                                 it is kept for its whole time to live
-
-    Decision: the load counts as begun `lag_ms` earlier, because that is the state which the source shows. So a change
-    that is still on its way beats the result, and a result within the lag is as of the change itself. The time of the
-    change thus survives any number of reloads without a field of its own, and no load looks like a change to the next
-    one.
-    """
-
-    #: How long after a change the source may still show the former state.
-    lag_ms: int
-    #: When the load began, in Unix ms.
-    began_ms: int
-
-    def as_of(self, changes: Changes, key: Key, as_of: int) -> int:
-        """The time by which the result is ordered, instead of `as_of`. It stays above all known changes."""
-        if not self.lag_ms:
-            return as_of
-        shown = max(0, self.began_ms - self.lag_ms - changes.tuning.max_drift_ms) << COUNTER_BITS
-        return min(as_of, max(shown, changes.latest(key)) | (STEP - 1))
-
-    def expiry(self, changes: Changes, keys: Iterable[Key], expires_at: int) -> int:
-        """When the result expires, instead of `expires_at` (0: never). `keys`: its own, and those of its tags."""
-        changed = max(map(changes.latest, keys))
-        trusted_ms = stamp_ms(changed) + self.lag_ms
-        if not self.lag_ms or self.began_ms >= trusted_ms:
-            return expires_at
-        return min(expires_at or trusted_ms, trusted_ms)
