@@ -1,4 +1,4 @@
-"""Defaults that depend on where the process runs: its memory limit (cgroups 1 and 2), its name, and pytest-xdist.
+"""What depends on where the process runs: the node's name, a warning of its cgroup's memory limit, and pytest-xdist.
 
 Under pytest-xdist, test processes run side by side. With a shared cache, a test in one would clear it in the middle of
 a test in another. So in a worker of pytest-xdist, the name of the cluster ends in the name of the worker, and the
@@ -10,6 +10,8 @@ from __future__ import annotations
 import logging
 import os
 import re
+import secrets
+import socket
 import sys
 from contextlib import suppress
 from functools import cache
@@ -62,6 +64,11 @@ def program_name() -> str:
     program = Path(sys.argv[0] if sys.argv else "")
     found = program.parent.name if program.name == "__main__.py" else program.stem
     return found if found not in ("", "-c", "-m", "-") else "python"
+
+
+def default_name() -> str:
+    """A name of its own for each node, such as "web1-gunicorn-3f2a9c-4711": host, program, and last the pid."""
+    return f"{socket.gethostname()[:150]}-{program_name()[:50]}-{secrets.token_hex(3)}-{os.getpid()}"
 
 
 def own_cluster(cluster: str) -> str:

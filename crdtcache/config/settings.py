@@ -11,15 +11,12 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-import os
-import secrets
-import socket
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.config import argument_checks
-from crdtcache.config.host_defaults import beyond_limit, memory_limit, own_cluster, program_name
+from crdtcache.config.host_defaults import beyond_limit, default_name, memory_limit, own_cluster
 from crdtcache.config.ports import PortAddress, read_http, read_redis
 from crdtcache.config.security import TLS, exposed, read_secrets
 from crdtcache.config.times_and_sizes import byte_count, milliseconds, source_lag_ms
@@ -172,7 +169,7 @@ class Settings:
         return replace(
             given,
             cluster=own_cluster(given.cluster),
-            name=given.name or _default_name(),
+            name=given.name or default_name(),
             max_value_bytes=largest,
             sweep_interval=tuning.sweep_ms / 1_000,
             tuning=tuning,
@@ -191,11 +188,6 @@ class Settings:
     def shown(self) -> dict[str, Any]:
         """The settings as JSON types, for `status()`: functions by name, the secret masked."""
         return {name: each.show(getattr(self, name)) for name, each in ARGUMENTS.items() if each.show is not None}
-
-
-def _default_name() -> str:
-    """A name of its own for each node, such as "web1-gunicorn-3f2a9c-4711": host, program, and last the pid."""
-    return f"{socket.gethostname()[:150]}-{program_name()[:50]}-{secrets.token_hex(3)}-{os.getpid()}"
 
 
 ARGUMENTS: Final[dict[str, Argument]] = {each.name: each.metadata["argument"] for each in fields(Settings)}
