@@ -86,6 +86,6 @@ def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
         if kind == "follower":
             monkeypatch.setattr(request.module, "Node", Follower)
-            for patience in "_THREAD_NS", "_LOOP_NS":  # on a busy machine, a late answer would be a miss
+            for patience in "_THREAD_NS", "_EVENT_LOOP_WAIT_NS":  # on a busy machine, a late answer would be a miss
                 monkeypatch.setattr(connection, patience, _PATIENCE_NS)
         yield kind

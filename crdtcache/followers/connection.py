@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 _THREAD_NS: Final = 1_000_000_000
-_LOOP_NS: Final = 20_000_000
+_EVENT_LOOP_WAIT_NS: Final = 20_000_000
 _LIST_NS: Final = 30_000_000_000  # a list of all keys takes the upstream long, and it sends nothing meanwhile
 _POLL_S: Final = 0.005
 _FIRST_S: Final = 0.001  # a lone lookup waits this long on the socket before it shares it with others
@@ -235,7 +235,7 @@ class Connection:
 
         Without one, the upstream counts as stalled.
         """
-        if not self.is_stalled() and not self.wait(call, _LOOP_NS / 1e9 * (1 if event_loop() else 5)):
+        if not self.is_stalled() and not self.wait(call, _EVENT_LOOP_WAIT_NS / 1e9 * (1 if event_loop() else 5)):
             with self.lock:
                 self.follower.calls.since_ns = min(self.follower.calls.since_ns, call.until_ns - _THREAD_NS // 2)
 
@@ -250,7 +250,7 @@ class Connection:
         """Wait for a reply for `seconds`; by default until it is overdue. Returns whether it has come."""
         thread, overdue = threading.get_ident(), seconds is None
         if seconds is None:
-            seconds = (_LIST_NS if patient or event_loop() is None else _LOOP_NS) / 1e9
+            seconds = (_LIST_NS if patient or event_loop() is None else _EVENT_LOOP_WAIT_NS) / 1e9
         end_s = time.perf_counter() + seconds  # not the node's clock, which a test may stop
         self.readers[thread] = None
         try:

@@ -92,7 +92,7 @@ class Database(SqliteFile):
         return self._bytes or self._path.stat().st_size
 
     @property
-    def outdated(self) -> bool:
+    def needs_compaction(self) -> bool:
         """Whether the log should be written anew: half of it is out of date, or it has had deleted values for long."""
         added = self._bytes - self._bytes_anew
         old = time.monotonic() - self._anew_s > _ANEW_S

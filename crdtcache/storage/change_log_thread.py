@@ -406,7 +406,7 @@ class Saver:
             wanted.wait(0 if anew else _SAVE_S)
             wanted.clear()
             last = closing.is_set()
-            anew = anew or database.outdated
+            anew = anew or database.needs_compaction
             whole = self._copy() if anew else None
             with self._lock:
                 recent = replica.table.snapshot(by_use=True) if (anew or last) and replica.table.budget.live else ()

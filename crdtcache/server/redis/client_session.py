@@ -22,10 +22,10 @@ Task: TypeAlias = Callable[[], Awaitable[bytes | list[bytes]]]
 """The rest of a command that has to wait. It returns the reply, or a command to run in its place."""
 
 _QUEUED = b"+QUEUED\r\n"
-_FOR_STRANGERS = ("auth", "hello", "quit", "reset")
+_ALLOWED_BEFORE_AUTH = ("auth", "hello", "quit", "reset")
 _SUBSCRIPTIONS = ("subscribe", "unsubscribe", "psubscribe", "punsubscribe")
 _WHILE_LOADING = (
-    *_FOR_STRANGERS,
+    *_ALLOWED_BEFORE_AUTH,
     *_SUBSCRIPTIONS,
     "client",
     "command",
@@ -250,7 +250,7 @@ class Client(Recipient):
         queue.append((command, args))
 
     def _check(self, command: Command) -> None:
-        if self.stranger and command.name not in _FOR_STRANGERS:
+        if self.stranger and command.name not in _ALLOWED_BEFORE_AUTH:
             raise CommandError("NOAUTH Authentication required.")
         if command.name.partition("|")[0] not in _WHILE_LOADING:
             if self.server.is_loading():

@@ -38,7 +38,7 @@ def test_the_next_process_goes_on_from_the_file(tmp_path):
 @pytest.mark.parametrize("anew", [False, True])
 def test_a_tombstone_that_made_room_beats_an_older_write_after_restarts(tmp_path, monkeypatch, anew):
     monkeypatch.setattr("crdtcache.core.persistence.watermark", lambda *_: 0)  # a member is cut off
-    monkeypatch.setattr(change_log_file.Database, "outdated", anew)
+    monkeypatch.setattr(change_log_file.Database, "needs_compaction", anew)
     with Process(tmp_path) as first, first.lock:
         lwwmap, reading = first.replica.map, first.clock.reading()
         lwwmap.table.budget.max_bytes = 1_000_000
@@ -73,7 +73,7 @@ def test_changes_are_on_disk_soon_without_an_end(tmp_path):
 @pytest.mark.parametrize("anew", [False, True])
 def test_a_backlog_in_parts_is_saved_in_its_order(tmp_path, monkeypatch, anew):
     monkeypatch.setattr(saver, "_PART", 1)
-    monkeypatch.setattr(change_log_file.Database, "outdated", anew)
+    monkeypatch.setattr(change_log_file.Database, "needs_compaction", anew)
     with Process(tmp_path) as first:
         first.put(**dict.fromkeys("abcdef", 0))
         first.saver.wait()
