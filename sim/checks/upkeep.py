@@ -62,12 +62,14 @@ class Stalled(Check):
         peer.
 
         A slow process is some calls behind. The alarm that judges may have been set for another purpose, which is
-        settled by then. So it is not late itself.
+        settled by then. So it is not late itself. Nor need any timer be late after a pause that fits between two.
         """
         now = self.world.now
         slow = [fault for fault in self.world.plan.faults if fault.kind == "slow" and node.index in fault.nodes]
         ended = [fault.amount * 1_000 for fault in slow if now - unread <= fault.end_ms * MS <= now]
-        if unread > 250 * MS + 5 * max([node.service_ns, *ended]):
+        pauses = [f for f in self.world.plan.faults if f.kind == "pause" and node.index in f.nodes]
+        between_ns = self.world.tuning.keepalive_ms * MS * any(fault.end_ms * MS == now for fault in pauses)
+        if unread > 250 * MS + between_ns + 5 * max([node.service_ns, *ended]):
             raise self.fail(
                 f"closed a link as silent, with a frame that it has not read for {unread // MS} ms", node=node.index
             )
