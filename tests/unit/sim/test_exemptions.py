@@ -102,7 +102,7 @@ EXEMPTIONS = {
     "a follower's set arrives as a delete": (kitchen_sink(8701401), NoOlderValue, "o2-the-older-value-wins"),
     "two upstreams apply writes out of order": (kitchen_sink(9000286), Stamps, "follower-stamps-go-back"),
     "a follower repeats a write of a fast clock": (kitchen_sink(9300083), NoOlderValue, "t5-values-get-new-stamps"),
-    "a short pause makes no timer late": (kitchen_sink(9500034), Stalled, "stall-rule-off"),
+    "a short pause makes no timer late": ({"scenario": "long-pause"}, Stalled, "stall-rule-off"),
     "a value is no longer in use": (
         {"scenario": "full-cache", "ops": [Op(1_500_000, 0, "put", "once", "v"), Op(1_600_000, 0, "use", "once")]},
         Clients,
