@@ -219,3 +219,21 @@ def test_a_bad_argument_of_a_call_is_answered_with_its_error():
     call = process.follower.call("number", ("five",), process.now.mono_ns + 10**9)
     process.exchange()
     assert "five" in call.error
+
+
+@pytest.mark.parametrize(("size", "price"), [(10_000, "new"), (10, "old")])
+def test_a_full_queue_gives_up_large_values_first_and_deletes_last(size, price):
+    world = cluster("ab")
+    process = world.follower("a", queue_bytes=50_000)
+    for key in ("price", "token"):
+        world.put("a", key, "old")
+    world.run(10)
+    process.detach()
+    process.put("price", "new")
+    process.delete("token")
+    for number in range(20 if size > 10 else 200):
+        last = process.put(number, "x" * size)
+    process.attach("a")
+    world.calm()
+    assert (world.everywhere("token"), world.everywhere("price")) == ([None, None], [price, price])
+    assert world["b"].map.context.reach(last.origin) >= last.stamp

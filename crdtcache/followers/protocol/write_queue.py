@@ -6,7 +6,7 @@ unsent --sent--> unapplied --the upstream has it--> unsafe --a second replica ha
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from typing import Final
@@ -36,6 +36,12 @@ class QueuedWrite:
     key: Key | None
     entry: Entry | None
     sent: bool = False
+    is_lost: bool = False  # it was buried or dropped
+
+    @property
+    def is_removal(self) -> bool:
+        """Whether the caller has deleted or cleared."""
+        return self.entry is None or (self.entry[STATE] == DEAD and not self.is_lost)
 
     @property
     def size(self) -> int:
@@ -206,36 +212,52 @@ class Queue:
         return self.most_bytes is not None and self.bytes > self.most_bytes and len(self) > 1
 
     def shrink(self, is_cached: Callable[[Key], bool]) -> dict[int, int]:
-        """Make room: forget applied writes, bury values that this process has evicted, then drop the oldest writes.
+        """Make room: forget applied writes, bury values, and only then drop the oldest writes, deletes last.
 
-        The next WRITE of an origin is chained to the last one before the dropped writes, or no frontier would ever pass
-        it. Returns the stamp to chain to, for each origin that has no further WRITE in the queue.
+        A buried value is a miss, but a dropped write leaves the value before it. Values that this process has evicted
+        are buried first. Small ones that it still has are not, because that would lose many to free little.
+        Returns what `_drop` does.
         """
         assert self.most_bytes is not None
         goal = self.most_bytes * _SHRUNK_EIGHTHS // 8
         while self._unsafe and self.bytes > goal:
             self._forget_oldest()
-        for write in self.unsent:
+        older = list(self.unsent)[:-1]
+        evicted = (write for write in self.unsent if write.key is not None and not is_cached(write.key))
+        for write in chain(evicted, (write for write in older if write.size > 2 * _WRITE_BYTES)):
             if self.bytes <= goal:
+                return {}
+            self._bury(write)
+        dropped, excess = {}, self.bytes - goal
+        for write in sorted(older, key=lambda write: write.is_removal):
+            if excess <= 0:
                 break
-            if write.key is not None and not is_cached(write.key):
-                self._bury(write)
+            dropped[write], excess = True, excess - write.size
+        return self._drop(dropped)
+
+    def _drop(self, dropped: Container[QueuedWrite]) -> dict[int, int]:
+        """Take unsent writes out.
+
+        The next WRITE of an origin is chained to the last one before the dropped writes, or no frontier would ever pass
+        it. Returns the stamp to chain to, for each origin that has no further WRITE in the queue.
+        """
         before: dict[int, int] = {}
-        while self.bytes > goal and len(self.unsent) > 1:
-            write = self.unsent.popleft()
-            self._settle(write)
-            self.bytes -= write.size
-            self._lose(write)
-            if write.code == WRITE:
-                before.setdefault(write.origin, write.lo)
-        for write in self.unsent if before else ():
-            if write.code == WRITE and write.origin in before:
-                write.lo = before.pop(write.origin)
+        writes, self.unsent = self.unsent, deque(write for write in self.unsent if write not in dropped)
+        for write in writes:
+            if write in dropped:
+                self._settle(write)
+                self.bytes -= write.size
+                self._lose(write)
+                if write.code == WRITE:
+                    before.setdefault(write.origin, write.lo)
+            elif write.code == WRITE:
+                write.lo = before.pop(write.origin, write.lo)
         return before
 
     def _lose(self, write: QueuedWrite) -> None:
-        self.lost += 1
-        self.unreported += 1
+        self.lost += not write.is_lost
+        self.unreported += not write.is_lost
+        write.is_lost = True
         if write.key is not None:
             self.spoiled.append(write.key)
 
