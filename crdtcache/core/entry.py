@@ -273,4 +273,4 @@ def _check_tuple(key: object, depth: int = 0) -> None:
             _check_tuple(part, depth + 1)
 
 
-MAX_KEY_DEPTH = 4
+MAX_KEY_DEPTH = 4  # `native/records.c` has the same limit
