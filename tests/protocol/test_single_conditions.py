@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, MAX_KEY_DEPTH, STATE, is_key, live_entry
-from crdtcache.core.follower_relay import FollowerRelay, Record
+from crdtcache.core.follower_relay import Record
 from crdtcache.core.map import counter_writes, exception_recovery
 from crdtcache.core.map.delta_slices import make_slice
 from crdtcache.core.map.lwwmap import Verdict
@@ -180,8 +180,7 @@ def test_a_peer_without_a_link_to_a_member_does_not_vouch_for_it():
 
 def test_the_value_of_a_follower_is_late_before_a_fast_clock_can_collect_a_delete():
     world = pair()
-    relay = FollowerRelay.__new__(FollowerRelay)
-    relay._state, relay._map, reading = world["a"]._state, world["a"].map, world.reading("a")
+    relay, reading = world["a"].relay, world.reading("a")
     for drifts, state in ((1, DEAD), (3, LIVE)):
         stamp = reading.wall_ms - FAST.min_dead_age_ms + drifts * FAST.max_drift_ms << COUNTER_BITS
         assert relay._guarded("k", live_entry(stamp, 7, 0, "v"), reading)[STATE] == state
