@@ -24,9 +24,9 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 import trio
@@ -59,6 +59,7 @@ class VirtualClock(trio.abc.Clock):
         self._waiting: list[threading.Event] = []  # callers of `advance`
         self._wake = trio.lowlevel.ParkingLot()
         self._thread = 0
+        self._is_paced = True
 
     def reading(self) -> Reading:
         """For `Node(clock=...)`."""
@@ -76,12 +77,25 @@ class VirtualClock(trio.abc.Clock):
         self._ns += round(seconds(span) * _NS)
         self.advance()
 
+    @contextmanager
+    def exact(self) -> Iterator[None]:
+        """Only `advance` moves the clock in this block, so nothing in it may wait.
+
+        Otherwise a call that merely reads the time counts as a poll, and moves the clock by up to 10 ms.
+        """
+        self._is_paced = False
+        try:
+            self.advance()
+            yield
+        finally:
+            self._is_paced = True
+
     def clock_gettime(self, which: int) -> float:
         """Replaces `time.clock_gettime`, by which the library measures its waits. A poll lets the clock move."""
         real_s = self._system(which)
         if which != time.CLOCK_MONOTONIC:
             return real_s
-        if threading.get_ident() != self._thread:
+        if threading.get_ident() != self._thread and self._is_paced:
             waited_ns, self._polled_s = round((real_s - self._polled_s) * _NS), real_s
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(self._pace, waited_ns)

@@ -55,9 +55,10 @@ def test_every_invalidation_arrives_one_network_delay_later(world):
     for name, invalidate in INVALIDATIONS.items():
         there(1)  # eu has not loaded it
         cluster.advance("1s")
-        invalidate(eu, here)
-        cluster.advance("79ms")
-        assert there.peek(1) == "private to ap", name
+        with cluster.clock.exact():
+            invalidate(eu, here)
+            cluster.advance("79ms")
+            assert there.peek(1) == "private to ap", name
         cluster.advance("2ms")
         assert there.peek(1) is MISSING, name
         assert ap.get("user:1") == ("public" if name == "set of the plain key" else None), name
