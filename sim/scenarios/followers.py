@@ -39,7 +39,9 @@ def with_followers(rng: random.Random, plan: Plan, *, share: float, mishaps: int
         ops.append(op if op.kind == "use" else op._replace(node=node, by=by))  # a value is in use by steady reads only
     puts = [op for op in ops if op.kind == "put"]
     for put in rng.choices(puts, k=logouts) if puts else ():
-        ops += _logout(rng, put, places, len(machines), plan.calm_ms)
+        logout = _logout(rng, put, places, len(machines), plan.calm_ms)
+        if not any(op.kind == "use" and op.key == put.key for op in ops):  # I20 expects such a value to stay
+            ops += logout
     own = [op for op in ops if op.by]
     for op in rng.choices(own, k=mishaps) if own else ():
         # Right after an operation: before it is sent, while it is on its way, or before it is safe.
