@@ -119,7 +119,7 @@ class Judge:
     def _is_final(self, delete: Call, old: Call, read: Call, calls: list[Call]) -> bool:
         """Whether a replica had read `old` before its `delete`, which has outlived it and has a say in `read`."""
         given, process = self._given, delete.process
-        if delete.kind != "delete" or not given.is_safe(delete) or process in given.followers:
+        if delete.kind != "delete" or old.kind == "incr" or not given.is_safe(delete) or process in given.followers:
             return False
         has_seen = any(c.process == process and c.value == old.value and c.end_ms <= delete.begin_ms for c in calls)
         waits = [c for c in calls if c.kind == "seen" and c.begin_ms == delete.begin_ms and c.end_ms <= read.begin_ms]

@@ -103,6 +103,15 @@ EXEMPTIONS = {
     "two upstreams apply writes out of order": (kitchen_sink(9000286), Stamps, "follower-stamps-go-back"),
     "a follower repeats a write of a fast clock": (kitchen_sink(9300083), NoOlderValue, "t5-values-get-new-stamps"),
     "a short pause makes no timer late": ({"scenario": "long-pause"}, Stalled, "stall-rule-off"),
+    "a deleted counter returns after a long absence": (
+        {
+            "scenario": "counted-by-a-fast-clock",
+            "tuning": {"gc_hold_ms": 2_000},
+            "ops": [Op(400_000, 1, "delete", "c")],
+        },
+        Clients,
+        "t5-registers-count-twice",
+    ),
     "a value is no longer in use": (
         {"scenario": "full-cache", "ops": [Op(1_500_000, 0, "put", "once", "v"), Op(1_600_000, 0, "use", "once")]},
         Clients,
