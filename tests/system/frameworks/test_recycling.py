@@ -20,7 +20,8 @@ from tests.system.frameworks.stage import Host
 from tests.waiting import eventually
 
 APP = "tests.system.frameworks.app_sessions"
-GUNICORN = f"gunicorn -w 2 -b 127.0.0.1:PORT --timeout 120 --max-requests LIMIT {APP}:wsgi -k "
+# A worker that is just starting misses the last SIGTERM, and gunicorn then waits for the whole graceful timeout.
+GUNICORN = f"gunicorn -w 2 -b 127.0.0.1:PORT --timeout 120 --graceful-timeout 5 --max-requests LIMIT {APP}:wsgi -k "
 SERVERS = {
     "sync": GUNICORN + "sync",
     "gthread": GUNICORN + "gthread --threads 4 --preload",
@@ -31,7 +32,10 @@ SERVERS = {
 
 
 def visit(server, requests, stall_s):
-    """The answers to so many lookups of sessions, and those that came while a worker kept the GIL."""
+    """The answers to so many lookups of sessions, and those that came while a worker kept the GIL.
+
+    The lookups go on until new workers have answered for every session.
+    """
     command = SERVERS[server].replace("LIMIT", str(max(40, requests // 8))).split()
     with tempfile.TemporaryDirectory() as folder:
         variables = {"TMPDIR": folder, "CRDTCACHE_ONE_COPY_PER_HOST": "process", "PYTHONWARNINGS": "ignore"}
@@ -52,6 +56,13 @@ def visit(server, requests, stall_s):
             answers = look_up(requests // 2)
             host.process.send_signal(signal.SIGHUP)
             answers += look_up(requests // 2)
+            former = {answer["pid"] for answer in answers}
+
+            def only_new_workers_answer():  # a worker may serve for seconds after its limit, or after the signal
+                answers.extend(latest := look_up(len(keys)))
+                return former.isdisjoint(answer["pid"] for answer in latest)
+
+            eventually(only_new_workers_answer)
             stalled, meanwhile = pool.submit(ask, "keep_gil", seconds=str(stall_s)), []
             while not stalled.done():
                 meanwhile += look_up(3)
@@ -67,7 +78,6 @@ def visit(server, requests, stall_s):
 def test_no_session_is_lost(server):
     answers, _ = visit(server, 100, 1)
     assert {answer["user"] for answer in answers} == {"Ada"}
-    assert len({answer["pid"] for answer in answers}) > 2
 
 
 if __name__ == "__main__":
