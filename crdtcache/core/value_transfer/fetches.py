@@ -263,6 +263,10 @@ class Fetches:
 
     # ---- requesting -----------------------------------------------------------------------------------------------
 
+    def _ask_all(self, now_ns: int) -> None:
+        for link in self._links.values():
+            self._ask(link, now_ns)
+
     def _ask(self, link: Link, now_ns: int) -> None:
         """Request as many chunks as the link should carry."""
         while link.values.fetches and link.values.pace.may_ask(self._members.round_trip_ms(link.hello.origin)):
@@ -344,8 +348,7 @@ class Fetches:
             link.values.pace.waiting -= asked[0]
             if not transfer.asked:  # it must keep no room: the peer may need another value from here first
                 self._restart(key, transfer)
-                self.due_ns = now_ns
-            self._ask(link, now_ns)
+            self._ask_all(now_ns)
             return
         if asked[1] == link.number:
             link.values.pace.answered(asked[0], asked[2], now_ns)
@@ -428,8 +431,7 @@ class Fetches:
             link.values.fetches.pop(key, None)
         self._serve_waiters(key, transfer, ends=True)
         if self._begun.pop(key, None) is not None:  # it has made room for others
-            for link in self._links.values():
-                self._ask(link, now_ns)
+            self._ask_all(now_ns)
 
     # ---- answering ------------------------------------------------------------------------------------------------
 
@@ -533,6 +535,5 @@ class Fetches:
             elif due and transfer.source is not None:
                 transfer.slow[transfer.source] = None
                 self._refused(key, transfer, self._links[transfer.source], now_ns)
-        for link in self._links.values():  # those that have ended may have made room
-            self._ask(link, now_ns)
+        self._ask_all(now_ns)  # those that have ended may have made room
         self.due_ns = max(min(map(self._next_ns, self._transfers.values()), default=NEVER), now_ns + MS)
