@@ -12,8 +12,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from crdtcache.core.entry import live_entry
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.framed_socket import Channel
+from crdtcache.followers.protocol.messages import WRITE
+from crdtcache.followers.protocol.write_queue import Queue, QueuedWrite
 from tests.protocol.following import cluster
 
 LIMIT = 1_000_000
@@ -112,3 +115,18 @@ def test_no_write_that_returned_is_lost():
         if job.left >= 0:
             break
     assert place > 200
+
+
+def test_a_queue_that_drops_writes_keeps_its_accounts():
+    job = Job(0, None)
+    for place in count():
+        queue, job.left = Queue(2_000), place
+        for stamp in range(1, 9):
+            queue.put(QueuedWrite(WRITE, 1, stamp - 1, stamp, f"k{stamp}", live_entry(stamp, 1, 0, "v")))
+        has_ended = job.do(queue.shrink, lambda _: True)
+        assert queue.bytes == sum(write.size for write in queue), f"place {place}"
+        assert queue.of_key == {write.key: [write] for write in queue}, f"place {place}"
+        assert queue.lost >= 8 - len(queue)
+        if has_ended:
+            break
+    assert [(write.lo, write.stamp) for write in queue] == [(0, 6), (6, 7), (7, 8)]

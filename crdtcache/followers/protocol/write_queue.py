@@ -200,12 +200,19 @@ class Queue:
         self.replace([*again, *self.unsent])
 
     def replace(self, writes: Sequence[QueuedWrite]) -> None:
-        """Begin again with `writes`, of which none is sent. If a signal handler raises, nothing has changed."""
-        new = Queue(None)
-        for write in writes:
-            new.put(write)
-        self.unsent, self._unapplied, self._unsafe = new.unsent, new._unapplied, new._unsafe
-        self.of_key, self.bytes, self.safe = new.of_key, new.bytes, 0
+        """Begin again with `writes`, of which none is sent."""
+        self._assign(deque(), deque(), deque(writes), 0)
+
+    def _assign(
+        self, unsafe: deque[QueuedWrite], unapplied: deque[QueuedWrite], unsent: deque[QueuedWrite], safe: int
+    ) -> None:
+        """Set the contents and what follows from them. If a signal handler raises, nothing has changed."""
+        of_key: dict[Key | None, list[QueuedWrite]] = {}
+        for write in chain(unapplied, unsent):
+            of_key.setdefault(write.key, []).append(write)
+        size = sum(write.size for write in chain(unsafe, unapplied, unsent))
+        self._unsafe, self._unapplied, self.unsent = unsafe, unapplied, unsent
+        self.of_key, self.bytes, self.safe = of_key, size, safe
 
     def is_full(self) -> bool:
         """Whether it is beyond its limit. One write is always possible."""
@@ -242,16 +249,15 @@ class Queue:
         it. Returns the stamp to chain to, for each origin that has no further WRITE in the queue.
         """
         before: dict[int, int] = {}
-        writes, self.unsent = self.unsent, deque(write for write in self.unsent if write not in dropped)
-        for write in writes:
+        for write in self.unsent:
             if write in dropped:
-                self._settle(write)
-                self.bytes -= write.size
                 self._lose(write)
                 if write.code == WRITE:
                     before.setdefault(write.origin, write.lo)
             elif write.code == WRITE:
                 write.lo = before.pop(write.origin, write.lo)
+        unsent = deque(write for write in self.unsent if write not in dropped)
+        self._assign(self._unsafe, self._unapplied, unsent, self.safe)
         return before
 
     def _lose(self, write: QueuedWrite) -> None:
