@@ -55,24 +55,16 @@ class Stalled(Check):
 
     def judged(self, node: SimNode, origin: int, reason: str, unread: int) -> None:  # noqa: ARG002
         """Check that no frame was waiting to be read: it may refute the claim."""
-        self.gave_up(node, unread)
+        self._check(node, unread, f"declared {origin:016x} gone")
 
     def gave_up(self, node: SimNode, unread: int) -> None:
-        """Check that no frame has waited for longer than a timer may be late. Otherwise the reader was silent, not the
-        peer.
+        """Check that the peer was silent, and not the reader."""
+        self._check(node, unread, "closed a link as silent")
 
-        A slow process is some calls behind. The alarm that judges may have been set for another purpose, which is
-        settled by then. So it is not late itself. Nor need any timer be late after a pause that fits between two.
-        """
-        now = self.world.now
-        slow = [fault for fault in self.world.plan.faults if fault.kind == "slow" and node.index in fault.nodes]
-        ended = [fault.amount * 1_000 for fault in slow if now - unread <= fault.end_ms * MS <= now]
-        pauses = [f for f in self.world.plan.faults if f.kind == "pause" and node.index in f.nodes]
-        between_ns = self.world.tuning.keepalive_ms * MS * any(fault.end_ms * MS == now for fault in pauses)
-        if unread > 250 * MS + between_ns + 5 * max([node.service_ns, *ended]):
-            raise self.fail(
-                f"closed a link as silent, with a frame that it has not read for {unread // MS} ms", node=node.index
-            )
+    def _check(self, node: SimNode, unread: int, verdict: str) -> None:
+        """A stall shows only by a late timer, and the next timer may be a keepalive period away when it begins."""
+        if unread > (self.world.tuning.keepalive_ms + 250) * MS:
+            raise self.fail(f"{verdict}, with a frame that it has not read for {unread // MS} ms", node=node.index)
 
 
 class StaysForgotten(Check):
