@@ -98,11 +98,22 @@ def long_absences(plan: Plan) -> list[Span]:
     ]
     spans += [(op.at_us / 1_000, op.at_us / 1_000 + op.ttl_ms) for op in plan.ops if op.kind == "freeze"]
     strangers = [life.begin_ms for life in _strangers(plan)]
-    return [
+    lasting = [
         (first, last)
         for first, last in _widened(plan, spans)
         if last - first > tuning.gc_hold_ms or any(first - settle_ms <= at_ms <= last for at_ms in strangers)
     ]
+    return merged(lasting + _widened(plan, _before_its_seeds(plan)))
+
+
+def _before_its_seeds(plan: Plan) -> Iterator[Span]:
+    """When a process runs beside others, but none has started that it dials or that dials it."""
+    for one in plan.machines:
+        others = [other for other in plan.machines if other is not one]
+        contacts = [other.start_ms for other in others if other.index in one.seeds or one.index in other.seeds]
+        met_ms = min(contacts, default=0)
+        if one.start_ms < met_ms and any(other.start_ms < met_ms for other in others):
+            yield one.start_ms, met_ms
 
 
 def _strangers(plan: Plan) -> list[_Life]:

@@ -14,10 +14,12 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple
 
+from crdtcache.core.clock import stamp_ms
 from crdtcache.core.replica import Replica
-from sim.checks.base import Check, Watched
+from sim.checks.base import Check, Watched, is_misdated
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
+from sim.engine.clocks import EPOCH_MS
 from sim.engine.timeline import MS
 
 __all__ = ["Prunes"]
@@ -73,11 +75,14 @@ class Prunes(Check):
     def _has_heard(self, peer: _State, version: tuple[int, int]) -> bool:
         """Whether the peer knows of that write, by a row or by an entry.
 
-        An entry does not count if its row may have been dropped (D7, S1), and it has been away ever since.
+        An entry does not count if its row may have been dropped (D7, S1), and it has been away ever since. Nor does it
+        if a wrong clock has dated it back by `forget_ms`: only a session spreads it, and pruning is due at once.
         """
-        world, at_ms = self.world, self.world.oracle.by_version[version].at / MS
+        world, write = self.world, self.world.oracle.by_version[version]
+        at_ms = write.at / MS
         was_away = any(first <= at_ms and world.now / MS <= last for first, last in world.long_absences)
         is_unnamed = was_away and peer.may_drop_rows and peer.frontier.get(version[1]) == 0
+        is_unnamed |= is_misdated(world, write) and stamp_ms(version[0]) + world.tuning.forget_ms < EPOCH_MS + at_ms
         return peer.frontier.get(version[1], 0) >= version[0] or (version in peer.stored and not is_unnamed)
 
 

@@ -9,6 +9,7 @@ import pytest
 from sim.bugs import planted
 from sim.checks.clients import Clients
 from sim.checks.ending import Bounded, NothingLost, Quiet
+from sim.checks.excuses import long_absences, settling_ms
 from sim.checks.loads import FreshLoads
 from sim.checks.pruning import Prunes
 from sim.checks.safety import Covered, Expiry, Monotonic, Stamps
@@ -18,6 +19,7 @@ from sim.checks.useful import Flat, KeptInUse, Refetched
 from sim.engine.faults import cut
 from sim.engine.plan import Fault, Op
 from sim.engine.runs import run
+from sim.scenarios.making import make
 from sim.search.sweep import draw
 
 
@@ -117,6 +119,11 @@ EXEMPTIONS = {
         Clients,
         "values-in-use-are-not-named",
     ),
+    "a slow clock dates a write back by the age of pruned rows": (
+        kitchen_sink(9701806),
+        Covered,
+        "prune-mark-adopted-at-once",
+    ),
     "a full replica drops rows": (
         {"scenario": "back-while-others-prune", "max_bytes": 10**8},
         Covered,
@@ -128,7 +135,19 @@ EXEMPTIONS = {
 @pytest.mark.parametrize("exemption", EXEMPTIONS)
 def test_a_bug_is_found_although(exemption):
     arguments, check, bug = EXEMPTIONS[exemption]
-    plan = plan_of(**arguments)
+    assert_found(plan_of(**arguments), check, bug)
+
+
+def test_the_later_set_must_win_although_both_writers_started_before_their_seed():
+    ops = [Op(1_000_000, 1, "put", "k", "old"), Op(1_090_000, 2, "put", "k", "new")]
+    ops += [Op(1_500_000, 2, "evict", "k")]
+    machines = {0: {"start_ms": 2_000}, 1: {"seeds": (0,)}, 2: {"seeds": (0,)}}
+    plan = make("late-seed", 0, nodes=3, calm_ms=4_000, ops=ops, count=0, machines=machines)
+    assert long_absences(plan) == [(0, 2_000 + settling_ms(plan))]
+    assert_found(plan, Clients, "o2-the-older-value-wins")
+
+
+def assert_found(plan, check, bug):
     assert run(plan, (Prunes, check)).violation is None
     with planted(bug):
         found = run(plan, (Prunes, check)).violation
