@@ -17,6 +17,7 @@ from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.timers import Timers
 from crdtcache.core.value_transfer.refetch import Refetch
 from crdtcache.followers.protocol.follower import Follower
+from crdtcache.followers.protocol.write_queue import Queue
 from sim.bugs import Patch, bug
 
 
@@ -147,3 +148,15 @@ def follower_stamps_go_back() -> list[Patch]:
         return delete(self, key, reading._replace(wall_ms=reading.wall_ms - 1_000))
 
     return [Patch(Follower, "delete", broken)]
+
+
+@bug("undisturbed-followers")
+def queue_is_full_too_soon() -> list[Patch]:
+    """N4: a follower drops writes although its queue has room."""
+    is_full = Queue.is_full
+
+    def broken(self: Queue) -> bool:
+        self.most_bytes = 500
+        return is_full(self)
+
+    return [Patch(Queue, "is_full", broken)]

@@ -38,6 +38,9 @@ class FollowerCheck(Check):
     def applied(self, server: UpstreamProcess, made: Made, *, buried: bool) -> None:
         """An upstream has applied a write."""
 
+    def dropped(self, process: Process, made: Made) -> None:
+        """A follower's queue has dropped a write, or its value."""
+
     def counted(self, server: UpstreamProcess, served: FollowerState, stamp: int, registers: list[Write]) -> None:
         """An upstream has made an increment."""
 
@@ -152,6 +155,15 @@ class Safe(FollowerCheck):
     """N4: a follower keeps a write until two replicas have had it, or one has for ten seconds."""
 
     name = "N4"
+
+    def dropped(self, process: Process, made: Made) -> None:
+        """Check that the plan has written more than the queue or an upstream holds. Other checks rely on that."""
+        limit = process.node.machine.queue_bytes
+        size = len(str(made.entry[VALUE])) if made.entry is not None else 0
+        is_too_large = any(size > machine.max_value_bytes for machine in self.world.plan.machines)
+        if not is_too_large and (limit is None or process.written_bytes <= limit):
+            text = f"f{process.number} has dropped {text_of(made.version)}, although all its writes fit its queue"
+            raise self.fail(text, node=process.node.index, key=made.key)
 
     def heard(self, process: Process, frame: bytes | None) -> None:  # noqa: ARG002
         """Check each write that has left the queue."""

@@ -204,8 +204,10 @@ class Crowd:
         self.world.oracle.relayed.add(made.version.origin)  # a later delete may name a write that never arrives
         return made
 
-    def gave_up(self, made: Made) -> None:
+    def gave_up(self, process: Process, made: Made) -> None:
         """A queue has dropped a write, or its value."""
+        for check in self._checks:
+            check.dropped(process, made)
         made.given_up = True
         self.world.count("follower gives up")
         if made.servers:  # the next upstream accounts for it without having it

@@ -25,6 +25,7 @@ __all__ = ["Process"]
 _TURN = 50_000
 _REDIAL = 60 * MS
 _PATIENCE = 300 * MS  # of a lookup that asks
+_WRITE_BYTES = 600  # no queued write takes more, besides its key and value
 _BLIND = ("put", "fill", "clear", "clear_space", "load", "evict", "clear_local", "confirm")  # these ask nothing
 
 
@@ -42,7 +43,7 @@ class Surroundings(Protocol):
     def made(self, made: Made) -> Made:
         """It has queued a write."""
 
-    def gave_up(self, made: Made) -> None:
+    def gave_up(self, process: Process, made: Made) -> None:
         """Its queue has dropped a write, or the value."""
 
     def heard(self, process: Process, frame: bytes | None) -> None:
@@ -76,6 +77,7 @@ class Process:
         plain = node.clock.reading(node.engine.now)
         correction = Correction(node.tuning.max_drift_ms, plain)
         table = node.new_table(machine.near_size, None if slot else machine.max_bytes)
+        self.written_bytes = 0  # an upper bound for all that it has ever queued
         self.follower = Follower(table, machine.queue_bytes, correction, self._rng, node.tuning)
         self.follower.listening = machine.listening and slot % 2 == 0
         self.attachment = Attachment(
@@ -299,6 +301,7 @@ class Process:
         """In the place of `Follower.enqueue`. Writes that are stamped again (N1) come here, too."""
         queue, now = self.follower.queue, self.node.engine.now
         before = len(queue), queue.lost
+        self.written_bytes += _WRITE_BYTES + len(str(key)) + len(str(entry))
         write = self._enqueue(code, stamp, key, entry)
         self._restamped = self._receiving
         if code == WRITE:
@@ -314,6 +317,6 @@ class Process:
         left = set(self.follower.queue)
         for write, made in list(self.owed.items()):
             if write not in left or write.entry is not made.entry:
-                self.crowd.gave_up(made)
+                self.crowd.gave_up(self, made)
             if write not in left:
                 del self.owed[write]

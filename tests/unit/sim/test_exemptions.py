@@ -10,6 +10,7 @@ from sim.bugs import planted
 from sim.checks.clients import Clients
 from sim.checks.ending import Bounded, NothingLost, Quiet
 from sim.checks.excuses import long_absences, settling_ms
+from sim.checks.followers import Safe
 from sim.checks.loads import FreshLoads
 from sim.checks.pruning import Prunes
 from sim.checks.safety import Covered, Expiry, Monotonic, Stamps
@@ -124,6 +125,7 @@ EXEMPTIONS = {
         Covered,
         "prune-mark-adopted-at-once",
     ),
+    "a full queue drops writes": ({"scenario": "followers", "queue_bytes": 4_000}, Safe, "queue-is-full-too-soon"),
     "a full replica drops rows": (
         {"scenario": "back-while-others-prune", "max_bytes": 10**8},
         Covered,
