@@ -270,8 +270,8 @@ class State:
         return None if self.disabled else self.remote.shared(key, with_value=with_value)
 
     def rpc(self, name: str, *arguments: object) -> Any:
-        """The upstream's answer to a call about all keys. None without an upstream, and without an answer."""
-        return None if self.disabled or self.interrupts() else self.remote.rpc(name, *arguments, lists=True)
+        """The upstream's answer to a call. None without an upstream, and without an answer."""
+        return None if self.disabled or self.interrupts() else self.remote.rpc(name, *arguments, patient=True)
 
     # ---- the driver, and what stands in its place until the first use ---------------------------------------------
 

@@ -53,8 +53,8 @@ class Remote:
     def ask_all(self, keys: Iterable[Key], *, patient: bool = False) -> None:
         """Fetch the entries of `keys` into the table, in one round trip."""
 
-    def rpc(self, name: str, *arguments: object, lists: bool = False) -> Any:
-        """The upstream's answer to a call, or None. `lists`: the call scans all keys, and may take long."""
+    def rpc(self, name: str, *arguments: object, patient: bool = False) -> Any:
+        """The upstream's answer to a call, or None. `patient`: wait as a thread does, also in an event loop."""
         return None
 
 
@@ -104,9 +104,9 @@ class AtUpstream(Remote):
         """Ask the upstream for those of `keys` that are not cached."""
         self._connection.ask_all(keys, patient=patient)
 
-    def rpc(self, name: str, *arguments: object, lists: bool = False) -> Any:
+    def rpc(self, name: str, *arguments: object, patient: bool = False) -> Any:
         """Call the upstream. None if it does not answer."""
-        return self._connection.rpc(name, *arguments, lists=lists)
+        return self._connection.rpc(name, *arguments, patient=patient)
 
 
 class Leased(dict[Any, Entry]):

@@ -64,27 +64,27 @@ class FollowerView:
 
     def count(self) -> int:
         """The upstream's number of values; without an upstream, the number cached here."""
-        reply = self.connection.rpc("count", lists=True)
+        reply = self.connection.rpc("count")
         return len(self._cached_keys("")) if reply is None else int(reply)
 
     def keys(self) -> list[Key]:
         """The upstream's keys; without an upstream, those cached here."""
-        reply = self.connection.rpc("keys", "", False, lists=True)
+        reply = self.connection.rpc("keys", "", False)
         return self._cached_keys("") if reply is None else list(reply)
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
         """Those of `keys` that begin with one of `prefixes`."""
-        reply = self.connection.rpc("keys_in", *prefixes, lists=True)
+        reply = self.connection.rpc("keys_in", *prefixes)
         return self._cached_keys(prefixes) if reply is None else list(reply)
 
     def known_keys(self) -> list[Key] | None:
         """The upstream's keys, with those of evicted values; None without an upstream."""
-        reply = self.connection.rpc("keys", "", True, lists=True)
+        reply = self.connection.rpc("keys", "", True)
         return None if reply is None else list(reply)
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
         """All replicas have the same cursors, so a scan goes on after a change of upstream."""
-        reply = self.connection.rpc("scan", cursor, count, prefix, lists=True)
+        reply = self.connection.rpc("scan", cursor, count, prefix)
         return (0, self._cached_keys(prefix)) if reply is None else (reply[0], list(reply[1]))
 
     def _cached_keys(self, prefixes: str | tuple[str, ...]) -> list[Key]:

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 _THREAD_NS: Final = 1_000_000_000
 _EVENT_LOOP_WAIT_NS: Final = 20_000_000
 _LIST_NS: Final = 30_000_000_000  # a list of all keys takes the upstream long, and it sends nothing meanwhile
+_SCANS: Final = ("count", "keys", "keys_in", "scan")  # the calls that may take that long
 _POLL_S: Final = 0.005
 _FIRST_S: Final = 0.001  # a lone lookup waits this long on the socket before it shares it with others
 _BURST_NS: Final = 1_000_000
@@ -215,18 +216,18 @@ class Connection:
         if calls:
             self.wait(calls[-1], patient=patient)
 
-    def rpc(self, name: str, *arguments: object, lists: bool = False) -> Any:
+    def rpc(self, name: str, *arguments: object, patient: bool = False) -> Any:
         """The result of a call that the upstream answers at once; None without an answer.
 
-        `lists`: the call scans all keys, so even an event loop waits for as long as that takes.
+        `patient`: wait as a thread does, also in an event loop. Any caller waits for a scan for as long as it takes.
         """
-        reading = self.clock.reading()
+        reading, scans = self.clock.reading(), name in _SCANS
         with self.lock:
             if not self._is_worth_asking(reading.mono_ns):
                 return None
             call = self.follower.call(name, arguments, reading.mono_ns + _LIST_NS)
             self.follower.calls.expect(reading)
-        if not self.wait(call, patient=lists) and lists and self.attachment.welcomed:
+        if not self.wait(call, patient=patient or scans) and scans and self.attachment.welcomed:
             self.wait(call, _LIST_NS / 1e9 if self.attachment.is_current(reading) else 0)
         return call.result
 

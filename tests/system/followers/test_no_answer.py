@@ -8,11 +8,14 @@ import socket
 import subprocess
 import sys
 import textwrap
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from crdtcache import Node
+from crdtcache.followers import connection
 from tests.system.followers.support import Worker, address_of, eventually, following
+from tests.waiting import LIMIT_S
 
 pytestmark = [pytest.mark.skipif(not hasattr(os, "fork"), reason="no SIGSTOP here"), pytest.mark.slow]
 
@@ -104,3 +107,13 @@ def test_a_lookup_of_a_session_raises_after_its_time_and_waits_until_then(host):
         assert SessionStore("x" * 32).get("user") is None
         """,
     )
+
+
+@pytest.mark.parametrize("call", [lambda node: node.set("k", 1, 60, pin=True), lambda node: node.on("set", call=id)])
+def test_only_a_scan_waits_long_for_a_silent_replica(host, monkeypatch, call):
+    monkeypatch.setattr(connection, "_LIST_NS", 2 * int(LIMIT_S) * 10**9)
+    with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as follower:
+        replica.freeze()
+        with ThreadPoolExecutor(1) as pool:
+            assert pool.submit(call, follower).result(LIMIT_S) is not None
+        replica.process.send_signal(signal.SIGCONT)
