@@ -110,6 +110,7 @@ class FollowerDriver:
     def wake(self) -> None:
         """Send a write. Any thread may call it. Call it if `asleep`."""
         if threading.get_ident() in self._waiters.deferring:
+            self._waiters.unsent = True
             return
         now_ns = time.monotonic_ns()
         if now_ns - self._sent_ns > _BATCH_NS:
@@ -121,6 +122,7 @@ class FollowerDriver:
 
     def flush(self) -> None:
         """Send at once, for a caller that is about to wait for the answer."""
+        self._waiters.unsent = False
         self._connection.flush()
         channel = self._connection.channel
         if channel is not None and channel.unsent:

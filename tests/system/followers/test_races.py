@@ -20,6 +20,7 @@ from crdtcache.cache.state import State
 from crdtcache.cluster import follower_view
 from crdtcache.core.entry import VALUE
 from crdtcache.core.members.clock_correction import Correction
+from crdtcache.followers.driver import FollowerDriver
 from crdtcache.followers.framed_socket import Channel
 from crdtcache.followers.protocol.calls import Calls
 from crdtcache.network.run_phase import Run
@@ -183,3 +184,12 @@ def test_a_replica_that_is_descheduled_before_it_reads_a_request_does_not_move_t
         go_on.set()
         assert connection.wait(call, 60)
         assert not any(judged)
+
+
+def test_a_counter_is_sent_by_the_thread_that_adds_it(monkeypatch):
+    """The driver may sleep for 200 ms."""
+    with led() as (_, follower):
+        monkeypatch.setattr(FollowerDriver, "asleep", property(lambda _: True, lambda *_: None), raising=False)
+        for number in range(5):
+            assert follower.add(f"k{number}", 1, counter=True)
+            assert not assembly_of(follower).roles.connection.follower.queue.unsent
