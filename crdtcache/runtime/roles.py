@@ -317,7 +317,7 @@ class Roles:
         if sharing:
             self._compete(self.host_lock, follows=sharing == "process")
         if isinstance(self.cluster, FollowerView):
-            self.cluster.follows_process = sharing == "process"
+            self.cluster.follows_process, self.cluster.was_ready = sharing == "process", False
         if self.disk is not None:
             self.disk.start()
 

@@ -14,6 +14,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.followers import connection
+from tests.ports import free_port
 from tests.system.followers.support import Worker, address_of, eventually, following
 from tests.waiting import LIMIT_S
 
@@ -117,3 +118,10 @@ def test_only_a_scan_waits_long_for_a_silent_replica(host, monkeypatch, call):
         with ThreadPoolExecutor(1) as pool:
             assert pool.submit(call, follower).result(LIMIT_S) is not None
         replica.process.send_signal(signal.SIGCONT)
+
+
+def test_a_follower_that_starts_again_without_a_replica_is_not_ready():
+    with Node(listen=f"127.0.0.1:{free_port()}") as replica, following(address_of(replica)) as follower:
+        assert follower.status()["ready"]
+    with follower:
+        assert not follower.status()["ready"]
