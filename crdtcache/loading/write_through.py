@@ -22,6 +22,7 @@ import warnings
 import weakref
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
+from math import inf
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from crdtcache.cache.loader_api import Loads
@@ -161,13 +162,15 @@ def _save(cache: Loads, begun: _Begun, result: object, arguments: tuple[object, 
     except (EncodeError, ValueTooLarge) as error:
         cache.not_stored(saving.name, saving.key, error)
         return False
-    _, ttl, stale_ms = min(verdicts, key=lambda verdict: _length_ms(verdict[1]))
+    _, ttl, stale_ms = min(verdicts, key=lambda verdict: _length_ms(cache, verdict[1]))
     saving.finish(stored, ttl, stale_ms, current(arguments))
     return True
 
 
-def _length_ms(ttl: Seconds | Default | None) -> float:
-    return float("inf") if ttl is None or isinstance(ttl, Default) else milliseconds(ttl, "ttl")
+def _length_ms(cache: Loads, ttl: Seconds | Default | None) -> float:
+    if isinstance(ttl, Default):
+        return cache.forms.ttl_ms or inf
+    return inf if ttl is None else milliseconds(ttl, "ttl")
 
 
 def _arguments(call: Call) -> tuple[object, ...]:

@@ -89,3 +89,21 @@ def test_status_names_a_function_until_one_of_its_results_is_stored(cache):
     assert condition.endswith(".find are never cached: a dict cannot be encoded; the log says more")
     find(2), find(3)
     assert cache.status()["conditions"] == []
+
+
+@pytest.mark.parametrize(("default", "expected"), [(600, 600), (7_200, 3_600), (None, 3_600)])
+def test_the_default_ttl_of_a_reader_competes_for_the_shortest(default, expected):
+    cache = Node(ttl=default)
+
+    @cache.cached(key="user:{number}")
+    def usual(number): ...
+
+    @cache.cached(key="user:{number}", ttl="1h")
+    def hourly(number): ...
+
+    @cache.writes("user:{number}")
+    def save(number):
+        return "Ada"
+
+    save(1)
+    assert cache.ttl("user:1") == pytest.approx(expected, abs=60)
