@@ -22,7 +22,7 @@ from crdtcache.core.events import Anew, Event, PeerDown, PeerGone, PeerUp
 from crdtcache.errors import ConfigError
 
 PASSING_S = 60.0  # a past event is shown for so long, so that a health check can see it
-_MOST_CASES = 16  # kept of each kind; the rest is a number
+_MOST_CASES = 16  # the latest ones of each kind are kept
 _QUIET_S = 60.0  # between two warnings of one kind
 
 _log = logging.getLogger("crdtcache")
@@ -31,11 +31,10 @@ _log = logging.getLogger("crdtcache")
 class _Kind:
     """The cases of one kind: by subject, the text and the time until which it holds."""
 
-    __slots__ = ("cases", "forgotten", "silent", "warned", "warned_s")
+    __slots__ = ("cases", "silent", "warned", "warned_s")
 
     def __init__(self) -> None:
         self.cases: dict[str, tuple[str, float]] = {}
-        self.forgotten = 0  # cases beyond the most that are kept
         self.warned: dict[str, None] = {}  # the subjects that a warning has reported
         self.warned_s = -inf
         self.silent = 0  # cases that began since then without a warning
@@ -53,7 +52,7 @@ class Conditions:
         for kind in list(self._kinds.values()):
             current = [text for text, until in list(kind.cases.values()) if until > now]
             if current:
-                more = len(current) - 1 + kind.forgotten
+                more = len(current) - 1 if len(current) < _MOST_CASES else f"at least {_MOST_CASES - 1}"
                 lines.append(f"{current[-1]} (and {more} more like this)" if more else current[-1])
         return lines
 
@@ -74,14 +73,12 @@ class Conditions:
         if all(until <= now for _, until in list(kind.cases.values())):
             kind.cases.clear()
             kind.warned.clear()
-            kind.forgotten = 0
         kind.cases.pop(subject, None)
         kind.cases[subject] = (text, now + lasts_s)
         if len(kind.cases) > _MOST_CASES:
             oldest = next(iter(kind.cases))
             del kind.cases[oldest]
             kind.warned.pop(oldest, None)
-            kind.forgotten += 1
         level = logging.DEBUG
         if warn and subject not in kind.warned:
             if now - kind.warned_s >= _QUIET_S:

@@ -29,7 +29,7 @@ def test_three_thousand_refusals_are_one_line_and_one_warning_a_minute_and_hide_
         conditions.begin(f"refused 127.0.{number // 250}.{number % 250}", f"wrong secret, attempt {number}")
     assert conditions.texts() == [
         "no other node can be reached",
-        "wrong secret, attempt 2999 (and 2999 more like this)",
+        "wrong secret, attempt 2999 (and at least 15 more like this)",
     ]
     assert warnings(caplog) == ["no other node can be reached", "wrong secret, attempt 0"]
     now[0] += 60
@@ -79,3 +79,11 @@ def test_a_case_that_is_only_shown_at_first_is_logged_when_it_lasts(now, caplog)
     conditions.begin("alone", "no answer")
     conditions.begin("alone", "no answer")
     assert warnings(caplog) == ["no answer"]
+
+
+def test_cases_that_were_repeated_and_have_ended_are_not_counted():
+    conditions = Conditions()
+    for number in range(1_000):
+        conditions.begin(f"seed {number % 20}", "no address")
+    conditions.end_others("seed ", {"19": ""}, "has addresses now")
+    assert conditions.texts() == ["no address"]
