@@ -26,7 +26,6 @@ from __future__ import annotations
 import atexit
 import contextlib
 import logging
-import sys
 import threading
 import time
 import weakref
@@ -44,6 +43,7 @@ from crdtcache.loading.single_flight import Flights
 from crdtcache.network.control_socket import is_answering
 from crdtcache.network.run_phase import Phase, Run, Running
 from crdtcache.network.status_conditions import PASSING_S, leaves
+from crdtcache.process import switch_interval
 from crdtcache.process.app_servers import check_host, is_green
 from crdtcache.process.event_loops import aside, event_loop
 from crdtcache.process.exit_hooks import needed_at_exit
@@ -80,7 +80,6 @@ class Lifecycle:
         self._roles, self._state, self._run, self._flights = roles, state, run, flights
         self._driver: Driver | FollowerDriver  # the most recent driver
         self._later: Callable[[], object] | None = None  # see `start_later`
-        self._switched_s = 0.0  # the switch interval before the start
         self._turn = threading.RLock()  # one start or close at a time
         self._blocks: list[object] = []  # the trio task of each open `with` block; None for those outside trio
         self._in_thread = False  # the driver runs in a thread of its own
@@ -169,9 +168,7 @@ class Lifecycle:
             self._run.phase = Phase.CLOSED if self.began else Phase.NEW
             self._run.driver = self._loop = self._host = None
             self._in_thread = False
-            if self._switched_s:
-                sys.setswitchinterval(self._switched_s)
-                self._switched_s = 0.0
+            switch_interval.release(self)
 
     # ---- forks (`fork_hooks`), and a start at the first use -------------------------------------------------------
 
@@ -289,8 +286,7 @@ class Lifecycle:
         if isinstance(self._state.driver, StartOnUse):
             self._state.attach(self.driver)
         if switch_s := self._roles.settings.switch_interval:
-            self._switched_s = sys.getswitchinterval()
-            sys.setswitchinterval(switch_s)
+            switch_interval.request(self, switch_s)
 
     def _start_again(self) -> None:
         if time.monotonic() >= self._again_s and self._turn.acquire(blocking=False):

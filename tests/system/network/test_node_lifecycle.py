@@ -1179,8 +1179,10 @@ def test_a_cached_function_is_shared_and_invalidated_everywhere():
 
 def test_busy_threads_take_shorter_turns_while_it_runs_if_that_is_wanted():
     before = sys.getswitchinterval()
-    with Node(listen=LOCAL, switch_interval="1ms"):
+    with Node(listen=LOCAL, switch_interval="1ms") as first, Node(listen=LOCAL, switch_interval="2ms"):
         assert sys.getswitchinterval() == 0.001
+        first.close()
+        assert sys.getswitchinterval() == 0.002
     assert sys.getswitchinterval() == before
     with Node(listen=LOCAL):
         assert sys.getswitchinterval() == before
