@@ -229,14 +229,7 @@ class Loads:
 
     def marks_now(self, tags: Sequence[Key], lasting_ms: int | None = 0) -> Marks:
         """The marks that the tags with these keys have now; a void one if no value can be stored with them."""
-        if not tags:
-            return ()
-        state, known = self._state, self.writer.fetch_tags(tags)
-        if state.interrupts():
-            return (tagging.VOID,)
-        lag_ms = self.forms.longest_lag_ms
-        marks = state.change_now(lambda now: tagging.marks_of(state.backend, known, now, lag_ms, lasting_ms), None)
-        return marks or (tagging.VOID,)
+        return (self.writer.marks_by_key(tags, lasting_ms) or (tagging.VOID,)) if tags else ()
 
     def moment(self) -> Moment:
         """The present, for `may_have_changed`."""

@@ -35,11 +35,17 @@ _YEARS_S: Final = 1 << 32  # a shorter ttl needs no check
 _KEEP_HOUSE: Final = 4_095  # without a driver, one write in 4,096 does the housekeeping
 
 
-def _allowed(present: bool, if_absent: bool, if_present: bool, keep_ttl: bool) -> bool:
-    """Whether the conditions of a `set` hold. `present`: the key is visible here."""
+def _conditional_expiry(
+    found: Entry | None, usual: int, if_absent: bool, if_present: bool, keep_ttl: bool
+) -> int | None:
+    """The expiry of a `set` that has `found` this visible entry; None if its conditions do not hold."""
     if if_absent and (if_present or keep_ttl):
         raise ValueError("if_absent=True contradicts if_present=True and keep_ttl=True")
-    return not (if_absent if present else if_present)
+    if found is None:
+        return None if if_present else usual
+    if if_absent:
+        return None
+    return found[EXPIRES] if keep_ttl else usual
 
 
 class Writer:
@@ -97,9 +103,9 @@ class Writer:
                 expires = forms.expiry(ttl, expires_at, now)
             if if_absent or if_present or keep_ttl:
                 found = self._present(key, fetched, Reading(now, 0))
-                if not _allowed(found is not None, if_absent, if_present, keep_ttl):
+                if (chosen := _conditional_expiry(found, expires, if_absent, if_present, keep_ttl)) is None:
                     return None
-                expires = found[EXPIRES] if keep_ttl and found is not None else expires
+                expires = chosen
             stamp = backend.write(key, stored, expires, now)
             version = _new_version(Version, (stamp, backend.origin))
             if state.listening:
@@ -132,10 +138,9 @@ class Writer:
         known, fetched = self.fetch_tags(keys), self.fetch_tagged(own) if any(conditions) else None
 
         def put(reading: Reading) -> Version | None:
-            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._present(own, fetched, reading)
-            if not _allowed(found is not None, *conditions):
+            usual = self._forms.expiry(ttl, expires_at, reading.wall_ms)
+            if (expires := _conditional_expiry(self._present(own, fetched, reading), usual, *conditions)) is None:
                 return None
-            expires = found[EXPIRES] if conditions[2] and found is not None else expires
             if home_of(own) is not None:
                 tagging.renew_guard(self._state.backend, keys[-1], expires, reading)
             marks = tagging.marks_of(self._state.backend, known, reading, self._forms.longest_lag_ms)
@@ -169,10 +174,9 @@ class Writer:
         is_refused = state.rpc("admits_pin", own, weight(stored)) is False
 
         def put(reading: Reading) -> Version | None:
-            expires, found = self._forms.expiry(ttl, expires_at, reading.wall_ms), self._present(own, fetched, reading)
-            if not _allowed(found is not None, *conditions):
+            usual = self._forms.expiry(ttl, expires_at, reading.wall_ms)
+            if (expires := _conditional_expiry(self._present(own, fetched, reading), usual, *conditions)) is None:
                 return None
-            expires = found[EXPIRES] if conditions[2] and found is not None else expires
             if not expires:
                 raise ValueError(f"set({key!r}, ..., pin=True) needs a ttl=: nothing else would free its memory")
             if is_refused or not state.backend.admits_pin(own, weight(stored), reading):
@@ -368,10 +372,12 @@ class Writer:
 
     def marks(self, tags: Iterable[str]) -> Marks | None:
         """The versions that `tags` have now, for `put_loaded`. None if no value can be stored with them."""
-        if not tags:
-            return ()
-        known = self.fetch_tags(self._forms.tag_keys(tags))
-        if self._state.interrupts():
+        return self.marks_by_key(self._forms.tag_keys(tags)) if tags else ()
+
+    def marks_by_key(self, keys: Iterable[Key], lasting_ms: int | None = 0) -> Marks | None:
+        """The versions of the tags with these keys, or None. `tags.marks_of` explains `lasting_ms`."""
+        state, known = self._state, self.fetch_tags(keys)
+        if state.interrupts():
             return None
         lag_ms = self._forms.longest_lag_ms
-        return self._state.change_now(lambda now: tagging.marks_of(self._state.backend, known, now, lag_ms), None)
+        return state.change_now(lambda now: tagging.marks_of(state.backend, known, now, lag_ms, lasting_ms), None)
