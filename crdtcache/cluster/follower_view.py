@@ -130,10 +130,6 @@ class FollowerView:
         since_s = self._unsure_s = self._unsure_s or now()  # another thread may find it ready meanwhile
         return now() - since_s
 
-    def _refusal(self) -> str:
-        driver = self._run.driver
-        return driver.refusal if driver is not None else ""
-
     def note_frames(self) -> None:
         """Note that frames have arrived. If it is ready again, reset the time since it lost its upstream."""
         if self._unsure_s is not None:
@@ -154,12 +150,12 @@ class FollowerView:
             return enough and (self._is_ready() or (min_peers == 0 and not self.connection.attachment.welcomed))
 
         def ends() -> bool:
-            return bool(self._refusal()) if self.successor is None else moved().step()
+            return bool(self._run.refusal) if self.successor is None else moved().step()
 
         def otherwise() -> bool:
             if self.successor is not None:
                 return moved().result()
-            if not (ready := is_ready()) and (refusal := self._refusal()):
+            if not (ready := is_ready()) and (refusal := self._run.refusal):
                 raise JoinRefused(refusal)
             return ready
 

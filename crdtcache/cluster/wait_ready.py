@@ -141,18 +141,14 @@ class ReplicaReadiness:
     def is_refused(self) -> bool:
         """Whether all its seeds have refused the node, so that a wait can end."""
         with self._lock:
-            return self._replica.joining.is_hopeless() and bool(self._refusal())
+            return self._replica.joining.is_hopeless() and bool(self._run.refusal)
 
     def result(self, min_peers: int | None, coverage: float) -> bool:
         """The result of a wait that ends now. Raises `JoinRefused` if a seed refuses, and no ready peer is up."""
         if self.is_ready(min_peers, coverage):
             return True
         with self._lock:
-            refusal = "" if self._replica.joining.has_source() else self._refusal()
+            refusal = "" if self._replica.joining.has_source() else self._run.refusal
         if refusal:
             raise JoinRefused(refusal)
         return False
-
-    def _refusal(self) -> str:
-        driver = self._run.driver
-        return driver.refusal if driver is not None else ""

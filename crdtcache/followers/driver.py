@@ -267,8 +267,7 @@ class FollowerDriver:
         Returns the pause in seconds.
         """
         with suppress(Exception):  # there may be no memory left to log it
-            text = "the network of this node failed and is started again"
-            self.conditions.begin("network", text, lasts_s=PASSING_S, error=error)
+            self.conditions.note_failure(error)
             self._connection.detach("the follower has failed")
         return _LONGEST_SLEEP_S
 

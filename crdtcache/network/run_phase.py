@@ -66,3 +66,9 @@ class Run:
     def running(self) -> bool:
         """Whether the network is up, or is so again in a moment."""
         return self.phase in (Phase.RUNNING, Phase.CHANGING_ROLE)
+
+    @property
+    def refusal(self) -> str:
+        """The reason why a peer refuses this node; "" if none does."""
+        driver = self.driver
+        return driver.refusal if driver is not None else ""

@@ -110,6 +110,10 @@ class Conditions:
             if subject not in lasting:
                 self.end(prefix + subject, f"{subject} {text}")
 
+    def note_failure(self, error: BaseException) -> None:
+        """Report that the driver has raised `error`."""
+        self.begin("network", "the network of this node failed and is started again", lasts_s=PASSING_S, error=error)
+
     def note_clock(self, suspicion: str) -> None:
         """Report once when the clock becomes suspect, and when its peers agree with it again."""
         if not suspicion:

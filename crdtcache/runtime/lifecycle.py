@@ -42,7 +42,7 @@ from crdtcache.followers.driver import FollowerDriver
 from crdtcache.loading.single_flight import Flights
 from crdtcache.network.control_socket import is_answering
 from crdtcache.network.run_phase import Phase, Run, Running
-from crdtcache.network.status_conditions import PASSING_S, leaves
+from crdtcache.network.status_conditions import leaves
 from crdtcache.process import switch_interval
 from crdtcache.process.app_servers import check_host, is_green
 from crdtcache.process.event_loops import aside, event_loop
@@ -324,8 +324,7 @@ class Lifecycle:
         is_first, self._failed_s = at_s - self._failed_s > _STEADY_S, at_s
         self._pause_s = _FIRST_PAUSE_S if is_first else min(2 * self._pause_s, _LONGEST_PAUSE_S)
         with contextlib.suppress(Exception):  # there may be no memory left to log it
-            text = "the network of this node failed and is started again"
-            self._driver.conditions.begin("network", text, lasts_s=PASSING_S, error=error)
+            self._driver.conditions.note_failure(error)
         return self._pause_s * rng.uniform(0.8, 1.2)
 
     def close(self, timeout: float) -> None:
