@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-from crdtcache.cache.arguments import Forms
+from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.cache.backend import Backend, NodeMapping
 from crdtcache.cache.events import Handler, Kind, Prefix
 from crdtcache.cache.fast_path import Shortcuts
@@ -33,7 +33,7 @@ from crdtcache.process.log import ConditionLog, speak_on_stderr
 from crdtcache.process.reloads import close_former
 from crdtcache.process.wait import now
 from crdtcache.runtime.backends import Components, new_follower, new_replica
-from crdtcache.runtime.blocking_calls import Waiting
+from crdtcache.runtime.blocking_calls import BlockingCalls
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 from crdtcache.server import PortCounts
@@ -68,7 +68,7 @@ class Assembly:
         core = new_follower(settings, correction) if settings.follow else new_replica(settings, correction, reading)
         backend = _backend_of(core)
         self.node = node
-        self.forms = Forms(settings, backend.seed)
+        self.forms = ArgumentConverter(settings, backend.seed)
         self.state = State(backend, CorrectedClock(source, correction), self.forms.unpack)
         self.reader = Reader(self.state, self.forms, settings.max_bytes)
         self.writer = Writer(self.state, self.forms, self.reader)
@@ -84,8 +84,8 @@ class Assembly:
         components = Components(self.state, run, self._tick, self.control, self.client_ports)
         self.roles = Roles(settings, components, core)
         self.lifecycle = Lifecycle(self.roles, self.state, run, self.flights)
-        self.waiting = Waiting(self.state, self.loads, self.lifecycle, self.roles)
-        self.state.voters = lambda: self.roles.cluster.voters()  # noqa: PLW0108 - that of the role at the time
+        self.waiting = BlockingCalls(self.state, self.loads, self.lifecycle, self.roles)
+        self.state.handler_candidates = lambda: self.roles.cluster.handler_candidates()  # noqa: PLW0108 - roles change
         self.state.is_heard = lambda: self.roles.listening
         close_former(self.lifecycle)
 
@@ -134,7 +134,7 @@ class Assembly:
 
         settings, ports, cluster, end_s = self.settings, ClientPorts(), self.roles.cluster, now() + BOOTSTRAP_S
 
-        def is_filling() -> bool:
+        def is_bootstrapping() -> bool:
             return (now() < end_s and not cluster.can_serve()) or not cluster.readiness().is_settled
 
         def waits() -> bool:
@@ -144,7 +144,9 @@ class Assembly:
             from crdtcache.server.redis.listener import RedisPort
 
             space = self.keyspace(confirms=settings.resp.confirms)
-            ports["resp"] = RedisPort(settings.resp, space, self.state.change_now, self.node.on, waits, is_filling)
+            ports["resp"] = RedisPort(
+                settings.resp, space, self.state.change_now, self.node.on, waits, is_bootstrapping
+            )
         if settings.http is not None:
             app = self.web_app(settings.http.password, local=settings.http.address.loopback)
             try:

@@ -46,7 +46,7 @@ from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.watch import Watch
 from crdtcache.cluster.inspect_key import sentence
 from crdtcache.cluster.repair_on_request import RepairReport
-from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, portrait, regions_of, summary
+from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, regions_of, status_json, summary
 from crdtcache.cluster.view import Readiness
 from crdtcache.cluster.wait_replicated import Reach, Replicated
 from crdtcache.config.env_and_url import from_env, from_url, in_variables
@@ -546,6 +546,8 @@ class Node(MutableMapping[K, V]):
 
     def delete(self, key: K) -> bool:
         """Delete `key` on every node, also if it is missing here. Returns whether it was visible here.
+
+        Tags are not checked: a value that only an invalidated tag hides counts as visible.
 
         >>> cache["a"] = 1
         >>> cache.delete("a"), cache.delete("a")
@@ -1518,7 +1520,7 @@ class Node(MutableMapping[K, V]):
         entry, mark, seen, peers, evicted, here = self._assembly.roles.cluster.trace(own_key)
         if entry is None and self._assembly.roles.cluster.readiness() is Readiness.SILENT:
             return f"{key!r} is not here, and the replica that this node follows does not answer"
-        filling = not self._assembly.roles.cluster.can_serve()
+        bootstrapping = not self._assembly.roles.cluster.can_serve()
         unreadable = ""
         try:
             if entry is not None and isinstance(entry[VALUE], Packed):
@@ -1549,7 +1551,7 @@ class Node(MutableMapping[K, V]):
             here=here,
             largest=self._assembly.forms.largest,
             unreadable=unreadable,
-            filling=filling,
+            bootstrapping=bootstrapping,
             refused=refused[-1][1:] if refused else None,
             now_ms=reading.wall_ms,
         )
@@ -1623,7 +1625,7 @@ class Node(MutableMapping[K, V]):
         self._state.use()
         driver, roles = self._lifecycle.driver, self._assembly.roles
         replica, host = roles.replica, roles.replica_status()
-        return portrait(
+        return status_json(
             name=self.name,
             origin=self._state.backend.origin,
             generation=roles.generation,

@@ -37,7 +37,7 @@ def several(keys: Iterable[T]) -> Iterable[T]:
     return keys
 
 
-class Forms:
+class ArgumentConverter:
     """The conversions of one node. `largest` is the limit of a value in bytes. `seed` keys the digests of long keys."""
 
     __slots__ = (

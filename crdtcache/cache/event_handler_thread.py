@@ -34,9 +34,9 @@ class HandlerThread:
     """The thread of one node. `put` calls from any thread, then `wake` if `asleep`."""
 
     def __init__(self) -> None:
-        self.renew()
+        self.reset()
 
-    def renew(self) -> None:
+    def reset(self) -> None:
         """Begin without a thread and without events: in a forked child, which has neither of its parent's."""
         self.waiters = Waiters()  # the callers of `caught_up`
         self.asleep = False  # events wait, and no thread is there for them

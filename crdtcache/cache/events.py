@@ -20,7 +20,7 @@ KINDS = (*CHANGES, "peer_up", "peer_down", "peer_gone", "lost")
 """Every kind that `on` knows, see `Event`."""
 Scope: TypeAlias = Literal["every", "one"]
 _EVENT_BYTES = 300  # without its values
-OWN_AFFAIR = ("evicted", "overwritten", "lost")  # only one node reports these, so there is no choice of a node
+LOCAL_KINDS = ("evicted", "overwritten", "lost")  # only one node reports these, so there is no choice of a node
 
 
 class Event:

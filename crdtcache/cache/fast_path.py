@@ -17,7 +17,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any, Final
 
-from crdtcache.cache.arguments import Forms
+from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING, milliseconds
@@ -50,7 +50,7 @@ def install(cls: type, slot: str) -> None:
 class Shortcuts:
     """Makes the fast path of one node, and answers its calls. Needs the extension."""
 
-    def __init__(self, state: State, forms: Forms, reader: Reader, *, has_system_clock: bool) -> None:
+    def __init__(self, state: State, forms: ArgumentConverter, reader: Reader, *, has_system_clock: bool) -> None:
         self._state, self._forms = state, forms
         self._batches: Batches | None = None  # those that gave the last permit
         self._kept_house = 0  # at this number of writes

@@ -12,7 +12,7 @@ from math import inf
 from typing import Any, Final, TypeAlias
 
 from crdtcache.cache import tags as tagging
-from crdtcache.cache.arguments import Forms
+from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.cache.backend import NodeMapping
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
@@ -59,7 +59,9 @@ class Loads:
     other rows than others see.
     """
 
-    def __init__(self, mapping: NodeMapping, state: State, forms: Forms, reader: Reader, writer: Writer) -> None:
+    def __init__(
+        self, mapping: NodeMapping, state: State, forms: ArgumentConverter, reader: Reader, writer: Writer
+    ) -> None:
         self.mapping, self.forms, self.reader, self.writer = mapping, forms, reader, writer
         self.interrupts, self.waiters = state.interrupts, state.waiters
         self.unstored = self.unstored_in_transaction = 0
@@ -189,7 +191,7 @@ class Loads:
         tag = self.reader.visible(mark[0])
         return tag is not None and tagging.is_kept(tag, mark[1])
 
-    def retire(self, key: Any) -> bool:
+    def invalidate_keeping_stale(self, key: Any) -> bool:
         """Invalidate `key`, but keep its value behind a void mark, for `value_with_marks`.
 
         Older nodes see a miss too.
@@ -363,7 +365,7 @@ class Loads:
         marks: Marks = (),
         lag: SourceLag | None = None,
     ) -> Version | None:
-        """Write the result of a load, as `Forms.encoded` returned it; `as_of` is what `began` returned before the load.
+        """Write the encoded result of a load. `as_of` is what `began` returned before the load.
 
         Every change of `key` since then wins, on any node, whichever arrives first. If one is known here already, the
         result is None and nothing is written. `extra_ms` is added to the `ttl` (less its jitter) if that ends.

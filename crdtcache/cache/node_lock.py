@@ -13,22 +13,22 @@ from crdtcache.native import compiled, extension
 log = logging.getLogger("crdtcache")
 
 
-def new_lock(settle: Callable[[], None]) -> threading.RLock:
-    """A reentrant lock. If writes were made without it (`cache.fast_path`), the next holder first calls `settle`."""
-    return threading.RLock() if extension is None else cast("threading.RLock", _SettlingLock(settle))
+def new_lock(flush: Callable[[], None]) -> threading.RLock:
+    """A reentrant lock. If writes were made without it (`cache.fast_path`), the next holder first calls `flush`."""
+    return threading.RLock() if extension is None else cast("threading.RLock", _FlushingLock(flush))
 
 
 if extension is not None:
 
-    class _SettlingLock(compiled.Lock):
+    class _FlushingLock(compiled.Lock):
         """It has the two private methods of an `RLock` that the standard library uses, too."""
 
         _inner: Any
         _is_owned: Callable[[], bool]
 
-        def __new__(cls, settle: Callable[[], None]) -> _SettlingLock:
+        def __new__(cls, flush: Callable[[], None]) -> _FlushingLock:
             inner: Any = threading.RLock()
-            lock = super().__new__(cls, inner.acquire, inner.release, settle)
+            lock = super().__new__(cls, inner.acquire, inner.release, flush)
             lock._inner, lock._is_owned = inner, inner._is_owned  # noqa: SLF001
             return lock
 
@@ -58,7 +58,7 @@ class Postponed:
     def __bool__(self) -> bool:
         return bool(self.calls)
 
-    def renew(self) -> None:
+    def reset(self) -> None:
         """In a forked child: forget the thread that made the calls. The calls themselves are still to be made."""
         self._catching_up = False
 

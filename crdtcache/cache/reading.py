@@ -17,7 +17,7 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, Va
 from itertools import islice
 from typing import Any, TypeVar, cast
 
-from crdtcache.cache.arguments import Forms
+from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.cache.hot_keys import HotKeys
 from crdtcache.cache.state import State
 from crdtcache.cache.tags import PREFIX, TaggedHits, accepts
@@ -45,7 +45,7 @@ class Reader:
 
     __slots__ = ("_forms", "_noted", "_state", "_tagged", "hot_keys", "unreadable")
 
-    def __init__(self, state: State, forms: Forms, max_bytes: int | None) -> None:
+    def __init__(self, state: State, forms: ArgumentConverter, max_bytes: int | None) -> None:
         self.hot_keys = HotKeys()
         self.unreadable = 0
         self._state = state

@@ -65,6 +65,7 @@ class State:
         "disabled",
         "driver",
         "fast_path",
+        "handler_candidates",
         "hits",
         "interrupts",
         "is_heard",
@@ -79,7 +80,6 @@ class State:
         "subscriptions",
         "table",
         "until_sample",
-        "voters",
         "waiters",
         "wall_ms",
         "writes",
@@ -110,14 +110,14 @@ class State:
         #: The callers that wait for an answer of another process or of the disk.
         self.waiters: Final = Waiters()
         self.listening = False
-        self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._voters, self.use, unpack)
+        self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._handler_candidates, self.use, unpack)
         self.disabled = 0  # blocks of `with disabled()` that have not ended
         self.hits = self.misses = self.writes = 0
         self.until_sample = NEVER_SAMPLED  # until the node runs
         self.countdown: Countdown = self
         #: The origins of the nodes among which one runs a handler with `scope="one"`, this one first.
-        self.voters: Callable[[], list[int]] = lambda: [backend.origin]
-        self.is_heard: Callable[[], bool] = bool  # whether a follower wants the changes as events
+        self.handler_candidates: Callable[[], list[int]] = lambda: [backend.origin]
+        self.is_heard: Callable[[], bool] = lambda: False  # whether a follower wants the changes as events
         self.use_table(backend.table)
 
     def stats(self) -> dict[str, int]:
@@ -284,7 +284,7 @@ class State:
     def await_use(self, begin: Callable[[], object], *, may_follow: bool) -> None:
         """Call `begin` once, at the next lookup or write, whichever comes first.
 
-        If this process `may_follow`, other threads wait for that. Before, they would find none.
+        If this process `may_follow`, other threads wait for `begin`: without an upstream, their lookups would miss.
         """
         turn, calls = threading.RLock(), [begin]
         longest_s = _BEGIN_S if may_follow else 0.0
@@ -317,8 +317,8 @@ class State:
 
     # ---- for subscriptions ----------------------------------------------------------------------------------------
 
-    def _voters(self) -> list[int]:
-        return self.voters()
+    def _handler_candidates(self) -> list[int]:
+        return self.handler_candidates()
 
     def listen(self) -> None:
         """Compute again whether changes become events. A follower then waits until its upstream knows of it."""

@@ -24,7 +24,7 @@ from typing import cast
 from xxhash import xxh3_64_intdigest
 
 from crdtcache.cache.event_handler_thread import HandlerThread
-from crdtcache.cache.events import CHANGES, KINDS, OWN_AFFAIR, Event, Handler, Prefix, event_of, kind_of
+from crdtcache.cache.events import CHANGES, KINDS, LOCAL_KINDS, Event, Handler, Prefix, event_of, kind_of
 from crdtcache.core.entry import Key, Packed, key_bytes
 from crdtcache.core.events import Change
 from crdtcache.core.events import Event as Outcome
@@ -297,9 +297,9 @@ class Subscriptions:
         if subscription in self._all:  # so there will be an event
             self._forgotten.append(subscription)
 
-    def renew(self) -> None:
+    def reset(self) -> None:
         """Forget the events that wait for handlers. A forked child calls this, because its parent handles them."""
-        self.thread.renew()
+        self.thread.reset()
         for subscription in self._all:
             subscription.renew()
 
@@ -353,7 +353,7 @@ class Subscriptions:
         Rendezvous hashing: nodes that see the same members choose the same one, without any message. If that one goes,
         only its events move. On the other side of a network split, another node is chosen as well.
         """
-        if event.kind in OWN_AFFAIR:
+        if event.kind in LOCAL_KINDS:
             return True
         if event.version is not None:
             subject = key_bytes(cast("Key", event.key)) + b"%x %x" % event.version

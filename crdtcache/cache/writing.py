@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final, cast
 
 from crdtcache.cache import tags as tagging
-from crdtcache.cache.arguments import SHORT_KEY, Forms, several
+from crdtcache.cache.arguments import SHORT_KEY, ArgumentConverter, several
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING, Default, Seconds
@@ -53,7 +53,7 @@ class Writer:
 
     __slots__ = ("_forms", "_reader", "_state")
 
-    def __init__(self, state: State, forms: Forms, reader: Reader) -> None:
+    def __init__(self, state: State, forms: ArgumentConverter, reader: Reader) -> None:
         self._state = state
         self._forms = forms
         self._reader = reader

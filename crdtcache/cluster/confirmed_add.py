@@ -85,7 +85,7 @@ def bid_count(
 class Election:
     """The wait of one candidate: call `step` until it returns True or the time is over, then `result`.
 
-    `wait_replicated` begins a wait for the acks of the region. `change` runs a function under the lock.
+    `acks` begins a wait for the acks of the region. `change` runs a function under the lock.
     """
 
     def __init__(

@@ -51,7 +51,7 @@ class FollowerView:
             return others
         return [peer._replace(connected=False, lag_ms=None) for peer in others]
 
-    def voters(self) -> list[int]:
+    def handler_candidates(self) -> list[int]:
         """Who may run `scope="one"` handlers: the replicas, while it has one. A deputy stands in for its upstream."""
         attachment = self.connection.attachment
         if attachment.host.get("deputy"):

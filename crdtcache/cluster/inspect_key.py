@@ -26,7 +26,7 @@ def sentence(
     here: int | None = None,
     largest: int = 0,
     unreadable: str,
-    filling: bool = False,
+    bootstrapping: bool = False,
     refused: tuple[int, str] | None = None,
     now_ms: int,
 ) -> str:
@@ -35,7 +35,7 @@ def sentence(
     `mark` is the version of the last clear. `seen` is how many of `peers` have the entry. `own`, `cluster` and `region`
     describe this node. `evicted` is how many values were evicted here. `here` is how many bytes of a value in transit
     have arrived, or None. `largest` is this node's limit for a value, in bytes. `unreadable` is why the value cannot be
-    read, or "". `filling` means that the node is bootstrapping, so peers may have entries that are not here yet.
+    read, or "". `bootstrapping` means that the node is bootstrapping, so peers may have entries that are not here yet.
     `refused` is when and why this node could not store the last result.
     """
 
@@ -49,7 +49,7 @@ def sentence(
     apart = f"{away} not connected" if away else _cut_off(region, peers)
     if text := _without_result(entry, refused, now_ms, written):
         return f"{key!r} is not here{text}"
-    if entry is None and filling:
+    if entry is None and bootstrapping:
         return f"{key!r} is not here, perhaps not yet: this node does not have all entries of its peers"
     if entry is None:
         causes = [f"never written in cluster {cluster!r}", "deleted so long ago that it is forgotten"]

@@ -53,8 +53,8 @@ class ReplicaView:
         commit: Callable[[], Callable[[], bool]] | None = None,
     ) -> None:
         self._commit = commit
-        self.former: FollowerState | None = None
-        self.progress = readiness
+        self.follower_state: FollowerState | None = None
+        self.tracker = readiness
         #: Whether the replica is a process of its own. A worker then waits as a replica inside that worker would.
         self.is_process = False
         self.can_serve, self.readiness = readiness.can_serve, readiness.state
@@ -64,7 +64,7 @@ class ReplicaView:
     @property
     def upstream(self) -> Upstream | None:
         """The replica's side of its followers, once it has some."""
-        return self.progress.upstream
+        return self.tracker.upstream
 
     def knows(self, key: Key) -> bool:  # noqa: ARG002
         """A replica knows every key."""
@@ -76,7 +76,7 @@ class ReplicaView:
             members = self._replica.report.peers(self._clock.reading().mono_ns)
             return members + self.upstream.siblings() if self.upstream is not None else members
 
-    def voters(self) -> list[int]:
+    def handler_candidates(self) -> list[int]:
         """The origins of this replica and of the members that it is connected to."""
         with self._lock:
             return [self._replica.origin, *(peer.origin for peer in self._replica.report.peers() if peer.connected)]
@@ -143,7 +143,7 @@ class ReplicaView:
 
     def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
         """Begin the wait of `Node.wait_ready`."""
-        readiness, wanted = self.progress, (min_peers, coverage)
+        readiness, wanted = self.tracker, (min_peers, coverage)
         return Until(partial(readiness.is_ready, *wanted), readiness.is_refused, partial(readiness.result, *wanted))
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
@@ -163,10 +163,12 @@ class ReplicaView:
         """Begin the wait of `Node.wait_replicated`."""
         check_reach(to)
         with self._lock:
-            own = version is None or (self.former is not None and version.origin in self.former.versions)
+            own = version is None or (
+                self.follower_state is not None and version.origin in self.follower_state.versions
+            )
             written = self._replica.operations.written
-        versions = partial(self._versions, self.former, written) if own else lambda: [version or written]
-        return self._acks(versions, to, skips=skips, asks_for=own, writer=self.former)
+        versions = partial(self._versions, self.follower_state, written) if own else lambda: [version or written]
+        return self._acks(versions, to, skips=skips, asks_for=own, writer=self.follower_state)
 
     def _versions(self, served: FollowerState | None, *others: Version) -> list[Version] | None:
         """`others`, and the last writes for a follower. None while some of these cannot be spread yet (N4)."""
@@ -198,7 +200,7 @@ class ReplicaView:
             self._driver,
             versions,
             to,
-            alone_is_enough=siblings or self.progress.alone,
+            alone_is_enough=siblings or self.tracker.alone,
             stalled=self._stalled if skips else None,
             asks_for=asks_for,
             barriers=barriers,

@@ -109,7 +109,7 @@ def summary(name: str, cluster: str, region: str, state: str, peers: list[Peer],
     return f"<Node {name} {cluster}/{region} {state} {counts}{'' if lag is None else f' lag {lag} ms'}>"
 
 
-def portrait(
+def status_json(
     *,
     name: str,
     origin: int,
@@ -176,7 +176,7 @@ def _carried(traffic: Traffic | None) -> dict[str, int]:
 
 
 def page(status: Mapping[str, Any]) -> str:
-    """A small table for notebooks, made from the result of `portrait`."""
+    """A small table for notebooks, made from the result of `status_json`."""
 
     def row(*cells: object, tag: str = "td") -> str:
         return "<tr>" + "".join(f"<{tag}>{escape(str(cell))}</{tag}>" for cell in cells) + "</tr>"

@@ -53,7 +53,7 @@ class Cluster(Protocol):
         """The other nodes. Unless `fresh`, no other process is asked for them."""
         ...
 
-    def voters(self) -> list[int]:
+    def handler_candidates(self) -> list[int]:
         """The origins among which one runs a handler with `scope="one"`; this node's first, or none."""
         ...
 

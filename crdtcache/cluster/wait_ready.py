@@ -39,7 +39,7 @@ class ReplicaReadiness:
         #: Set while the replica serves followers. Those of its host count as connected peers.
         self.upstream: Upstream | None = None
         self._replica, self._lock, self._run, self._has_seeds = replica, lock, run, has_seeds
-        self._former: str | None = None
+        self._crashed: str | None = None  # from `take_over` until `restart`: the name of a killed upstream, or ""
         self._takes_over = self._was_ready = self._begun = False
         self._clock, self._started = clock, time.monotonic()
         self._current_s = 0.0  # when it was last found not to be paused; Unix time, which includes a suspension
@@ -48,20 +48,20 @@ class ReplicaReadiness:
         """Forget that the node was ready: it starts again."""
         self._was_ready, self._started = False, time.monotonic()
         with self._lock:
-            if self._former is not None:
-                self._replica.joining.begin_again(self._former)
+            if self._crashed is not None:
+                self._replica.joining.begin_again(self._crashed)
             else:
                 self._replica.joining.begin(seeded=self._has_seeds)
-            self._former, self._begun = None, True
+            self._crashed, self._begun = None, True
 
-    def take_over(self, former: str, *, was_ready: bool) -> None:
+    def take_over(self, crashed: str, *, was_ready: bool) -> None:
         """Note that the node was a follower, and must bootstrap.
 
         `was_ready`: its upstream was, so it knows the members.
 
-        `former`: that upstream, if it was killed. Others learn only later that it has ended.
+        `crashed`: that upstream, if it was killed. Others learn only later that it has ended.
         """
-        self._former = former if was_ready else None
+        self._crashed = crashed if was_ready else None
         self._takes_over = was_ready
 
     @property
@@ -73,7 +73,7 @@ class ReplicaReadiness:
     def is_ready(self, min_peers: int | None = None, coverage: float = 1.0) -> bool:
         """Whether the node has joined, enough peers are connected, and the share `coverage` of their data is here."""
         driver = self._run.driver
-        if self._former is not None or (driver is not None and not driver.running):
+        if self._crashed is not None or (driver is not None and not driver.running):
             return False  # it failed and is started again: nothing arrives here
         behind = self._is_paused()
         with self._lock:
@@ -125,7 +125,7 @@ class ReplicaReadiness:
         """Whether entries of the former replica may still come: from the members, or from its followers' queues."""
         with self._lock:
             awaits = self.upstream is not None and self.upstream.barriers.awaits_writes(self._clock.reading())
-            self._takes_over = self._former is not None or (self._is_young() and (awaits or not self.can_serve()))
+            self._takes_over = self._crashed is not None or (self._is_young() and (awaits or not self.can_serve()))
             return self._takes_over
 
     def _is_paused(self) -> bool:

@@ -3,8 +3,8 @@
 The node asks all members how far they have accounted for its writes (`AckBook.ask`). Members that relay the request
 also relay the acks. A node counts only after its ack, although it may have the write before.
 
-Decision: the wait polls what the replica knows (`process.wait`). The replica keeps no record of it, so a write without
-a waiter pays nothing, and a wait that fails leaves nothing behind.
+Decision: the wait checks what the replica knows whenever it is woken (`process.wait`). The replica keeps no record of
+it, so a write without a waiter pays nothing, and a wait that fails leaves nothing behind.
 """
 
 from __future__ import annotations

@@ -115,9 +115,9 @@ class ReplicaState:
         return self.links.get(member.link) if member is not None and member.link is not None else None
 
     @property
-    def filling(self) -> bool:
+    def bootstrapping(self) -> bool:
         """Whether a session bootstraps this replica. Meanwhile it pulls no gaps, and bootstraps no other replica."""
-        return any(link.session is not None and link.session.filling for link in self.links.values())
+        return any(link.session is not None and link.session.bootstrapping for link in self.links.values())
 
     def slowest_ms(self, reading: Reading) -> int | None:
         """D2: entries that expired until this time may die, in Unix ms. None: no member was heard yet."""

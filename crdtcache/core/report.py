@@ -172,16 +172,16 @@ class Report:
         While a session bootstraps this replica, it is enough to store the share `coverage` of the peer's entries.
         """
         links = self._links.values()
-        filling = [link.session.size for link in links if link.session is not None and link.session.filling]
-        if filling and coverage < 1.0:
-            return len(self._map.table.entries) >= coverage * max(filling)
+        bootstrapping = [link.session.size for link in links if link.session is not None and link.session.bootstrapping]
+        if bootstrapping and coverage < 1.0:
+            return len(self._map.table.entries) >= coverage * max(bootstrapping)
         return self._awaited.caught_up()
 
     def has_backlog(self, now_ns: int) -> bool:
         """Whether writes are missing that will not be here soon: they were overtaken (X4), or are late already."""
         gaps = self._state.gaps
         is_late = not gaps.fills and any(age_ms > gaps.turn_ms for age_ms in gaps.ages_ms(now_ns).values())
-        return (gaps.values_follow or is_late) and not self._state.filling
+        return (gaps.values_follow or is_late) and not self._state.bootstrapping
 
     def expected(self, origin: int) -> int:
         """The stamp of the last write of `origin` that this replica has heard of and not received; 0 for none."""

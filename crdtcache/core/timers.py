@@ -116,12 +116,12 @@ def _gossip(owner: Timers, reading: Reading) -> None:
 
 
 def _pull_ns(owner: Timers) -> int:
-    return owner.state.gaps.due_ns() if owner.state.gaps and not owner.state.filling else NEVER
+    return owner.state.gaps.due_ns() if owner.state.gaps and not owner.state.bootstrapping else NEVER
 
 
 def _pull(owner: Timers, reading: Reading) -> None:
     state = owner.state
-    if not state.gaps or state.filling:
+    if not state.gaps or state.bootstrapping:
         return
     patience_ms = partial(_patience_ms, owner, reading.mono_ns)
     for link, pull in state.gaps.pulls(reading, owner.lwwmap.context.reach, state.links.values(), patience_ms):

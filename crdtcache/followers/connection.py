@@ -22,7 +22,7 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.event_loops import event_loop
 
 if TYPE_CHECKING:
-    from crdtcache.followers.framed_socket import Channel
+    from crdtcache.followers.framed_socket import FramedSocket
 
 
 _THREAD_NS: Final = 1_000_000_000
@@ -51,7 +51,7 @@ class Connection:
     ) -> None:
         self.follower, self.lock, self.clock = follower, lock, clock
         self.attachment = Attachment(follower, identity)
-        self.channel: Channel | None = None
+        self.channel: FramedSocket | None = None
         #: Whether a driver keeps it connected.
         self.running = False
         #: Whether an upstream was lost, and the subscribers to events do not know of that gap yet.
@@ -84,7 +84,7 @@ class Connection:
             self.running = False
         return waiting
 
-    def attach(self, channel: Channel) -> None:
+    def attach(self, channel: FramedSocket) -> None:
         """Switch to a new connection."""
         with self.lock:
             self.detach("another replica is nearer")
@@ -119,7 +119,7 @@ class Connection:
         if came:
             self._arrived()
 
-    def _transfer(self, channel: Channel, *, reads: bool, first: bytes = b"") -> bool:
+    def _transfer(self, channel: FramedSocket, *, reads: bool, first: bytes = b"") -> bool:
         """Do the work of `exchange` under the lock, or only send the frame `first`. Returns whether frames came."""
         attachment, frames = self.attachment, None
         try:

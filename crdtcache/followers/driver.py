@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from crdtcache.errors import ConfigError
 from crdtcache.followers.connection import Connection
-from crdtcache.followers.framed_socket import Channel, await_readable
+from crdtcache.followers.framed_socket import FramedSocket, await_readable
 from crdtcache.followers.host_upstream import Source
 from crdtcache.followers.protocol.role_machine import RoleMachine
 from crdtcache.network.control_socket import Control
@@ -49,7 +49,7 @@ _log = logging.getLogger("crdtcache")
 class FollowerDriver:
     """Runs one follower from `start` until `close`, or until `role` decides that the node becomes a replica.
 
-    `tick` is called often in the thread of the loop. The class has the same interface as `network.driver.Driver`.
+    `tick` is called often in the thread of the loop. The class implements `run_phase.Running`.
     """
 
     names_only_itself = False
@@ -73,7 +73,7 @@ class FollowerDriver:
         self._on_end: Callable[[], object] = lambda: None
         self._connection, self._source, self._role, self._waiters = connection, source, role, waiters
         self._control, self._tick = control, tick
-        self._channel: Channel | None = None  # the loop closes it when the connection has let go of it
+        self._channel: FramedSocket | None = None  # the loop closes it when the connection has let go of it
         self._calls: deque[Callable[[], object]] = deque()
         self._wakeup: tuple[socket.socket, socket.socket] | None = None
         self._started, self._ended = threading.Event(), threading.Event()
@@ -305,7 +305,7 @@ class FollowerDriver:
                 seconds, channel = min(seconds, _BURST_S / 5 if channel.unsent else _BURST_S), None
         self._sleep(channel, max(0.0, seconds))
 
-    def _sleep(self, channel: Channel | None, seconds: float) -> None:
+    def _sleep(self, channel: FramedSocket | None, seconds: float) -> None:
         assert self._wakeup is not None
         wakeup, control = self._wakeup[0], self._control
         listener = control.listener if control is not None else None

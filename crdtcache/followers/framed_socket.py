@@ -31,7 +31,7 @@ _READ_BYTES: Final = 262_144
 _READS: Final = 16  # per critical section
 
 
-class Channel:
+class FramedSocket:
     """One connection between a follower and its upstream. Its methods raise OSError when that has ended.
 
     `limit`: the greatest accepted frame in bytes. `tls`: the stream whose encryption it continues.
@@ -52,7 +52,7 @@ class Channel:
         self._tls = tls
 
     @classmethod
-    def after_handshake(cls, stream: trio.abc.Stream, limit: int) -> Channel:
+    def after_handshake(cls, stream: trio.abc.Stream, limit: int) -> FramedSocket:
         """Take over a stream right after its handshake, before any other bytes."""
         import trio
 

@@ -30,7 +30,7 @@ class HostLock:
         self._name = f"host-{name}-{FORMAT}"
         self._file = -1
         self._holder = ""
-        self.former = ""  # the name of the previous holder, if it ended without `release`
+        self.crashed_holder = ""  # the name of the previous holder, if it ended without `release`
         self.fork_lock = threading.Lock()  # held while files are opened, and while this process forks
 
     @property
@@ -69,7 +69,7 @@ class HostLock:
                 lock_for_file(file)
                 self._file = file
                 with contextlib.suppress(OSError):  # on a full disk, the replica has no name
-                    self.former = os.pread(file, _NAME_BYTES, 0).decode("utf-8", "replace")
+                    self.crashed_holder = os.pread(file, _NAME_BYTES, 0).decode("utf-8", "replace")
                     os.ftruncate(file, 0)
                     os.pwrite(file, holder.encode("utf-8", "replace"), 0)
             except BlockingIOError:

@@ -12,7 +12,7 @@ from math import inf
 from typing import Final
 
 from crdtcache.followers.connection import Connection
-from crdtcache.followers.framed_socket import ANY_LENGTH, Channel
+from crdtcache.followers.framed_socket import ANY_LENGTH, FramedSocket
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.process.platforms import now, other_user
@@ -52,7 +52,7 @@ class Source:
         """Whether an upstream is being started, so that it is worth waiting for."""
         return False
 
-    def poll(self) -> Channel | None:
+    def poll(self) -> FramedSocket | None:
         """A connection to use from now on, if there is a new one. It may also end the present one."""
         raise NotImplementedError
 
@@ -79,7 +79,7 @@ class HostSource(Source):
         super().__init__(connection)
         self._lock, self._pause_s = lock, FIRST_PAUSE_S
 
-    def poll(self) -> Channel | None:
+    def poll(self) -> FramedSocket | None:
         """Compete for the lock while the host has no replica that stays, and connect to the one that has it."""
         attachment, at_s = self._connection.attachment, now()
         connected = self._connection.channel is not None
@@ -100,7 +100,7 @@ class HostSource(Source):
         with suppress(OSError):
             self.has_host_lock = self._lock.take(self._connection.attachment.identity.name)
 
-    def _connect(self) -> Channel | None:
+    def _connect(self) -> FramedSocket | None:
         connection = None
         try:
             connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -114,4 +114,4 @@ class HostSource(Source):
             self.failure = self.error or f"{self._lock.socket}: {error.strerror or error}"
             return None
         self.failure = self.error = ""
-        return Channel(connection, ANY_LENGTH)
+        return FramedSocket(connection, ANY_LENGTH)

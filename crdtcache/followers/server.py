@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 from crdtcache.core.clock import Reading
 from crdtcache.followers import shared_memory
-from crdtcache.followers.framed_socket import Channel
+from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.messages import FRAME_BYTES, Broken
 from crdtcache.followers.protocol.upstream import Upstream
@@ -54,8 +54,8 @@ class Server:
         self.upstream: Upstream  # set before `start`; its `wake` is that of this object
         self.limit = 4 * largest + 2 * FRAME_BYTES  # of a frame; a character may take four bytes
         self._lock, self._clock, self._host = lock, clock, host
-        self._channels: dict[int, Channel] = {}
-        self._coming: deque[Channel] = deque()
+        self._channels: dict[int, FramedSocket] = {}
+        self._coming: deque[FramedSocket] = deque()
         self._numbers = itertools.count(1)
         self._host_lock: HostLock | None = None
         self._listener: socket.socket | None = None
@@ -93,7 +93,7 @@ class Server:
         self._listener.setblocking(False)
         self._selector.register(self._listener, selectors.EVENT_READ)
 
-    def take(self, channel: Channel) -> None:
+    def take(self, channel: FramedSocket) -> None:
         """Serve a follower that has completed its handshake at the port. Any thread may call it."""
         self._coming.append(channel)
         self._signal()
@@ -200,11 +200,11 @@ class Server:
         if other_user(connection):
             connection.close()
         else:
-            channel = Channel(connection, self.limit)
+            channel = FramedSocket(connection, self.limit)
             self._add(channel, self._clock.reading(), beside=True)
             channel.to_pass = shared_memory.offer(self.upstream.table)
 
-    def _add(self, channel: Channel, reading: Reading, *, beside: bool) -> None:
+    def _add(self, channel: FramedSocket, reading: Reading, *, beside: bool) -> None:
         number = next(self._numbers)
         self._channels[number] = channel
         self._selector.register(channel.socket, selectors.EVENT_READ, number)

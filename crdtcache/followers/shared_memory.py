@@ -22,7 +22,7 @@ from typing import Final
 
 from crdtcache.core.entry import Packed
 from crdtcache.core.table.table import Table
-from crdtcache.followers.framed_socket import Channel
+from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 from crdtcache.process.platforms import forbid_shrinking
@@ -58,7 +58,7 @@ def _new_writer(maxsize: int | None, max_bytes: int) -> compiled.MirrorWriter:
     return writer
 
 
-def expect(channel: Channel, follower: Follower) -> None:
+def expect(channel: FramedSocket, follower: Follower) -> None:
     """Let `follower` read the mirror, if its upstream passes one over this new `channel`."""
     if _is_possible(follower.table) and channel.socket.family == socket.AF_UNIX:
         channel.on_descriptor = partial(_open, follower)

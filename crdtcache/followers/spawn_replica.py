@@ -33,7 +33,7 @@ from crdtcache.config.ports import PortAddress
 from crdtcache.config.settings import ARGUMENTS, Settings
 from crdtcache.errors import ConfigError
 from crdtcache.followers.connection import Connection
-from crdtcache.followers.framed_socket import Channel
+from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.host_upstream import HostSource
 from crdtcache.followers.protocol.calls import Call
@@ -99,7 +99,7 @@ class ProcessSource(HostSource):
         """Whether the replica knows of this worker, or could not be started."""
         return bool(self.error) or (self._join is not None and self._join.done)
 
-    def poll(self) -> Channel | None:
+    def poll(self) -> FramedSocket | None:
         """Connect as `HostSource.poll` does. Also log the replica's records, and resolve `peers=` for it."""
         connection, attachment = self._connection, self._connection.attachment
         if self._child is not None:
@@ -140,7 +140,7 @@ class ProcessSource(HostSource):
                 workers = [attachment.identity, *attachment.siblings()]
                 known = {"peers": attachment.peers, "siblings": workers, "ready": attachment.was_ready}
                 order = {"arguments": self._arguments, "name": name, "worker": self._worker, **known}
-                self._child = _spawn(self._lock, mark, {**order, "killed": self._lock.former})
+                self._child = _spawn(self._lock, mark, {**order, "killed": self._lock.crashed_holder})
         except (OSError, ConfigError) as error:
             self._fail(str(error))
 

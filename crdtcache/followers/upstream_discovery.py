@@ -22,7 +22,7 @@ from crdtcache.core.members.redial import PATIENT
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
 from crdtcache.followers.connection import Connection
-from crdtcache.followers.framed_socket import ANY_LENGTH, Channel
+from crdtcache.followers.framed_socket import ANY_LENGTH, FramedSocket
 from crdtcache.followers.host_upstream import FIRST_PAUSE_S, Source
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.handshake import WRONG_SECRET, NotAPeer, Refused, check_hello, shake_hands
@@ -73,7 +73,7 @@ class PeerSource(Source):
 
     # ---- in the thread of the loop --------------------------------------------------------------------------------
 
-    def poll(self) -> Channel | None:
+    def poll(self) -> FramedSocket | None:
         """Search while there is no upstream, or a better one may exist. Disconnects from a silent upstream."""
         connection, attachment, search = self._connection, self._connection.attachment, self._search
         if connection.channel is not None and connection.is_silent():
@@ -98,7 +98,7 @@ class PeerSource(Source):
             self._search, self.due_s = search, inf
         return None
 
-    def _finish(self, search: _Search) -> Channel | None:
+    def _finish(self, search: _Search) -> FramedSocket | None:
         self._search, self._searched_s, self.due_s = None, now(), 0.0
         self.orphaned = search.found is None and self._connection.attachment.retiring
         self._improve_s = min(2 * self._improve_s, _IMPROVE_S[1])
@@ -107,7 +107,7 @@ class PeerSource(Source):
             self._pause_s = min(2 * self._pause_s, longest_s) * rng.uniform(0.8, 1.2)
             self._next_s = now() + self._pause_s
             self._patience = min(2 * self._patience, PATIENT) if search.found is None else 1
-            refused = search.refusals.keys() >= search.seeds > set()
+            refused = bool(search.seeds) and search.seeds <= search.refusals.keys()
             self.refusal = next(iter(search.refusals.values())) if refused else ""
         if search.found is not None:
             self.failure, self._address, self._improve_s = "", search.address, _IMPROVE_S[0]
@@ -238,7 +238,7 @@ class _Search:
         self.improves = improves
         #: `is_over`: a replica was found, or the search was cancelled. `ended`: its thread has ended.
         self.is_over = self.ended = False
-        self.found: Channel | None = None
+        self.found: FramedSocket | None = None
         self.address = ""
         self.seeds: set[str] = set()
         self.failures: dict[str, str] = {}
@@ -277,7 +277,10 @@ class _Search:
         """Take over `connection`, unless the search is over."""
         with self._changed:
             if not self.is_over:
-                self.found, self.address = Channel(socket.socket(fileno=connection.detach()), ANY_LENGTH, tls), address
+                self.found, self.address = (
+                    FramedSocket(socket.socket(fileno=connection.detach()), ANY_LENGTH, tls),
+                    address,
+                )
                 self._end_others()
 
     def cancel(self) -> None:

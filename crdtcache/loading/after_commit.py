@@ -28,7 +28,7 @@ from crdtcache.values.tag_envelope import Marks
 
 log = logging.getLogger("crdtcache")
 
-DELAY_S: Final = 1.0
+DELAY_S: Final = 1.0  # until that second check. How late a commit may be is rule A3, in `core.map.load_order`
 _STEP_S: Final = 0.05  # the shortest sleep, so that a busy writer does not wake the thread for each write
 
 
@@ -76,9 +76,9 @@ class _Rechecks:
     """The calls that are due, and a thread that exists only while there are any."""
 
     def __init__(self) -> None:
-        self.renew()
+        self.reset()
 
-    def renew(self) -> None:
+    def reset(self) -> None:
         self._due: deque[tuple[float, Callable[[], object]]] = deque()
         self._running = threading.Lock()
 
@@ -107,7 +107,7 @@ class _Rechecks:
 
 
 _rechecks: Final = _Rechecks()
-in_children(_rechecks.renew)
+in_children(_rechecks.reset)
 
 later: Final = _rechecks.add
 """Make a call in `DELAY_S`, in another thread."""

@@ -33,13 +33,12 @@ _OF_THE_REQUEST: Final = {"flask.app_ctx", "flask.request_ctx", "thread_sensitiv
 class _Renewal:
     """One run in the background, for `keys`."""
 
-    #: Asks a task to end, from any thread. A thread cannot be stopped.
-    cancel: Callable[[], object] = bool
-    #: Whether its event loop was closed without ending its tasks.
-    is_lost: Callable[[], bool] = bool
-
     def __init__(self, keys: list[Hashable]) -> None:
         self.keys = frozenset(keys)
+        #: Asks a task to end, from any thread. A thread cannot be stopped.
+        self.cancel: Callable[[], object] = lambda: None
+        #: Whether its event loop was closed without ending its tasks.
+        self.is_lost: Callable[[], bool] = lambda: False
 
 
 class Background:
@@ -48,9 +47,9 @@ class Background:
     def __init__(self) -> None:
         #: False after `close`, until the node is started again.
         self.is_open = True
-        self.renew()
+        self.reset()
 
-    def renew(self) -> None:
+    def reset(self) -> None:
         """In a forked child: the renewals exist in the parent only."""
         self._lock = threading.RLock()
         self._running: set[_Renewal] = set()

@@ -194,7 +194,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
         transactions = current()
         at_end(transactions, self._cache, sweep, sweep)
         if transactions:  # until then, they read past all results of this function
-            at_end(transactions, self._cache, self._loader, bool)
+            at_end(transactions, self._cache, self._loader, lambda: None)
 
     def __set_name__(self, owner: type, name: str) -> None:
         """A method. Its `__call__` would ask `mock.create_autospec` for `self`, too."""

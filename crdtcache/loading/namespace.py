@@ -136,7 +136,7 @@ class Namespace(MutableMapping[K, V]):
         return self._cache.mapping.set(self.key(key), value, ttl, **conditions)
 
     def add(self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT) -> bool:
-        """As `Node.add`."""
+        """Store `value` if `key` is missing on this node, and return whether it was. No other node is asked."""
         return self.set(key, value, ttl, if_absent=True) is not None
 
     def set_many(

@@ -191,7 +191,7 @@ def invalidate(cache: Loads, key: Hashable, arguments: Iterable[object] = (), *,
 def remove(cache: Loads, keys: list[Hashable], *, keep_stale: bool) -> bool:
     """Make `keys` misses on every node. Returns whether any was visible here."""
     if keep_stale:
-        return sum(map(cache.retire, keys)) > 0
+        return sum(map(cache.invalidate_keeping_stale, keys)) > 0
     return cache.mapping.delete(keys[0]) if len(keys) == 1 else cache.mapping.delete_many(keys) > 0
 
 

@@ -203,10 +203,10 @@ class Flights:
         self._by_key: dict[Hashable, Flight] = {}
         self.background = Background()
 
-    def renew(self) -> None:
+    def reset(self) -> None:
         """In a forked child: the leaders of these flights exist in the parent only."""
         self._by_key.clear()
-        self.background.renew()
+        self.background.reset()
 
     def keys(self) -> list[Hashable]:
         """The keys that are being loaded just now."""

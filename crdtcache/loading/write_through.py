@@ -142,7 +142,7 @@ def _begin_at(
 
 
 def _as_replaced(cache: Loads, key: Hashable) -> StoreOptions:
-    """If the reader of `key` is in another program, the entry that it has loaded tells its terms."""
+    """If the reader of `key` is in another program, the entry that it has loaded gives the TTL and the tags."""
     ttl, tags = cache.loaded_with(key)
     return StoreOptions(Rule("writes", ttl), tags)
 

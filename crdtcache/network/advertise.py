@@ -45,7 +45,7 @@ def learn_own_address(replica: Replica, lock: AbstractContextManager[object], st
                 _log.debug("others may call this node at %s", address)
 
 
-class Reach:
+class ReachabilityCheck:
     """Checks the advertised addresses of peers, and reports on the own one. Belongs to the thread of the driver.
 
     `ask`: returns the HELLO of the node at an address, or None.

@@ -29,7 +29,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
 from crdtcache.network.admission import Admitted
-from crdtcache.network.advertise import Reach
+from crdtcache.network.advertise import ReachabilityCheck
 from crdtcache.network.client_port import ClientPorts
 from crdtcache.network.control_client import nodes
 from crdtcache.network.control_socket import Control
@@ -183,7 +183,7 @@ class Driver:
                 nursery.start_soon(self._keep_time)
                 if Wakeup.IS_AVAILABLE:
                     nursery.start_soon(self._await_writes)
-                self._reach = Reach(self._replica, self._lock, self.conditions, self._listener.ask)
+                self._reach = ReachabilityCheck(self._replica, self._lock, self.conditions, self._listener.ask)
                 if not self._listener.shared:  # a firewall may allow only the port of the first worker
                     nursery.start_soon(self._reach.watch)
                 if self._control is not None and self._control.open(self.conditions):

@@ -40,7 +40,7 @@ def as_version(version: Version | str) -> Version:
     return Version.parse(version) if isinstance(version, str) else version
 
 
-class Waiting:
+class BlockingCalls:
     """The waits of one node."""
 
     def __init__(self, state: State, loads: Loads, lifecycle: Lifecycle, roles: Roles) -> None:
@@ -226,7 +226,9 @@ class Waiting:
             self._doubted_s = -inf
         elif not sure:
             at_s = now()
-            self._outage_s, self._doubted_s = at_s if at_s - self._doubted_s > _QUIET_S else self._outage_s, at_s
+            if at_s - self._doubted_s > _QUIET_S:
+                self._outage_s = at_s
+            self._doubted_s = at_s
         return sure
 
     def _outage(self) -> float:
@@ -289,7 +291,7 @@ class Waiting:
             if gives_up():
                 break
             reads = False
-            yield bool, 0.001
+            yield (lambda: False), 0.001  # a pause
         if strict:
             raise TimeoutError(
                 f"the replica of this node is silent or still being filled; waited up to {timeout_s:g} s"

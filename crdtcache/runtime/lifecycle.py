@@ -80,15 +80,15 @@ class Lifecycle:
         self._roles, self._state, self._run, self._flights = roles, state, run, flights
         self._driver: Driver | FollowerDriver  # the most recent driver
         self._later: Callable[[], object] | None = None  # see `start_later`
-        self._turn = threading.RLock()  # one start or close at a time
+        self._start_close_lock = threading.RLock()  # one start or close at a time
         self._blocks: list[object] = []  # the trio task of each open `with` block; None for those outside trio
         self._in_thread = False  # the driver runs in a thread of its own
         self._loop: TrioLoop | None = None  # None for a follower that needs no trio
         self._failed_s, self._pause_s = -inf, 0.0  # the last failure in monotonic seconds, and the pause after it
         self._again_s = 0.0  # no thread could be started: when to try again
-        self._block: AbstractAsyncContextManager[None] | None = None
-        self._host: object = None  # the trio task that the block is in
-        self._moves = False  # that task is entering or leaving the block, and other tasks wait
+        self._nursery_context: AbstractAsyncContextManager[None] | None = None
+        self._nursery_task: object = None  # the trio task that the block is in
+        self._entering_or_leaving = False  # that task is entering or leaving the block, and other tasks wait
         if roles.settings.durability == "safe":
             state.saved = self._await_disk
         if roles.settings.peers:
@@ -166,7 +166,7 @@ class Lifecycle:
         finally:  # a signal handler may raise meanwhile
             self._state.attach(None)
             self._run.phase = Phase.CLOSED if self.began else Phase.NEW
-            self._run.driver = self._loop = self._host = None
+            self._run.driver = self._loop = self._nursery_task = None
             self._in_thread = False
             switch_interval.release(self)
 
@@ -197,17 +197,17 @@ class Lifecycle:
             self.disk.after_fork()
         free(Flights.fork_lock)
         half_changed = free(state.lock)
-        self._turn = threading.RLock()
-        self._block = self._host = self._loop = self._run.driver = None
+        self._start_close_lock = threading.RLock()
+        self._nursery_context = self._nursery_task = self._loop = self._run.driver = None
         self._run.phase = Phase.CLOSED if self.began else Phase.NEW
-        self._moves = self._in_thread = False
+        self._entering_or_leaving = self._in_thread = False
         self._blocks.clear()  # they end in the parent; the last `with` of the child hands over its writes
         if driver is not None:
             driver.abandon()
-        self._roles.renew(driver.address if driver is not None and ran else None, half_changed=half_changed)
-        self._flights.renew()
-        state.postponed.renew()
-        state.subscriptions.renew()
+        self._roles.reset(driver.address if driver is not None and ran else None, half_changed=half_changed)
+        self._flights.reset()
+        state.postponed.reset()
+        state.subscriptions.reset()
         unused = isinstance(state.driver, StartOnUse)  # this process was itself forked, and not used yet
         state.attach(None)
         if ran or unused:
@@ -249,7 +249,7 @@ class Lifecycle:
         Raises `ConfigError`. `timeout` limits the wait; None does not wait.
         """
         notice()
-        with self._turn:
+        with self._start_close_lock:
             if self.driver is not None:
                 return
             if self._later is not None:
@@ -289,12 +289,12 @@ class Lifecycle:
             switch_interval.request(self, switch_s)
 
     def _start_again(self) -> None:
-        if time.monotonic() >= self._again_s and self._turn.acquire(blocking=False):
+        if time.monotonic() >= self._again_s and self._start_close_lock.acquire(blocking=False):
             try:
                 if self._in_thread and self._loop is None and not self._driver.running:
                     self._start(None)
             finally:
-                self._turn.release()
+                self._start_close_lock.release()
 
     def _main(self, loop: TrioLoop) -> None:
         """Run trio until the node stops."""
@@ -310,7 +310,7 @@ class Lifecycle:
                     loop.error = error
                     return
                 try:
-                    self._enter(loop, Phase.RESTARTING)
+                    self._set_phase(loop, Phase.RESTARTING)
                     self._driver.abandon()  # no task has come to its `finally`
                     pause_s = self._failed(error)
                     loop.started.set()
@@ -329,7 +329,7 @@ class Lifecycle:
 
     def close(self, timeout: float) -> None:
         """End the driver in at most `timeout` seconds. Does nothing if none runs."""
-        with self._turn:
+        with self._start_close_lock:
             loop = self._loop
             if self._in_thread:
                 try:
@@ -365,21 +365,21 @@ class Lifecycle:
         task = _trio_task()
         with contextlib.suppress(ValueError):
             self._blocks.remove(task)
-        return not self._blocks or (self._host is task is not None and task not in self._blocks)
+        return not self._blocks or (task is not None and task is self._nursery_task and task not in self._blocks)
 
     @contextlib.contextmanager
     def last_end(self) -> Iterator[bool]:
         """Guard the closing of the node, and yield whether to close it. A block that begins meanwhile restarts it."""
-        with self._turn:
+        with self._start_close_lock:
             # The task of its nursery is ending it. Do not wait for trio here: another task may wait for this lock.
-            ending = self._moves and self._host is not None
+            ending = self._entering_or_leaving and self._nursery_task is not None
             yield self.driver is None or not (self._blocks or ending)
 
     # ---- in an event loop -----------------------------------------------------------------------------------------
 
     async def enter(self, limit_s: float) -> None:
         """Start in a nursery if the caller runs in trio. Otherwise start the thread, without blocking the loop."""
-        await await_until(lambda: not self._moves, inf)
+        await await_until(lambda: not self._entering_or_leaving, inf)
         if self._is_up():
             return
         if event_loop() != "trio" or self._roles.settings.thread is True or not self._roles.needs_trio:
@@ -389,19 +389,19 @@ class Lifecycle:
 
         from crdtcache.runtime.trio_loop import TrioLoop
 
-        self._moves = True
+        self._entering_or_leaving = True
         try:
             await aside(self._roles.choose)
-            self._loop, self._host = TrioLoop(), trio.lowlevel.current_task()
+            self._loop, self._nursery_task = TrioLoop(), trio.lowlevel.current_task()
             self._begin()
-            self._block = self._in_nursery(self._loop)
-            await self._block.__aenter__()
+            self._nursery_context = self._in_nursery(self._loop)
+            await self._nursery_context.__aenter__()
         except BaseException:
-            self._block = None
+            self._nursery_context = None
             await aside(self._forget)
             raise
         finally:
-            self._moves = False
+            self._entering_or_leaving = False
 
     @contextlib.asynccontextmanager
     async def _in_nursery(self, loop: TrioLoop) -> AsyncIterator[None]:
@@ -426,12 +426,12 @@ class Lifecycle:
 
     def _is_up(self) -> bool:
         """Whether the node was started and no thread is about to end it. Never waits."""
-        if not self._turn.acquire(blocking=False):
+        if not self._start_close_lock.acquire(blocking=False):
             return False
         try:
             return self.driver is not None
         finally:
-            self._turn.release()
+            self._start_close_lock.release()
 
     async def leave(
         self,
@@ -441,12 +441,12 @@ class Lifecycle:
         close: Callable[[], object],
     ) -> bool | None:
         """End the `async with`: its nursery, and then the node by `close`. An exception of its body is not wrapped."""
-        block, self._block = self._block, None
+        block, self._nursery_context = self._nursery_context, None
         if block is None:
-            if not self._moves:  # else the task of the nursery is ending it
+            if not self._entering_or_leaving:  # else the task of the nursery is ending it
                 await aside(close)
             return None
-        self._moves = True
+        self._entering_or_leaving = True
         try:
             return await block.__aexit__(kind, error, trace)
         finally:
@@ -455,7 +455,7 @@ class Lifecycle:
                     await aside(self._forget)
                 await aside(close)
             finally:
-                self._moves = False
+                self._entering_or_leaving = False
 
     async def aclose(self, limit_s: float) -> None:
         """End the driver without blocking the loop. An open `async with` block continues with a local-only node."""
@@ -468,7 +468,7 @@ class Lifecycle:
 
     # ---- in trio: one driver after the other ----------------------------------------------------------------------
 
-    def _enter(self, loop: TrioLoop, phase: Phase) -> None:
+    def _set_phase(self, loop: TrioLoop, phase: Phase) -> None:
         if loop is self._loop:  # not so in a thread that was left behind
             self._run.phase = phase
         loop.limit(is_serving=phase is Phase.RUNNING)
@@ -496,7 +496,7 @@ class Lifecycle:
                 except GeneratorExit:  # Python ends an abandoned task late, perhaps in a forked child
                     raise
                 except BaseException as group:
-                    self._enter(loop, Phase.RESTARTING)
+                    self._set_phase(loop, Phase.RESTARTING)
                     found = group.exceptions if isinstance(group, BaseExceptionGroup) else ()
                     error = found[0] if len(found) == 1 and isinstance(found[0], Exception) else group
                     if next(leaves(error), None) is None:  # it was cancelled
@@ -510,7 +510,7 @@ class Lifecycle:
                         await loop.wakeup.wait()  # raises here if the caller was cancelled as well
                     if loop.is_stopping:
                         break
-        self._enter(loop, Phase.CLOSED)
+        self._set_phase(loop, Phase.CLOSED)
         report_start()
 
     async def _run_role(self, loop: TrioLoop, report_start: Callable[[], None]) -> None:
@@ -520,7 +520,7 @@ class Lifecycle:
         machine = self._roles.machine
         wakeup = loop.wakeup = trio.Event()
         if machine.is_changing:
-            self._enter(loop, Phase.CHANGING_ROLE)
+            self._set_phase(loop, Phase.CHANGING_ROLE)
             await trio.to_thread.run_sync(self._roles.change)
             self._use_new_driver()
         driver = self._driver
@@ -532,13 +532,13 @@ class Lifecycle:
 
         async with trio.open_nursery() as nursery:
             await nursery.start(drive)
-            self._enter(loop, Phase.RUNNING)
+            self._set_phase(loop, Phase.RUNNING)
             report_start()
             if not loop.is_stopping:
                 await wakeup.wait()
             if not isinstance(driver, FollowerDriver):
                 if machine.is_changing:
-                    self._enter(loop, Phase.CHANGING_ROLE)
+                    self._set_phase(loop, Phase.CHANGING_ROLE)
                 await self._retire(driver, loop.left_s())
             elif driver.running:
                 if driver.clients is not None:

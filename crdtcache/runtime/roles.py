@@ -31,7 +31,7 @@ from crdtcache.core.report import Peer
 from crdtcache.core.wire.messages import MemberRow
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.driver import FollowerDriver
-from crdtcache.followers.framed_socket import Channel
+from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import ADD, Identity
@@ -82,11 +82,11 @@ class Roles:
         #: The address of a node of this host to call first.
         self.parent = ""
         #: Why this process shares no copy, although it is configured to.
-        self.apart = ""
+        self.sharing_failure = ""
         #: Whether a framework's adapter uses the node. Under gevent it then chooses the set-up that works.
         self.adapted = False
         self._correction = backend.correction
-        self._local: ReplicaView | None = None
+        self._replica_view: ReplicaView | None = None
         self._server: Server | None = None
         self._host_lock: HostLock | None = None
         self._services: Mapping[str, Service] = {}  # in a replica process: further calls of its followers
@@ -132,7 +132,7 @@ class Roles:
         """The conditions of the backend, and those of the host's replica process."""
         connection = self.connection
         of_host = connection.attachment.host.get("conditions", ()) if connection is not None else ()
-        return [*self.cluster.conditions(), *filter(None, [self.apart]), *of_host]
+        return [*self.cluster.conditions(), *filter(None, [self.sharing_failure]), *of_host]
 
     def host_status(self) -> dict[str, Any] | None:
         """The role of this process, and the replica that stores its entries; None for a replica that shares nothing."""
@@ -149,10 +149,10 @@ class Roles:
 
     def replica_status(self) -> dict[str, Any]:
         """The addresses of `resp` and `http`, and the state of the `disk`: here, or in the host's replica process."""
-        driver, connection, disk, local = self._components.run.driver, self.connection, self.disk, self._local
+        driver, connection, disk, local = self._components.run.driver, self.connection, self.disk, self._replica_view
         ports = driver.clients if driver is not None else None
         status = {name: ports.address(name) if ports is not None else "" for name in ("resp", "http")}
-        refused = driver.refusal if driver is not None and local is not None and local.progress.is_refused() else ""
+        refused = driver.refusal if driver is not None and local is not None and local.tracker.is_refused() else ""
         return {
             **status,
             "disk": disk and disk.state,
@@ -175,11 +175,13 @@ class Roles:
         readiness = ReplicaReadiness(replica, state.lock, run, state.clock, has_seeds=bool(settings.peers))
         readiness.take_over(killed, was_ready=was_ready)  # first: lookups ask `cluster` without the lock
         commit = saver.commit if saver else None
-        self._local = ReplicaView(replica, state.lock, state.clock, readiness, lambda: run.driver, state.change, commit)
-        self._local.is_process = bool(self._services)
-        self.cluster, self.replica, self.connection = self._local, replica, None
+        self._replica_view = ReplicaView(
+            replica, state.lock, state.clock, readiness, lambda: run.driver, state.change, commit
+        )
+        self._replica_view.is_process = bool(self._services)
+        self.cluster, self.replica, self.connection = self._replica_view, replica, None
         self._adopt(replica.operations, replica, saver)
-        return self._local
+        return self._replica_view
 
     def _read_back(self) -> None:
         """Evicted values have come back from the disk."""
@@ -193,15 +195,15 @@ class Roles:
             if connection.missed and connection.attachment.welcomed:
                 connection.missed = False
                 state.subscriptions.notify_gap()
-            followed.note_frames()
+            view.note_frames()
             state.waiters.wake_all()
             wake_handlers(components)
 
         follower.inherit(writes)
         identity = identity_of(self.settings, state.clock.reading())
         self.connection = connection = Connection(follower, identity, state.lock, state.clock, arrived)
-        self.cluster = followed = FollowerView(connection, components.run, state.change)
-        self.replica, self._local = None, None
+        self.cluster = view = FollowerView(connection, components.run, state.change)
+        self.replica, self._replica_view = None, None
         self._adopt(follower, connection, None)
 
     def _adopt(self, backend: Backend, source: Replica | Connection, disk: Saver | None) -> None:
@@ -222,7 +224,7 @@ class Roles:
         state, connection, view = self._state, self.connection, self.cluster
         assert connection is not None
         assert isinstance(view, FollowerView)
-        killed = host_lock.former if host_lock is not None else ""
+        killed = host_lock.crashed_holder if host_lock is not None else ""
         with state.lock:
             connection.running = False
             connection.detach("this node takes over")
@@ -235,8 +237,8 @@ class Roles:
             self.parent = self.parent if host_lock is not None else ""
             upstream = self._serve(host_lock) or Upstream(replica, random.Random(), {}, lambda: None)
             replica.operations.listening = False  # the follower has sent the events of its own writes
-            local.former = upstream.inherit(attachment, reading)
-            local.former.unreported += connection.follower.queue.unreported
+            local.follower_state = upstream.inherit(attachment, reading)
+            local.follower_state.unreported += connection.follower.queue.unreported
             state.listen()
             view.successor = local
             if connection.missed:
@@ -255,7 +257,7 @@ class Roles:
 
     def _serve(self, host_lock: HostLock | None) -> Upstream | None:
         """Begin to serve followers, with `host_lock` also those of this host. None if the system does not allow it."""
-        state, replica, local = self._state, self.replica, self._local
+        state, replica, local = self._state, self.replica, self._replica_view
         assert replica is not None
         assert local is not None
         try:
@@ -271,7 +273,7 @@ class Roles:
             state.subscriptions.emit(events)
             upstream.emit(events)
 
-        self._server, local.progress.upstream, replica.operations.emit = server, upstream, emit
+        self._server, local.tracker.upstream, replica.operations.emit = server, upstream, emit
         upstream.barriers.expect(self._expected, state.clock.reading())
         self._expected = self._expected if self._services else ()  # see `make_driver`
         return upstream
@@ -279,10 +281,10 @@ class Roles:
     def _keep_apart(self, error: Exception) -> None:
         if self._host_lock is not None:
             self._host_lock.release()  # to a process that can serve
-            self.apart = (
+            self.sharing_failure = (
                 f"this process cannot share a copy with others of this host, so it holds all entries itself: {error}"
             )
-        _log.warning("%s", self.apart or f"this node cannot serve followers: {error}")
+        _log.warning("%s", self.sharing_failure or f"this node cannot serve followers: {error}")
 
     def _stop_serving(self, *, in_child: bool = False) -> None:
         server, self._server = self._server, None
@@ -290,8 +292,11 @@ class Roles:
             server.abandon() if in_child else server.close()
             with self._state.lock:
                 server.upstream.end()
-                if self.replica is not None and self._local is not None:
-                    self.replica.operations.emit, self._local.progress.upstream = self._state.subscriptions.emit, None
+                if self.replica is not None and self._replica_view is not None:
+                    self.replica.operations.emit, self._replica_view.tracker.upstream = (
+                        self._state.subscriptions.emit,
+                        None,
+                    )
                 self._state.listen()
 
     def _take_follower(self, admitted: Admitted) -> None:
@@ -299,7 +304,7 @@ class Roles:
             if self._server is None:
                 self._serve(None)
             if self._server is not None:
-                self._server.take(Channel.after_handshake(admitted.link.stream, self._server.limit))
+                self._server.take(FramedSocket.after_handshake(admitted.link.stream, self._server.limit))
 
     # ---- the steps of `Lifecycle` ---------------------------------------------------------------------------------
 
@@ -311,7 +316,7 @@ class Roles:
 
     def choose(self) -> None:
         """Before a start: become the replica of this host or follow it, and read the disk."""
-        self.apart, sharing = "", self.sharing
+        self.sharing_failure, sharing = "", self.sharing
         if sharing == "process":
             self.settings = replace(self.settings, one_copy_per_host=sharing)
         if sharing:
@@ -329,8 +334,8 @@ class Roles:
         if follows:
             self._follow()
         elif self.connection is not None:
-            self._take_over(None if self.apart else host_lock)
-        elif not self.apart and self._server is None:
+            self._take_over(None if self.sharing_failure else host_lock)
+        elif not self.sharing_failure and self._server is None:
             with self._state.lock:
                 self._serve(None if self._services else host_lock)  # a replica process calls `open_to_host`
 
@@ -343,11 +348,11 @@ class Roles:
             self.machine.become_follower()
         else:
             assert self.replica is not None
-            assert self._local is not None
+            assert self._replica_view is not None
             if self._expected and self._server is not None:  # a replica process opens to them only after its disk
                 with self._state.lock:
                     self.upstream.barriers.expect(self._expected, self._state.clock.reading())
-            self._local.progress.restart()
+            self._replica_view.tracker.restart()
             driver = replica_driver(
                 self.replica, self.settings, self._components, self.parent, tick, self._take_follower
             )
@@ -395,7 +400,7 @@ class Roles:
             with lock:
                 successor = host_lock.holder() if host_lock is not None else ""
                 is_done = retirement.step(_now_ns(), successor)
-                if is_done and self.replica is not None and server.upstream.succession(successor) == "filling":
+                if is_done and self.replica is not None and server.upstream.succession(successor) == "bootstrapping":
                     self.replica.handover.await_successor(self._state.clock.reading())  # it may not be connected yet
                 return is_done
 
@@ -411,7 +416,7 @@ class Roles:
         if self.disk is not None:
             self.disk.close()
 
-    def renew(self, parent: str | None, *, half_changed: bool) -> None:
+    def reset(self, parent: str | None, *, half_changed: bool) -> None:
         """In a forked child: become another process. `parent`: its address, if that ran."""
         name = self.settings.name.removesuffix(f"-{os.getppid()}")  # a default name ends with the pid
         self.settings = settings = replace(self.settings, name=f"{name}-{os.getpid()}")
@@ -447,7 +452,7 @@ class Roles:
     @property
     def upstream(self) -> Upstream:
         """The replica's side of its followers, while it runs."""
-        assert self._server is not None, self.apart
+        assert self._server is not None, self.sharing_failure
         return self._server.upstream
 
     def serve_as_process(self, services: Mapping[str, Service]) -> None:
@@ -464,12 +469,12 @@ class Roles:
             self._meet(self.replica, peers, killed, siblings)
             if self._components.run.phase is Phase.NEW:
                 self._use_replica(self.replica, killed, was_ready=was_ready)
-            elif self._local is not None:
-                self._local.progress.take_over(killed, was_ready=was_ready)
+            elif self._replica_view is not None:
+                self._replica_view.tracker.take_over(killed, was_ready=was_ready)
 
     def open_to_host(self) -> None:
         """Let the workers connect. Raises OSError."""
-        assert self._server is not None, self.apart
+        assert self._server is not None, self.sharing_failure
         self._server.open(self.host_lock)
 
     def close_to_host(self) -> int:
@@ -484,7 +489,7 @@ class Roles:
 
     def update_upstream(self) -> None:
         """Update the upstream's copy of the replica's readiness and address."""
-        local, driver = self._local, self._components.run.driver
+        local, driver = self._replica_view, self._components.run.driver
         if local is not None and local.upstream is not None:
             state = local.readiness() if driver is not None else Readiness.BOOTSTRAPPING
             local.upstream.authoritative = state.is_authoritative

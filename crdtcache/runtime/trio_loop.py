@@ -68,7 +68,7 @@ class TrioLoop:
         return max(0.0, self._stop_by_s - trio.current_time()) if self.is_stopping else STOP_S
 
     def limit(self, *, is_serving: bool) -> None:
-        """A driver that serves keeps the time of a stop by itself, and logs what is lost. All else is cancelled."""
+        """Set the cancel deadline of a stop. A serving driver enforces it itself, so that it can log what is lost."""
         self._is_serving = is_serving
         if self.is_stopping:
             self._scope.deadline = inf if is_serving else self._stop_by_s

@@ -125,7 +125,7 @@ class Saver:
         lock: AbstractContextManager[object],
         clock: TimeSource,
         max_disk_bytes: int = 0,
-        changed: Callable[[], object] = bool,
+        changed: Callable[[], object] = lambda: None,
     ) -> None:
         self.conditions = Conditions()
         self.succeeds = False

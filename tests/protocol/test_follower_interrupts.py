@@ -14,7 +14,7 @@ import pytest
 
 from crdtcache.core.entry import live_entry
 from crdtcache.followers.connection import Connection
-from crdtcache.followers.framed_socket import Channel
+from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.messages import WRITE
 from crdtcache.followers.protocol.write_queue import Queue, QueuedWrite
 from tests.protocol.following import cluster
@@ -78,7 +78,7 @@ class Job:
             self.connection.exchange()
             if self.connection.channel is None:
                 self.world.upstream("a").lost(self.link, self.world.reading("a"))
-                near, self.far = (Channel(self.sockets.enter_context(end), LIMIT) for end in socket.socketpair())
+                near, self.far = (FramedSocket(self.sockets.enter_context(end), LIMIT) for end in socket.socketpair())
                 self.link = self.world.next_link()
                 self.world.upstream("a").connected(self.link, self.world.reading("a"), beside=False)
                 self.connection.attach(near)

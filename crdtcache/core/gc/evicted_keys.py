@@ -144,7 +144,7 @@ class Rounds:
             self._round = None
         elif current is not None and lwwmap.origin not in current.done:
             self._name(current, reading)
-        elif not self._state.filling:
+        elif not self._state.bootstrapping:
             if current is not None:
                 self._judge(current, reading)
             if (current is None or current.blocked) and self._is_full():
@@ -240,7 +240,7 @@ class Rounds:
         content = self._content(_ROUND) if _ROUND in fresh else b""
         if len(content) < _SPAN.size or (version := lwwmap.table.entries[_ROUND][:2]) == self._latest:
             return
-        if self._round is not None and lwwmap.origin in self._round.done and not self._state.filling:
+        if self._round is not None and lwwmap.origin in self._round.done and not self._state.bootstrapping:
             self._judge(self._round, reading)  # the last member to be done may have begun the next round at once
         if lwwmap.horizon.forgetting:
             lwwmap.journal.notes[_ROUND] = None

@@ -106,7 +106,7 @@ class Sweeper:
     def refetches(self) -> bool:
         """Whether there is anybody to ask for values that are not here. A running bootstrap delivers most of them."""
         reachable = self._state.links or self._state.disk_reads.ask is not None
-        return bool(reachable and self._state.refetch) and not self._state.filling
+        return bool(reachable and self._state.refetch) and not self._state.bootstrapping
 
     def sweep(self, reading: Reading) -> None:
         """Expire and collect up to `step_entries` each."""

@@ -20,7 +20,7 @@ class Journal:
         self.changes: list[Change] = []
         self.replaced = 0  # how many changes of entries there were
         self.unsaved: dict[Key, Entry | None] | None = None  # changed since the last checkpoint; None: without a disk
-        self.on_change: Callable[[Key | None], None] | None = None  # with followers: `Relay.watch`
+        self.on_change: Callable[[Key | None], None] | None = None  # with followers: `FollowerRelay.watch`
         self.watched: dict[Key, int] = {}  # `on_change` ignores plain writes and evictions of other keys
         self.spill: Callable[[Key, Entry], bool] | None = None  # keeps an evicted value for the disk, if it has room
         self.notes: dict[Key, None] = {}  # key GC rounds and their answers that `gc.evicted_keys` has not read yet

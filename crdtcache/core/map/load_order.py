@@ -134,7 +134,7 @@ def ending(
     if writes and old is not None and as_of < old[STAMP] and not old[AS_OF] & _LAST:
         return None  # the functions overlap, and nothing says which of them was the last to change the source
     if writes and reading.wall_ms - (as_of >> COUNTER_BITS) > tuning.max_drift_ms // 2:
-        return None
+        return None  # A3: a load that began meanwhile may have read the old value, and would win
     stamp = clock.issue(reading.wall_ms, old[STAMP] if old is not None else 0)
     if as_of > stamp:
         return None  # the clock was set back since then, so nothing shows which changes came later

@@ -192,7 +192,9 @@ class Sessions:
         if self._remote(link) and not link.needs_session and (pulls or waits):
             return True  # the session would send what slices are about to deliver
         joins = 16 * message.size < len(self._map.table.entries)
-        return incoming > joins or (self._state.filling and not (link.session is not None and link.session.filling))
+        return incoming > joins or (
+            self._state.bootstrapping and not (link.session is not None and link.session.bootstrapping)
+        )
 
     def interrupt(self) -> None:
         """End all sessions, because a clear has begun: cleared entries are not offered, so no session is complete.
@@ -271,7 +273,7 @@ class Sessions:
     def _on_window(self, session: Session, offer: wire.Offer, reading: Reading) -> None:
         self._counts["entries_received"] += len(offer.entries)
         gone, better = self._offers(session, offer.entries, reading, self._state.slowest_ms(reading))
-        if session.filling:
+        if session.bootstrapping:
             self._map.table.inherit([key for key, _ in offer.entries], used=offer.used)
         session.moved += len(offer.entries)
         session.answers.window(session.number, gone, better, offer.window, session.complete)
@@ -361,7 +363,7 @@ class Sessions:
                 self._counts["rejected" if verdict is Verdict.REJECTED else "parked"] += 1
         self._state.compat.notify_gone(died)
         self.brought(taken, session)
-        if taken and not self._state.filling:  # else the rows of the peer are adopted at the end
+        if taken and not self._state.bootstrapping:  # else the rows of the peer are adopted at the end
             found, reach = map(lwwmap.table.entries.get, taken), lwwmap.context.reach
             self._state.compat.not_logged([new[:2] for new in found if new and new[STAMP] > reach(new[ORIGIN])])
         return gone, list(better)

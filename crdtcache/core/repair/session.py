@@ -238,7 +238,7 @@ class Session:
         self.size = 0  # entries that the peer stored when it began
         self.active_ns = now_ns
         self.complete = True  # nothing in it was parked, rejected or left unapplied
-        self.filling = False  # this side stores much less than the peer, and is being bootstrapped
+        self.bootstrapping = False  # this side stores much less than the peer, and is being bootstrapped
         self.moved = 0  # entries offered, here and there
         self.sent_bytes = 0
         self.their_end = False
@@ -297,7 +297,7 @@ class Session:
     def _offering(self) -> None:
         self.phase = Phase.OFFERING
         wide = any(node < LEAF >> 4 for node in self.comparison.streams)
-        self.filling = wide and len(self._map.table.entries) < self.size
+        self.bootstrapping = wide and len(self._map.table.entries) < self.size
 
     def answered(self, window: int, complete: bool) -> None:
         """The peer has settled one of our windows."""

@@ -86,9 +86,9 @@ class Follower:
         self._fetching: dict[tuple[Key, int], Call] = {}
         self._rng = rng
         self.origin = self._last = 0
-        self.renew()
+        self.take_origin()
 
-    def renew(self, origin: int = 0, last: int = 0) -> None:
+    def take_origin(self, origin: int = 0, last: int = 0) -> None:
         """Stamp further writes as `origin`, whose last stamp is `last`; by default as a new one."""
         self.origin, self._last = origin or self._rng.getrandbits(64) or 1, last
         self.clock.accept(last)

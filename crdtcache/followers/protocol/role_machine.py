@@ -127,7 +127,7 @@ class Retirement:
     def _waits(self, successor: str) -> bool:
         if self._phase is _Phase.DISMISSING:
             return bool(self._upstream.followers)
-        awaited = "awaited" if self._phase is _Phase.AWAITING_SUCCESSOR else "filling"
+        awaited = "awaited" if self._phase is _Phase.AWAITING_SUCCESSOR else "bootstrapping"
         return self._upstream.succession(successor) == awaited
 
 

@@ -68,7 +68,7 @@ class Attachment:
             follower.queue.rewind()
             follower.calls.rewind(len(follower.queue))
             follower.calls.expect(reading)
-            follower.renew()
+            follower.take_origin()
         follower.use_mirror(None)
         follower.lease_ms, follower.attached = NEVER, False
         self._requests, self.host = None, {}
@@ -174,7 +174,7 @@ class Attachment:
         if self._leaves:
             self._leaves = False
             requests.append((messages.LEAVE,))
-            follower.renew()
+            follower.take_origin()
 
     # ---- receiving ------------------------------------------------------------------------------------------------
 
@@ -254,7 +254,7 @@ class Attachment:
         follower.calls.asked.update(asked)
         follower.near.dropped = {write.key: None for write in follower.queue if write.key is not None}
         follower.calls.rewind(len(follower.queue))
-        follower.renew(origin, last)
+        follower.take_origin(origin, last)
         follower.attached = True
         self.welcomed, self._largest, self._last_cached = True, largest, (0, [])
 
@@ -330,7 +330,7 @@ class Attachment:
         kept = list(takewhile(lambda write: write.sent and write.stamp <= limit, writes))
         follower.queue.replace(kept)
         clock.last = follower.near.forgotten = max([floor, *(write.stamp for write in kept)])
-        follower.renew()
+        follower.take_origin()
         versions: dict[tuple[int, int], Version] = {}
         for write in writes[len(kept) :]:
             above = write.removed if write.removed <= limit else 0

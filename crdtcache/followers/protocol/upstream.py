@@ -116,13 +116,13 @@ class Upstream:
                 self.notify(follower, (messages.DISMISS if dismiss else messages.RETIRE,))
 
     def succession(self, successor: str) -> str:
-        """After `retire`: the state of the successor, "awaited", "filling" (it bootstraps) or "ready"; else "none".
+        """After `retire`: the state of the successor, "awaited", "bootstrapping" or "ready"; else "none".
 
         `successor` names the process that holds the host lock. Followers on other hosts hang up when they have found a
         replica.
         """
         if successor and successor != self._replica.name:
-            return "ready" if self._replica.report.is_ready_member(successor) else "filling"
+            return "ready" if self._replica.report.is_ready_member(successor) else "bootstrapping"
         return "awaited" if self.followers else "none"
 
     def inherit(self, attachment: Attachment, reading: Reading) -> FollowerState:

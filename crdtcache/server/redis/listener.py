@@ -154,7 +154,7 @@ class ClientSocket:
 class RedisPort:
     """The port of one node. `change` calls a function of the clocks under the lock of the node (`LocalState`).
 
-    `waits`: as in `SharedPort`. `is_filling`: as in `RedisServer`.
+    `waits`: as in `SharedPort`. `is_bootstrapping`: as in `RedisServer`.
     """
 
     def __init__(
@@ -164,12 +164,12 @@ class RedisPort:
         change: Callable[[Callable[[Reading], int], int], int],
         subscribe: Callable[..., Subscription],
         waits: Callable[[], bool],
-        is_filling: Callable[[], bool],
+        is_bootstrapping: Callable[[], bool],
     ) -> None:
         self._port = SharedPort("resp", given, "Redis clients", waits)
         self._change = change
         self._server: RedisServer[Client] = RedisServer(
-            space, subscribe, self._wake, given.password, is_filling, change
+            space, subscribe, self._wake, given.password, is_bootstrapping, change
         )
         self._connections: dict[Recipient, ClientSocket] = {}
         self._busy: dict[ClientSocket, None] = {}  # with commands that can run now

@@ -32,7 +32,7 @@ _C = TypeVar("_C", bound=Recipient)
 class RedisServer(Generic[_C]):
     """The shared state of all clients. All methods belong to the thread of the network, except `_note`.
 
-    `is_filling`: whether the node is still being filled. A counter would begin anew then, and a session be missing.
+    `is_bootstrapping`: whether the node still lacks entries. A counter would begin anew then, and a session be missing.
     `subscribe` returns a subscription to changes of keys. `wake` lets the thread of the network call `deliver` soon. It
     may be called in any thread. `change` calls a function of the clocks under the lock of the node.
     """
@@ -43,7 +43,7 @@ class RedisServer(Generic[_C]):
         subscribe: Callable[..., Subscription],
         wake: Callable[[], object],
         password: bytes,
-        is_filling: Callable[[], bool],
+        is_bootstrapping: Callable[[], bool],
         change: Callable[[Callable[[Reading], int], int], int],
     ) -> None:
         self.space = space
@@ -63,7 +63,7 @@ class RedisServer(Generic[_C]):
         self.connections = self.commands = self.refused = 0
         #: Hits and misses until this start or CONFIG RESETSTAT; the metrics of the node go on counting.
         self.before_reset = space.counts.hits, space.counts.misses
-        self._is_filling = is_filling
+        self._is_bootstrapping = is_bootstrapping
         self._change = change
         self._loading = True
         self._subscribe = subscribe
@@ -78,7 +78,7 @@ class RedisServer(Generic[_C]):
     def is_loading(self) -> bool:
         """Whether clients have to wait, because the node is being filled."""
         if self._loading:
-            self._loading = self._is_filling()
+            self._loading = self._is_bootstrapping()
         return self._loading
 
     def under_lock(self, step: Callable[[], object]) -> bool:

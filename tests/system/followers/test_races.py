@@ -21,11 +21,11 @@ from crdtcache.cluster import follower_view
 from crdtcache.core.entry import VALUE
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.followers.driver import FollowerDriver
-from crdtcache.followers.framed_socket import Channel
+from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.calls import Calls
 from crdtcache.network.run_phase import Run
 from crdtcache.node import Node, assembly_of
-from crdtcache.runtime.blocking_calls import Waiting
+from crdtcache.runtime.blocking_calls import BlockingCalls
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 from tests.system.followers.support import Worker, address_of, led
@@ -98,7 +98,7 @@ def test_wait_ready_goes_on_while_another_thread_closes_the_follower(monkeypatch
 @pytest.mark.parametrize("in_loop", [False, True], ids=["fetch", "afetch"])
 def test_a_fetch_that_is_under_way_outlives_the_full_node(host, monkeypatch, in_loop):
     monkeypatch.setattr(tempfile, "tempdir", str(host))
-    begin_fetch, is_sure = Loads.begin_fetch, Waiting._is_sure
+    begin_fetch, is_sure = Loads.begin_fetch, BlockingCalls._is_sure
 
     def begin_and_kill(loads, key, far_s):
         if first.process.returncode is not None:
@@ -122,7 +122,7 @@ def test_a_fetch_that_is_under_way_outlives_the_full_node(host, monkeypatch, in_
         with Node([far.address], listen="127.0.0.1:0", one_copy_per_host=True) as second:
             assert second.wait_ready(20, min_peers=2)
             monkeypatch.setattr(Loads, "begin_fetch", begin_and_kill)
-            monkeypatch.setattr(Waiting, "_is_sure", fill_if_awaited)
+            monkeypatch.setattr(BlockingCalls, "_is_sure", fill_if_awaited)
             value = asyncio.run(second.afetch("session", None, 30)) if in_loop else second.fetch("session", None, 30)
             far.process.send_signal(signal.SIGCONT)
             assert (value, first.process.returncode) == ("Ada", -signal.SIGKILL)
@@ -164,7 +164,7 @@ def test_a_small_node_may_give_up_its_disk_between_two_reads(tmp_path, monkeypat
 
 
 def test_a_replica_that_is_descheduled_before_it_reads_a_request_does_not_move_the_clock_of_its_follower(monkeypatch):
-    receive, serving, stalled, go_on = Channel.receive, "crdtcache followers", threading.Event(), threading.Event()
+    receive, serving, stalled, go_on = FramedSocket.receive, "crdtcache followers", threading.Event(), threading.Event()
 
     def stall_and_receive(channel):
         if threading.current_thread().name == serving and not stalled.is_set():
@@ -176,7 +176,7 @@ def test_a_replica_that_is_descheduled_before_it_reads_a_request_does_not_move_t
         connection, judged = assembly_of(follower).roles.connection, []
         judge = Correction.judge
         monkeypatch.setattr(Correction, "judge", lambda *given: judged.append(judge(*given)) or judged[-1])
-        monkeypatch.setattr(Channel, "receive", stall_and_receive)
+        monkeypatch.setattr(FramedSocket, "receive", stall_and_receive)
         assert stalled.wait(60)  # by a keepalive
         time.sleep(0.7)
         call = connection.call("sync", (), 60)

@@ -311,7 +311,7 @@ def test_nothing_is_pulled_while_a_replica_is_filled_and_writes_go_on() -> None:
     for number in range(300):
         world.put("a", f"new{number}", number)
         filled(world, min(1_000, 100 + 3 * number))
-        if not world["b"]._state.filling:
+        if not world["b"]._state.bootstrapping:
             break
         assert world["b"].report.stats()["pulls"] == pulls
     assert number > 10
