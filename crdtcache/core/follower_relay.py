@@ -6,6 +6,7 @@ other members, that origin is a process without a link, such as one that has end
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
@@ -38,6 +39,7 @@ from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.spread.topology import Role
 
 _AHEAD = 10 << COUNTER_BITS  # 10 ms, or 10,000 stamps
+_MOST_TOUCHES = 2_048
 
 
 def ceiling(limit: int, last: int) -> int:
@@ -69,6 +71,8 @@ class FollowerRelay:
         self._sessions = sessions
         self._memory = memory
         self._unspread: dict[int, int] = {}  # origin -> its frontier before the writes that `finish` will send
+        # The latest touches for followers: from the stamp and origin that they got here, to the follower's stamp.
+        self._touched_at: OrderedDict[tuple[int, int], int] = OrderedDict()
         self.loaders: dict[Key, int] = {}
         self.dropped = 0  # the number of writes that came too late (N3)
 
@@ -199,13 +203,36 @@ class FollowerRelay:
         lwwmap, key = self._map, record.key
         entry = lwwmap.table.entries.get(key) if key is not None else None
         if key is not None and entry is not None and entry[:2] == (record.stamp, record.origin):
-            lwwmap.renew(key, entry, entry[EXPIRES], reading)
+            self._renew(key, entry, entry[EXPIRES], self._made_at(entry), reading)
 
-    def touch(self, key: Key, version: tuple[int, int], expires_at: int, reading: Reading) -> None:
-        """N5: a follower's touch. It concerns the version that the follower saw, or any sum of a counter."""
-        entry = self._map.visible(key, reading)
-        if entry is not None and (entry[:2] == version or key in self._map.table.sums):
-            self._map.touch(key, expires_at, reading)
+    def touch(self, key: Key, version: tuple[int, int], stamp: int, expires_at: int, reading: Reading) -> None:
+        """N5: a follower's touch at `stamp`. It concerns the version that the follower saw, or any sum of a counter."""
+        lwwmap = self._map
+        if key in lwwmap.table.sums:
+            lwwmap.touch(key, expires_at, reading)
+            return
+        # The entry may have expired while the touch was on its way. For `max_drift`, no peer lets it die (D2).
+        seen_ms = min(reading.wall_ms, max(stamp_ms(stamp), reading.wall_ms - lwwmap.tuning.max_drift_ms))
+        entry = lwwmap.visible(key, Reading(seen_ms, reading.mono_ns))
+        if entry is not None and entry[:2] == version:
+            self._renew(key, entry, expires_at, stamp, reading)
+
+    def is_touch_outdated(self, key: Key, stamp: int) -> bool:
+        """N5: whether `key` was touched after `stamp`, or is a counter that was reset after it."""
+        if key in self._map.table.sums:
+            return self._map.counters.tally(key).last_removal()[0] > stamp
+        entry = self._map.table.entries.get(key)
+        return entry is not None and entry[TOUCH] > entry[STAMP] and self._made_at(entry) > stamp
+
+    def _renew(self, key: Key, entry: Entry, expires_at: int, made_at: int, reading: Reading) -> None:
+        self._map.renew(key, entry, expires_at, reading)
+        self._touched_at[self._map.clock.last, self._map.origin] = made_at
+        if len(self._touched_at) > _MOST_TOUCHES:
+            self._touched_at.popitem(last=False)
+
+    def _made_at(self, entry: Entry) -> int:
+        """The stamp of the call that has set the expiry of `entry`, as far as it is known here."""
+        return self._touched_at.get(entry[TOUCH:EXPIRES], entry[TOUCH])
 
     @recovering
     def finish(self, reading: Reading) -> None:

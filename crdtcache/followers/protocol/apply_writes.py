@@ -51,8 +51,7 @@ class Intake:
         elif code == messages.ADD:
             self._add(key, request[1], request[3], request[4], reading)
         else:
-            check_numbers(request[4], bits=54)
-            self._relay.touch(key, request[2:4], request[4], reading)
+            self._touch(follower, request, reading)
         replica.take_events()
         self._holders.writing = None  # a call in the same frame may change this key, as a confirmed add does
         follower.applied += 1
@@ -83,6 +82,15 @@ class Intake:
             self._replica.operations.add(key, delta, expires_at, reading, since=stamp)
         except CounterError:
             return  # the key was set to something else meanwhile, and the follower is sent that entry
+
+    def _touch(self, follower: FollowerState, request: Any, reading: Reading) -> None:
+        key, version, expires_at = request[1], request[2:4], request[4]
+        stamp = request[5] if len(request) > 5 else self._relay.limit(reading)
+        check_numbers(expires_at, bits=54)
+        check_numbers(stamp)
+        has_waited = follower.applied < follower.backlog  # all others count in the order of their arrival
+        if not (has_waited and self._relay.is_touch_outdated(key, stamp)):
+            self._relay.touch(key, version, stamp, expires_at, reading)
 
     def is_stranded(self, follower: FollowerState) -> bool:
         """N4: whether writes of this follower are applied, and wait for earlier ones before they are spread."""

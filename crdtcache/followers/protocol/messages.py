@@ -26,7 +26,7 @@ from crdtcache.tuning import LONGEST_KEY
 # Requests. The first three are writes, which `applied` and `safe` count.
 WRITE: Final = 0  # origin, the origin's stamp before, stamp, key, entry; a clear has neither key nor entry
 ADD: Final = 1  # stamp, key, delta, expiry of a new counter
-TOUCH: Final = 2  # key, stamp and origin of the version, expiry
+TOUCH: Final = 2  # key, stamp and origin of the version, expiry, stamp of the touch (not from release 0.3.0)
 ATTACH: Final = 3  # `Identity`, its home (H1), the number of its queued writes
 GET: Final = 4  # number of the call, key; the follower caches the key from now on
 DROP: Final = 5  # keys that it no longer caches

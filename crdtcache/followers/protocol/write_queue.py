@@ -61,7 +61,7 @@ class QueuedWrite:
             return WRITE, self.origin, self.lo, self.stamp, self.key, portable(entry, self.key, home)
         if self.code == ADD:
             return ADD, self.stamp, self.key, entry[VALUE], entry[EXPIRES]
-        return TOUCH, self.key, *entry[:2], entry[EXPIRES]
+        return TOUCH, self.key, *entry[:2], entry[EXPIRES], self.stamp
 
     def over(self, known: Entry, wall_ms: int) -> Entry:
         """The entry of the key once this write is applied to `known` (N1)."""
