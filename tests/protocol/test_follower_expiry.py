@@ -106,3 +106,15 @@ def test_a_touch_without_a_stamp_counts_from_its_arrival(world, monkeypatch):
     touch(reader(world), HOUR_MS)
     world.run(11_000, 100)
     assert world.everywhere("session") == ["Ada"] * 3
+
+
+def test_an_expired_part_leaves_the_sum_while_it_waits_for_an_absent_member(world):
+    world["a"].operations.add("n", 100, world.wall_ms("a") + 5_000, world.reading("a"))
+    world.step(10)
+    world["b"].operations.add("n", 1, world.wall_ms("b") + HOUR_MS, world.reading("b"))
+    world.run(200)
+    process = world.follower("a")
+    assert process.get("n") == 101
+    world.cut_off("c")
+    world.run(5_200, 100)
+    assert process.get("n") == 1

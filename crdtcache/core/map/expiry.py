@@ -37,6 +37,8 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
         expired_entries.recent.move_to_end(key)
         whole = named(key)
         if whole in lwwmap.counters.registers and lwwmap.counters.refresh(whole, None, reading):
+            if lwwmap.journal.on_change is not None:  # followers have only the sum, with its latest expiry
+                lwwmap.journal.on_change(whole)
             if table.shown(whole) is None:  # the whole counter expires with one of its parts
                 hidden.append(whole)
                 lwwmap.journal.expired += 1
