@@ -28,6 +28,7 @@ from crdtcache.core.entry import (
     Key,
     cleared,
     dead_entry,
+    is_pinned,
     order_of,
 )
 from crdtcache.core.gc.memory_limits import MemoryLimits
@@ -152,7 +153,7 @@ class FollowerRelay:
     def _guarded(self, key: Key, entry: Entry, reading: Reading) -> Entry:
         """N3: return a tombstone instead of `entry` if a forgotten change may have beaten it."""
         lwwmap, late = self._map, self._is_late(entry[AS_OF], reading)
-        if not self._state.members.known:  # it evicts without leaving a ghost
+        if not (self._state.members.known or is_pinned(entry)):  # it evicts without leaving a ghost
             late = late or entry[AS_OF] < lwwmap.loads.changed(key)
         known = lwwmap.table.entries.get(key)
         # An announced load, and the tombstone that it leaves, are older than a delete that was collected before.

@@ -649,3 +649,15 @@ def test_a_replica_that_becomes_a_follower_sends_what_was_lost_on_its_link():
     process.attach("a")
     assert [write.key for write in writes] == ["on its way"]
     assert world.held("a", "on its way")[:2] == version
+
+
+def test_a_lone_full_replica_takes_every_pin():
+    world = cluster("a", maxsize=100)
+    process = world.follower("a")
+    for number in range(20):
+        process.follower.put_pinned(f"revoked{number}", 1, process.now.wall_ms + 60_000, process.now)
+    world.step(10)
+    for number in range(3_000):
+        world.put("a", number, number)
+    world.run(100)
+    assert [world.get("a", f"revoked{number}") for number in range(20)] == [1] * 20
