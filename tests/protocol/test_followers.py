@@ -661,3 +661,14 @@ def test_a_lone_full_replica_takes_every_pin():
         world.put("a", number, number)
     world.run(100)
     assert [world.get("a", f"revoked{number}") for number in range(20)] == [1] * 20
+
+
+def test_the_collection_of_a_clear_flushes_no_namespace():
+    world = cluster("ab")
+    process = world.follower("a")
+    world["a"].operations.clear_space("page", world.reading("a"))
+    world.put("a", "page:1", "new")
+    assert process.get("page:1") == "new"
+    world.run(3 * world.tuning.min_dead_age_ms)
+    assert list(world["a"].table.entries) == ["page:1"]
+    assert process.held("page:1") is not None
