@@ -239,7 +239,9 @@ class Call(Execution):
         """Renew `loads` in the background, and wait `most_s` for that. Those without a value are left to the caller."""
         cache, name = self._cache, self._source.rule.name
         if self._source.needs_caller or any(map(is_connection, arguments_of(self.produce))):
-            why = "its key= depends on the thread" if self._source.needs_caller else "it gets a connection or session"
+            why = "it gets a connection or session"
+            if self._source.needs_caller:
+                why = "its key= depends on the thread, or its arguments change after the call"
             cache.note_once(f"background {name}", f"{name} is not renewed in the background: {why}")
         elif self._may_wait() and self._source.flights.background.is_open:
             yield from self._renew_apart(loads, most_s)
@@ -272,15 +274,22 @@ class Call(Execution):
                     load.value, load.marks = renewed.value, renewed.marks
 
     def _apart(self) -> Steps:
-        """The steps in the background. If a key is another one there, the value depends on the caller's thread too."""
+        """The steps in the background. A key may differ there: by the thread, or by arguments that were changed."""
         if self._has_same_keys():
             yield from self.steps([MISSING] * len(self.loads))
         else:
             self._source.needs_caller = True
 
+    def _fits_keys(self) -> bool:
+        if not self._is_detached or self._has_same_keys():
+            return True
+        key_of = self._source.key_of
+        self._source.needs_caller |= key_of is not None and key_of.repeats  # a key function may only read the time
+        return False
+
     def _has_same_keys(self) -> bool:
         key_of, produce = self._source.key_of, self.produce
-        if key_of is None or key_of.repeats or not isinstance(produce, functools.partial):
+        if key_of is None or not isinstance(produce, functools.partial):
             return True
         try:
             keys = {self._source.rule.stored_key(key_of(*call)) for call in self.calls(produce)}

@@ -50,7 +50,7 @@ class Source:
         self.hits = self.misses = 0
         #: Makes the keys of a cached function.
         self.key_of: KeyOf | None = None
-        #: Whether a renewal in the background has found that these keys depend on the caller's thread.
+        #: Whether a renewal in the background has found that these keys depend on the caller's thread, or change.
         self.needs_caller = False
         follow_django()
 
@@ -185,15 +185,20 @@ class Execution:
         ttl_ms = self._cache.forms.expiry(rule.ttl, None, 0)
         return ttl_ms + rule.stale_ms if ttl_ms else None
 
+    def _fits_keys(self) -> bool:
+        """Whether the arguments still give the keys. A caller that does not wait for the run may have changed them."""
+        return True
+
     def _succeed(self, loads: list[Load], run: Run) -> None:
         source, cache, transactions = self._source, self._cache, current()
         # The function itself may have written.
         is_private = transactions and self._is_private([mark[0] for mark in run.learned or ()], transactions)
+        fits = self._fits_keys()
         for load, value in zip(loads, self.split(run.result, loads), strict=False):
             load.value = value
             source.pace.outages.succeeded(load.key)
-            if load.is_private or is_private:
-                cache.unstored_in_transaction += 1
+            if load.is_private or is_private or not fits:
+                cache.unstored_in_transaction += bool(load.is_private or is_private)
                 if load.flight is not None:
                     load.flight.shared = False
             else:

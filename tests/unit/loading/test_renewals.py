@@ -401,3 +401,29 @@ def test_a_coroutine_is_renewed_in_a_task_that_close_cancels(run):
 def test_options_that_cannot_hold_are_refused(options, text):
     with pytest.raises(ConfigError, match=text):
         Source(**options)
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_a_renewal_stores_no_result_of_arguments_that_the_caller_has_changed(has_begun):
+    clock, gate, runs = FakeClock(), threading.Event(), []
+    cache = Node(clock=clock)
+
+    @cache.cached(ttl=10, refresh_ahead=0.5)
+    async def orders(query):
+        runs.append(None)
+        await aeventually(lambda: len(runs) == 1 or gate.is_set())
+        return f"orders of {query['user']}"
+
+    async def main():
+        query = {"user": "Ada"}
+        await orders(query)
+        clock.tick(8)
+        await orders(query)
+        if has_begun:
+            await aeventually(lambda: len(runs) == 2)
+        query["user"] = "Bob"
+        gate.set()
+        await aeventually(cache._flights.background.is_idle)
+        return await orders({"user": "Ada"})
+
+    assert asyncio.run(main()) == "orders of Ada"
