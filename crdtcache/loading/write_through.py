@@ -30,6 +30,7 @@ from crdtcache.config.times_and_sizes import DEFAULT, Default, Seconds, millisec
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.after_commit import Saving
 from crdtcache.loading.cached import Cached, check_function
+from crdtcache.loading.cached_many import CachedMany
 from crdtcache.loading.call_keys import Call, KeyOf, Tags, TagsOf, Variants, by_name, explicit_key, tag_maker
 from crdtcache.loading.django_transactions import follow_django
 from crdtcache.loading.results import Rule, forgiven, invalidate, remove
@@ -232,6 +233,8 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
     if not targets and tags_of is None:
         raise ConfigError("invalidates() deletes nothing: name cached functions or keys such as 'user:{user_id}'")
     follow_django()
+    of_ids = {target.ids.name for target in targets if isinstance(target, CachedMany)}
+    with_lists = functools.partial(_with_lists, KeyOf(function), of_ids)
 
     def aim(call: Call) -> _Gone:
         """Before the function runs, because it may change its arguments."""
@@ -263,6 +266,7 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
 
         @functools.wraps(function)
         async def adeleter(*args: Any, **kwargs: Any) -> Any:
+            args, kwargs = with_lists(args, kwargs)
             gone = aim((args, kwargs))
             return await finish(function(*args, **kwargs), gone)
 
@@ -270,6 +274,7 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
 
     @functools.wraps(function)
     def deleter(*args: Any, **kwargs: Any) -> Any:
+        args, kwargs = with_lists(args, kwargs)
         gone = aim((args, kwargs))
         result = None
         try:
@@ -281,6 +286,18 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
         return finish(result, gone) if inspect.iscoroutine(result) else result
 
     return deleter
+
+
+def _with_lists(
+    key_of: KeyOf, names: set[str], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """The call with lists in place of iterators for the parameters `names`, whose ids are read twice."""
+    if not names:
+        return args, kwargs
+    call = key_of.signature.bind(*args, **kwargs)
+    lists = {name: list(ids) for name in names if isinstance(ids := call.arguments.get(name), Iterator)}
+    call.arguments.update(lists)
+    return (call.args, call.kwargs) if lists else (args, kwargs)
 
 
 def _aim(function: Any, target: Target) -> Callable[[Call, _Gone], None]:

@@ -168,3 +168,19 @@ def test_mistakes_are_named():
     with pytest.raises(TypeError, match="has returned a list; cached_many needs a mapping"):
         cache.cached_many(key="user:{}")(lambda ids: ids)([1])
     assert (list(cache), cache._flights.keys()) == ([], [])
+
+
+def test_a_function_that_invalidates_gets_the_ids_of_an_iterator():
+    cache = Node()
+
+    @cache.cached_many(key="user:{}")
+    def load(ids):
+        return dict.fromkeys(ids, "Ada")
+
+    @cache.invalidates(load)
+    def delete(ids):
+        return list(ids)
+
+    load([1, 2, 3, 4])
+    assert (delete(map(int, "12")), delete(ids=iter([3]))) == ([1, 2], [3])
+    assert list(cache) == ["user:4"]
