@@ -47,7 +47,8 @@ _of_task: Final[weakref.WeakKeyDictionary[object, tuple[Transaction, ...]]] = we
 
 _FIRST_WORD: Final = re.compile(r"(?:[\s(]|--[^\n]*\n|/\*.*?\*/)*+(\w+)", re.DOTALL)
 _READING: Final = frozenset({"SELECT", "SHOW", "SET", "BEGIN", "SAVEPOINT", "RELEASE", "ROLLBACK", "PRAGMA", "VALUES"})
-_WRITING: Final = re.compile(r"\b(?:INSERT|(?<!FOR )(?<!KEY )UPDATE|DELETE|MERGE)\b", re.IGNORECASE)
+_TEXT_OR_COMMENT: Final = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
+_WRITING: Final = re.compile(r"\b(?:INSERT|(?<!FOR )(?<!KEY )UPDATE|DELETE|MERGE|REPLACE\s+INTO)\b", re.IGNORECASE)
 
 
 class Transaction:
@@ -97,7 +98,7 @@ class Transaction:
         if word == "ROLLBACK":
             self.intact = False
         if word == "WITH" or (word in _READING and ";" in str(statement)):
-            self.wrote = self.wrote or _WRITING.search(str(statement)) is not None
+            self.wrote = self.wrote or _may_write(str(statement))
         elif word not in _READING:
             self.wrote = True
 
@@ -110,6 +111,13 @@ class Transaction:
                 (write if write is not None and committed and self.intact else invalidate)()
             except Exception:
                 log.exception("a change of the cache at the end of a transaction failed")
+
+
+def _may_write(script: str) -> bool:
+    """Whether a statement with WITH, or one of several, is not known to only read."""
+    starts = map(_FIRST_WORD.match, _TEXT_OR_COMMENT.sub(" ", script).split(";"))
+    words = {start[1].upper() for start in starts if start}
+    return _WRITING.search(script) is not None or not words <= {*_READING, "WITH"}
 
 
 def worker_of() -> object | None:
