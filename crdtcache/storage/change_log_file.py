@@ -14,7 +14,7 @@ import struct
 import time
 from array import array
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -71,7 +71,7 @@ class Database(SqliteFile):
         self._next = 1  # the number of the next row; none is used twice
         self._sum = 0
         self._bytes = self._bytes_anew = 0  # of the log: now, and when it was last written anew
-        self._anew_s = time.monotonic()
+        self._anew_s: float | None = None  # the Unix time of that; it is saved, because a process may live for minutes
         try:
             self._inode = self._path.stat().st_ino
             self._run("PRAGMA locking_mode = EXCLUSIVE")  # before the first access: then no shared memory is needed
@@ -95,7 +95,7 @@ class Database(SqliteFile):
     def needs_compaction(self) -> bool:
         """Whether the log should be written anew: half of it is out of date, or it has had deleted values for long."""
         added = self._bytes - self._bytes_anew
-        old = time.monotonic() - self._anew_s > _ANEW_S
+        old = self._anew_s is not None and abs(time.time() - self._anew_s) > _ANEW_S
         return added > self._bytes_anew + _SPARE_BYTES or (old and added > 0)
 
     # ---- reading --------------------------------------------------------------------------------------------------
@@ -107,6 +107,8 @@ class Database(SqliteFile):
             numbers = [number for (number,) in self._run("SELECT id FROM log ORDER BY id")]
         except sqlite3.DatabaseError:
             return Contents(b"", whole=False)
+        with suppress(sqlite3.DatabaseError, ValueError):  # releases up to 0.3.0 neither write nor read this table
+            [[self._anew_s]] = self._run("SELECT CAST(unix_s AS REAL) FROM compacted")
         for number in numbers:
             data = self._row(number)
             if data is None:
@@ -145,7 +147,11 @@ class Database(SqliteFile):
             self._write(self._next, data)
             self._count(self._next, data)
         if anew:
-            self._bytes_anew, self._anew_s = self._bytes, time.monotonic()
+            self._bytes_anew = self._bytes
+        if anew or self._anew_s is None:
+            self._anew_s = time.time()
+            self._run("CREATE TABLE IF NOT EXISTS compacted (id INTEGER PRIMARY KEY, unix_s REAL)")
+            self._run("INSERT OR REPLACE INTO compacted VALUES (0, ?)", self._anew_s)
         self._write(0, _head.pack(self._sum, self._bytes_anew) + context)
         self._run("COMMIT")
         if anew:
