@@ -27,6 +27,7 @@ Current: TypeAlias = "Callable[[Key], Entry | None]"
 """Returns the entry that the map holds for a key, unless it is dead."""
 
 _NAME, _LARGE = "evicted.db", "evicted"
+_LARGE_NAMES = "[0-9a-f]" * 16
 _LARGE_BYTES = 32_768
 _PAGE_BYTES = 4_096
 _SHARE = 100  # the part of the rows that makes room at once
@@ -64,7 +65,6 @@ class ValueFile(SqliteFile):
         super().__init__(folder / _NAME, fork_lock)
         self._most_bytes = most_bytes
         self._swept_upto = 0  # the last row that `sweep` has looked at
-        self._folder = folder
         self._large = folder / _LARGE
         self._sizes: dict[int, int] = {}  # of the large values, by id
         self._large_bytes = 0
@@ -178,7 +178,7 @@ class ValueFile(SqliteFile):
     def _find_large(self) -> None:
         """List the large values. Files without a row are left of a process that was killed."""
         self._large.mkdir(mode=0o700, exist_ok=True)
-        for file in list(self._large.glob("?" * 16)):
+        for file in list(self._large.glob(_LARGE_NAMES)):
             number = int(file.name, 16) - (1 << 63)
             if self._run("SELECT 1 FROM evicted WHERE id = ?", number):
                 self._sizes[number] = size = file.stat().st_size
@@ -201,5 +201,5 @@ def _is_current(number: int, packed: bytes, current: Current) -> bool:
 
 def remove_values(folder: Path) -> None:
     """Delete all evicted values, with their SQLite file. It must not be open."""
-    for path in (folder / f"{_NAME}-journal", folder / _NAME, *(folder / _LARGE).glob("?" * 16)):
+    for path in (folder / f"{_NAME}-journal", folder / _NAME, *(folder / _LARGE).glob(_LARGE_NAMES)):
         path.unlink(missing_ok=True)

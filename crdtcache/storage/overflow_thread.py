@@ -144,6 +144,8 @@ class Overflow:
         `loaded`: set when the map has all entries of the disk.
         """
         if not self._most_bytes:
+            with contextlib.suppress(OSError):  # the change log reports a folder that cannot be written
+                remove_values(self._folder)  # those of an earlier run, which no delete would reach any more
             yield
             return
         closing, begun = threading.Event(), threading.Event()

@@ -29,3 +29,16 @@ def test_a_deleted_value_goes_although_no_process_lives_for_an_hour(tmp_path, mo
         with node_at(tmp_path) as node:
             assert node["kept"] == 1
         assert is_on_disk(tmp_path) is stays
+
+
+def test_a_limit_of_zero_removes_the_evicted_values_and_no_other_file(tmp_path):
+    stray = tmp_path / "evicted" / "notes-of-bob.txt"
+    stray.parent.mkdir()
+    stray.touch()
+    with node_at(tmp_path, maxsize=1) as node:
+        node.update(a="evicted", b="here")
+        assert node.fetch("a") == "evicted"
+    assert (tmp_path / "evicted.db").exists()
+    with node_at(tmp_path, max_disk_bytes=0):
+        assert not (tmp_path / "evicted.db").exists()
+    assert stray.exists()
