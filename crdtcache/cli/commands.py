@@ -13,7 +13,9 @@ import sys
 import time
 import warnings
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -120,7 +122,9 @@ def _add_asking(commands: _Commands) -> None:
         """`node`: which nodes are asked if `--node` is not given; "" if it cannot be given."""
         parser = commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
         parser.add_argument(
-            "--cluster", default=cluster, help=f"only nodes of this cluster (default: {cluster or 'any'})"
+            "--cluster",
+            default=cluster,
+            help=f"only nodes of this cluster (default: {'%(default)s' if cluster else 'any'})",
         )
         parser.add_argument("--json", action="store_true", help="print the answer as JSON")
         if node:
@@ -155,7 +159,7 @@ def _add_asking(commands: _Commands) -> None:
     watch.add_argument("prefix", nargs="?", default="", help="only of keys that begin so, such as user:")
     top = command("top", "show hit ratio, lag by region and the most used keys, again and again", _top, all_here)
     top.add_argument("--count", type=int, help="so many times, at least once (default: until Ctrl-C)")
-    top.add_argument("--every", type=float, default=1.0, help="seconds (default: %(default)g)")
+    top.add_argument("--every", type=_pause, default=1.0, help="seconds (default: %(default)g)")
 
 
 def _run_for_one(run: Callable[[argparse.Namespace, _Ask], int], options: argparse.Namespace) -> int:
@@ -234,6 +238,13 @@ def _json(text: str) -> Any:
         return json.loads(text)
     except (ValueError, RecursionError) as error:
         raise ConfigError(f"{text!r} is not JSON: {error}") from None
+
+
+def _pause(text: str) -> float:
+    with suppress(ValueError):
+        if 0 <= (seconds := float(text)) < inf:
+            return seconds
+    raise argparse.ArgumentTypeError(f"{text!r} is no time to wait: write seconds, such as 0.5")
 
 
 def _get(options: argparse.Namespace) -> int:

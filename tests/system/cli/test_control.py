@@ -11,12 +11,14 @@ import subprocess
 import sys
 import tempfile
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from crdtcache import Node
 from crdtcache.cli import commands
+from crdtcache.cli.commands import main
 from crdtcache.network.control_client import NotRunning, ask, choose, follow, nodes
 from crdtcache.process.socket_folder import directory
 from crdtcache.storage.sqlite_file import SqliteFile
@@ -373,3 +375,11 @@ def test_keys_are_shown_in_a_locale_that_lacks_their_letters():
         environment = {**os.environ, "TMPDIR": tempfile.gettempdir(), "PYTHONIOENCODING": "ascii"}
         command = [sys.executable, "-m", "crdtcache", "keys", "--cluster", node.cluster]
         assert subprocess.run(command, env=environment, capture_output=True, check=False).stdout == b"z\\xfcrich\n"
+
+
+@pytest.mark.parametrize(("option", "said"), [("--every=-1", "no time to wait"), ("--help", "a%b)")])
+def test_odd_options_give_a_message(option, said, capsys, monkeypatch):
+    monkeypatch.setenv("CRDTCACHE_CLUSTER", "a%b")
+    with suppress(SystemExit):
+        main(["top", option])
+    assert said in "".join(capsys.readouterr())
