@@ -131,8 +131,11 @@ def from_url(url: str) -> dict[str, Any]:
     found = {"peers": hosts, "cluster": cluster, "name": name, "secret": secret}
     arguments = {key: unquote(text) for key, text in found.items() if text}
     for key, text in parse_qsl(query, keep_blank_values=True):
-        if key not in READABLE or key in ("peers", "secret"):
-            raise ConfigError(f"?{key}= of the URL is not known; known are {', '.join(READABLE)}")
+        if key not in (known := [each for each in READABLE if each not in ("peers", "secret")]):
+            raise ConfigError(
+                f"?{key}= of the URL is not known; known are {', '.join(known)}. "
+                "The secret and the peers come first: crdtcache://:SECRET@HOST/CLUSTER"
+            )
         arguments[key] = _read(key, text, f"?{key}= of the URL")
     return arguments
 
