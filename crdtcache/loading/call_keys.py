@@ -1,7 +1,7 @@
 """From a call to a key: the arguments that tell one result from another, written the same in every process.
 
 Calls that mean the same have the same key: arguments are bound to parameters and defaults applied, so `f(1)` and
-`f(x=1)` share one, and equal dicts are one argument in whatever order they were filled. Calls that differ have
+`f(x=1)` share one, and dicts with the same items are one argument in any order, even an `OrderedDict`. Other calls have
 different keys, whatever text a visitor sends.
 
 Without `key=` the key is a tuple: the function's name (`function_names`), then each argument. Text, bytes and

@@ -1,7 +1,8 @@
 """The SQLite file of a node: a log of changed entries, and the context that belongs to them.
 
 Each row has up to a few hundred changes. Row 0 has the context, and a sum over the hashes of all other rows. So a start
-can prove that each row is there and unchanged. SQLite itself does not notice a flipped bit.
+can prove that each row is there and unchanged. SQLite itself does not notice a flipped bit. The optional table
+`compacted` has the time of the last compaction.
 
 Decision: a log that is written anew when half of it is out of date. Refused: a row for each key. Then each write of 100
 bytes changes a page of 4,096.
