@@ -107,7 +107,7 @@ def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -
 def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """Drop entries that expired before any member was heard, if they take room from values: at most `count`.
 
-    They may not die (D2), so they are forgotten without a trace. If others may store them too, their origin is not
+    They may not die (D2), so they are forgotten instead. If others may store them too, their origin is not
     accounted for any more. That is impossible for own entries that a fork shares, so these go on waiting. A few of them
     end the step, because each write takes one while the memory is full.
     """
@@ -127,6 +127,8 @@ def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
         eviction.drop(lwwmap, key, entry, reading)
         if not nowhere_else:
             _uncover(lwwmap, entry[ORIGIN])
+        elif entry[STATE] in (LIVE, GHOST):  # F5: no other node has anything that beats an older write
+            lwwmap.horizon.note([lwwmap.table.digest.keyhash64(key)], [expired_entry(entry)])
 
 
 def _uncover(lwwmap: LWWMap, origin: int) -> None:
