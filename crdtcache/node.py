@@ -71,7 +71,7 @@ from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo, Options, check_times, make_cached
 from crdtcache.loading.cached_many import CachedMany, make_cached_many
 from crdtcache.loading.call_keys import Tags, flattened, listed
-from crdtcache.loading.cluster_single_flight import Pace
+from crdtcache.loading.cluster_single_flight import SourceStats
 from crdtcache.loading.deferred import Deferred
 from crdtcache.loading.failure_backoff import Errors, checked_errors
 from crdtcache.loading.function_names import Names
@@ -258,7 +258,7 @@ class Node(MutableMapping[K, V]):
         self._fast_path = assembly.state.fast_path
         self._names = Names()
         self._readers = Readers()
-        self._pace = Pace()
+        self._pace = SourceStats()
         self._usual_loader = self._make_loader(DEFAULT, DEFAULT, Exception, single_flight=True)
         if self._fast_path is not None:
             self._fast_path.renews = self._usual_loader.renews and settings.loader is not None

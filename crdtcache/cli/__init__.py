@@ -1,1 +1,1 @@
-"""The `crdtcache` command: its subcommands, and the socket by which they ask a running node."""
+"""The `crdtcache` command: its subcommands, and the replica process of a host."""

@@ -200,7 +200,7 @@ class ReplicaProcess:
     def _followers(self) -> list[FollowerState]:
         """The processes of this host that are connected and stay."""
         followers = self._roles.upstream.followers.values()
-        return [each for each in followers if each.beside and each.identity is not None and each not in self._left]
+        return [each for each in followers if each.same_host and each.identity is not None and each not in self._left]
 
     def _review(self) -> None:
         """Set `_verdict`. A worker that holds the GIL has no connection, so it is its process that counts."""
@@ -236,21 +236,21 @@ class ReplicaProcess:
 
     # ---- the calls of workers, under the lock ---------------------------------------------------------------------
 
-    def _join(self, followers: FollowerState, *worker: Any) -> Wait[object]:
+    def _join(self, follower: FollowerState, *worker: Any) -> Wait[object]:
         self._add_worker(*worker[:4])
-        self._joined[followers], self._woken_s = None, -inf
+        self._joined[follower], self._woken_s = None, -inf
         self._notify_workers()
         return Done(True)
 
-    def _leave(self, followers: FollowerState) -> Wait[object]:
+    def _leave(self, follower: FollowerState) -> Wait[object]:
         """The reply is "leaving" if the worker is to wait until this replica has left. Else it comes after a save."""
-        assert followers.identity is not None
-        self._left.add(followers)
-        self._workers.pop(followers.identity.number, None)
+        assert follower.identity is not None
+        self._left.add(follower)
+        self._workers.pop(follower.identity.number, None)
         self._review()
         if self._verdict in (Verdict.REST, Verdict.END):
-            followers.unsafe.clear()  # or the worker would queue these writes again when this replica hangs up
-            followers.safe = followers.applied
+            follower.unsafe.clear()  # or the worker would queue these writes again when this replica hangs up
+            follower.safe = follower.applied
             self._token.run_sync_soon(self._decided.set)
             return Done("leaving")
         self._notify_workers()
@@ -281,12 +281,12 @@ class ReplicaProcess:
             workers = [each for each in self._followers() if each in self._joined]
             deputy = next((each for each in workers if each.listens), next(iter(workers), None))  # the oldest
             waiting, duties = self._records.waiting, {"deputy": True, "wants_seeds": self._seed_requests}
-            for followers in workers:
-                own = facts | duties if followers is deputy else facts
-                records = [waiting.popleft() for _ in range(len(waiting))] if followers is deputy else []
-                if records or own != self._joined[followers]:
-                    self._joined[followers] = own
-                    self._roles.upstream.notify(followers, (messages.HOST, own, records))
+            for follower in workers:
+                own = facts | duties if follower is deputy else facts
+                records = [waiting.popleft() for _ in range(len(waiting))] if follower is deputy else []
+                if records or own != self._joined[follower]:
+                    self._joined[follower] = own
+                    self._roles.upstream.notify(follower, (messages.HOST, own, records))
 
 
 def _report(error: str) -> None:

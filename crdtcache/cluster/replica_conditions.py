@@ -83,7 +83,7 @@ def _some(names: list[str]) -> str:
 def pressure_of(replica: Replica, wall_ms: int) -> list[str]:
     """A line for each recent loss of `replica`, and for an excess of memory. The caller holds the lock."""
     budget, since_ms = replica.table.budget, wall_ms - replica.tuning.min_dead_age_ms
-    lately = [cause for cause, at_ms in replica.report.journal.pressed.items() if at_ms > since_ms]
+    lately = [cause for cause, at_ms in replica.report.journal.last_loss_ms.items() if at_ms > since_ms]
     found = []
     if "pins" in lately or budget.evicts_pins() or (budget.pins > 1 and not budget.admits_pin(0)):
         found.append(

@@ -174,7 +174,7 @@ class ReplicaView:
         """`others`, and the last writes for a follower. None while some of these cannot be spread yet (N4)."""
         if served is None:
             return list(others)
-        if self.upstream is not None and self.upstream.intake.is_stranded(served):
+        if self.upstream is not None and self.upstream.applier.is_stranded(served):
             return None
         frontier = self._replica.report.frontier
         own = [Version(stamp, origin) for origin, stamp in served.versions.items() if origin in frontier]

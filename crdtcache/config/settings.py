@@ -197,7 +197,7 @@ ARGUMENTS: Final[dict[str, Argument]] = {each.name: each.metadata["argument"] fo
 def digest_seed(cluster: str, secret: bytes | None) -> int:
     """The 64-bit seed of the digest. Other programs cannot know it.
 
-    Nodes of one cluster share it, but for a moment while their secrets are changed: `Digest.version` tells them.
+    Nodes of one cluster share it, except during a rotation of secrets. `Digest.version` detects a mismatch.
     """
     mac = hmac.new(secret or b"", b"crdtcache digest seed\0" + cluster.encode("utf-8", "surrogatepass"), hashlib.sha256)
     return int.from_bytes(mac.digest()[:8], "big")

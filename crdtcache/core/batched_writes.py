@@ -130,7 +130,7 @@ class Batches:
     @recovering
     def keep(self, reading: Reading) -> None:
         """Enforce the memory limits where the permit did not allow an eviction."""
-        self._memory.keep(reading)
+        self._memory.enforce(reading)
 
     def write_all(self, writes: Mapping[Key, tuple[Value, int]], reading: Reading) -> bool:
         """Write each value with its expiry, in order. False if they need `Operations.write`; then none is made.
@@ -186,7 +186,7 @@ class Batches:
             if old[ORIGIN] != lwwmap.origin:
                 lwwmap.context.leave_dot(old[STAMP], old[ORIGIN])  # O5
             if old[STATE] == DEAD:
-                lwwmap.tombstones.follow(key, None, _UNREAD)
+                lwwmap.tombstones.on_replace(key, None, _UNREAD)
         if batch.evicted:
             self._settle_evictions(batch)
         if journal.unsaved is not None:

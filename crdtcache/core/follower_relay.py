@@ -126,7 +126,7 @@ class FollowerRelay:
         fits = entry[STATE] == DEAD or is_register == (entry[STATE] == COUNT)
         return fits and entry[:2] == (stamp, origin) and entry[TOUCH] <= stamp
 
-    def follows(self, record: Record) -> bool:
+    def is_contiguous(self, record: Record) -> bool:
         """Whether all earlier writes of its origin are accounted for here."""
         return self._map.context.reach(record.origin) >= record.lo
 
@@ -136,19 +136,19 @@ class FollowerRelay:
         origin, _, stamp, key, entry = record
         if origin == lwwmap.origin:
             return True  # a fork has inherited it from this process
-        follows = self.follows(record)
+        is_contiguous = self.is_contiguous(record)
         if key is not None and entry is not None:
-            self._offer(key, self._guarded(key, entry, reading), reading, (origin, stamp) if follows else (0, 0))
+            self._offer(key, self._guarded(key, entry, reading), reading, (origin, stamp) if is_contiguous else (0, 0))
         elif lwwmap.raise_clear_mark((stamp, origin)):
             self._sessions.interrupt()
-        if follows and stamp > context.reach(origin):
+        if is_contiguous and stamp > context.reach(origin):
             self._unspread.setdefault(origin, context.reach(origin))
             context.know(origin)
             lwwmap.log.append(origin, stamp, key, order_of(entry) if entry and entry[AS_OF] != stamp else None)
             context.advance(origin, stamp)
             context.note_last(origin, stamp)
             lwwmap.clock.accept(stamp)
-        return follows
+        return is_contiguous
 
     def _guarded(self, key: Key, entry: Entry, reading: Reading) -> Entry:
         """N3: return a tombstone instead of `entry` if a forgotten change may have beaten it."""
@@ -180,15 +180,15 @@ class FollowerRelay:
     def _note_dropped(self, reading: Reading) -> None:
         self.dropped += 1
         self._map.horizon.refused += 1
-        self._map.journal.pressed["late followers"] = reading.wall_ms
+        self._map.journal.last_loss_ms["late followers"] = reading.wall_ms
 
     def _offer(self, key: Key, entry: Entry, reading: Reading, upto: tuple[int, int]) -> None:
         lwwmap = self._map
-        slowest_ms = self._state.slowest_ms(reading) if 0 < entry[EXPIRES] <= reading.wall_ms else None
+        cutoff_ms = self._state.cutoff_ms(reading) if 0 < entry[EXPIRES] <= reading.wall_ms else None
         reading = Reading(max(reading.wall_ms, lwwmap.clock.due_ms(entry[TOUCH])), reading.mono_ns)  # see `ceiling`
         sent, lwwmap.sent = lwwmap.sent, NEVER  # a follower can see the writes here, so replacing one is no conflict
         try:
-            if lwwmap.offer(key, entry, reading, slowest_ms, upto=upto) is Verdict.TAKEN:
+            if lwwmap.offer(key, entry, reading, cutoff_ms, upto=upto) is Verdict.TAKEN:
                 self._sessions.brought([key])
         finally:
             lwwmap.sent = sent
@@ -242,7 +242,7 @@ class FollowerRelay:
             self._forwarding.took(origin, since, Role.WRITER)
         self._unspread.clear()
         self._map.hide_cleared()
-        self._memory.keep(reading)
+        self._memory.enforce(reading)
 
     def view(self, key: Key, reading: Reading, *, loading: bool) -> Entry:
         """The entry of `key` for a follower. The sum of a counter has the state COUNT.

@@ -94,7 +94,7 @@ class Operations:
         try:
             stamp = self._map.put(key, value, expires_at, wall_ms)
             if self.table.budget.over():
-                self._memory.make(Reading(wall_ms, (wall_ms - self._sweeper.lead_ms) * MS))
+                self._memory.free(Reading(wall_ms, (wall_ms - self._sweeper.lead_ms) * MS))
         except BaseException:
             self._state.dirty_ns = self._sweeper.swept_ns
             self._state.rebuild()
@@ -108,7 +108,7 @@ class Operations:
         lwwmap.clock.issue(reading.wall_ms)
         stamp = lwwmap.clock.pin()
         lwwmap.write(key, live_entry(stamp, self.origin, expires_at, value), self.table.entries.get(key), reading)
-        self._memory.keep(reading)
+        self._memory.enforce(reading)
         return Version(stamp, self.origin)
 
     def admits_pin(self, key: Key, size: int, reading: Reading) -> bool:
@@ -121,7 +121,7 @@ class Operations:
             continue  # expired pins count until they are swept
         if budget.admits_pin(size):
             return True
-        self._map.journal.pressed["pins"] = reading.wall_ms
+        self._map.journal.last_loss_ms["pins"] = reading.wall_ms
         return False
 
     @recovering
@@ -134,21 +134,21 @@ class Operations:
         old_enough = reading.wall_ms - self._state.detector.own.generation > self.tuning.min_dead_age_ms
         if not total % _FOLDS and old_enough and self._awaited.caught_up():
             counter_writes.fold(self._map, key, reading)
-        self._memory.keep(reading)
+        self._memory.enforce(reading)
         return total
 
     @recovering
     def delete(self, key: Key, reading: Reading) -> tuple[Version, bool]:
         """Delete a key on all nodes, even an absent one. Returns the version, and whether a value was visible here."""
         deleted = self._map.delete(key, reading)
-        self._memory.keep(reading)  # a tombstone takes memory, too
+        self._memory.enforce(reading)  # a tombstone takes memory, too
         return deleted
 
     @recovering
     def touch(self, key: Key, expires_at: int, reading: Reading) -> bool:
         """Give a visible entry a new expiry. False if there is none."""
         found = self._map.touch(key, expires_at, reading)
-        self._memory.keep(reading)  # another thread may have hidden the entry by a later reading
+        self._memory.enforce(reading)  # another thread may have hidden the entry by a later reading
         return found
 
     @recovering
@@ -203,7 +203,7 @@ class Operations:
         """
         stamp = self._map.put_loaded(key, value, expires_at, as_of, reading, writes=writes, pin=pin)
         if stamp and self.table.budget.over():
-            self._memory.make(reading)
+            self._memory.free(reading)
         return _new_version(Version, (stamp, self.origin)) if stamp else None
 
     @recovering
@@ -211,7 +211,7 @@ class Operations:
         """Announce to the connected members that this node loads `key`, which has no value here, until `expires_at`.
 
         A time that is not in the future ends what was announced before. Returns whether anything was written.
-        `by`: the follower that loads. Of the processes of one replica, the first one to announce it does.
+        `by`: the bit of the loading follower, or 0 for the replica. The first process to announce a key loads it.
         """
         entry, loaders, starts = self.table.entries.get(key), self._loaders, expires_at > reading.wall_ms
         is_loader = loaders.get(key, 0) == by
@@ -228,7 +228,7 @@ class Operations:
             loaders.update({key: by} if by else ())
         if sends:
             self._map.announce(key, expires_at, reading)
-            self._memory.keep(reading)
+            self._memory.enforce(reading)
             if starts:
                 self._acks.ask(reading, region=home_of(key))
         return bool(sends)
@@ -282,7 +282,7 @@ class Operations:
         version, _ = self._map.delete(space_key(name), reading)
         self._sessions.interrupt()
         forgetting.clear_step(self._map, reading)
-        self._memory.keep(reading)
+        self._memory.enforce(reading)
         return version
 
     @recovering
@@ -315,5 +315,5 @@ class Operations:
         After the last step, the table counts no value that has expired or was cleared.
         """
         keys, more = expiry.expire(self._map, reading, self._state.absences.cutoff(reading), self.tuning.step_entries)
-        self._memory.keep(reading)  # keys are shown again if the clock was set back, or if this reading is older
+        self._memory.enforce(reading)  # keys are shown again if the clock was set back, or if this reading is older
         return keys, self._map.clears.scan() or more

@@ -37,7 +37,7 @@ _MOST_MEMBERS = 500
 _HEAD_BYTES = 16  # of a frame
 _ROW_BYTES = 28
 _MEMBER_BYTES = 40  # besides its names
-_SIGNED = 8  # links per `keepalive_ms` on which a keepalive has the own row and clock
+_MEMBERS_PER_KEEPALIVE = 8  # links per `keepalive_ms` on which a keepalive has the own row and clock
 _IDLE_ROWS = 8  # the least number of rows of idle origins in one message
 _IDLE_TURNS = 32  # messages, on any links, that together carry all idle rows
 _OLD_MEMBERS = 4  # members named again in each message, so that peers wait for them, or learn of them again
@@ -86,7 +86,7 @@ class Outbox:
             if reading.mono_ns - target.sent_ns < self._keepalive_ns:
                 return None
             # A keepalive has the own row and clock. With many links, most are empty, because there is nothing new.
-            rare_ns = self._keepalive_ns * len(self._links) // _SIGNED
+            rare_ns = self._keepalive_ns * len(self._links) // _MEMBERS_PER_KEEPALIVE
             if last > target.gossip.signed or reading.mono_ns - target.gossip.signed_ns >= rare_ns:
                 target.gossip.signed, target.gossip.signed_ns = last, reading.mono_ns
                 messages.append(encode(self._rows([self._map.origin], target, reading)))

@@ -93,7 +93,7 @@ class Persistence:
         self._map.hide_cleared()
         self._state.compat.not_logged([entry[:2] for _, entry in entries])
         self._sessions.brought(keys)
-        self._memory.keep(reading)
+        self._memory.enforce(reading)
 
     @recovering
     def restore_horizon(self, piece: Piece, stamp: int) -> None:
@@ -135,7 +135,7 @@ class Persistence:
         found = eviction.take_back(self._map, key, saved, reading, is_use=not disk_reads.is_requested(key))
         if found:
             disk_reads.answer(key)  # before it can be evicted again
-        self._memory.keep(reading)
+        self._memory.enforce(reading)
         return found
 
     @recovering

@@ -119,7 +119,7 @@ class ReplicaState:
         """Whether a session bootstraps this replica. Meanwhile it pulls no gaps, and bootstraps no other replica."""
         return any(link.session is not None and link.session.bootstrapping for link in self.links.values())
 
-    def slowest_ms(self, reading: Reading) -> int | None:
+    def cutoff_ms(self, reading: Reading) -> int | None:
         """D2: entries that expired until this time may die, in Unix ms. None: no member was heard yet."""
         cutoff = self.absences.cutoff(reading)
         return cutoff.all_ms if cutoff is not None else None

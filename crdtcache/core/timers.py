@@ -65,7 +65,7 @@ class Timers:
         for due_ns, run, eager in _TIMERS:
             if eager or due_ns(self) <= now:
                 run(self, reading)
-        self.memory.keep(reading)  # last: a comparison may have shown hidden entries again, and a round takes memory
+        self.memory.enforce(reading)  # last: a comparison may have shown hidden entries again, and a round takes memory
         for link in self.state.links.values():
             if link.control:
                 self.state.ready[link.number] = None
@@ -108,7 +108,7 @@ def _gossip(owner: Timers, reading: Reading) -> None:
     owner.gossip_ns = reading.mono_ns + round(state.tuning.context_ms * state.rng.uniform(0.8, 1.2) * MS)
     if not state.gaps:  # no write is missing here that any peer has announced
         for link in state.links.values():
-            state.members.known[link.hello.origin].heard_out = link.gossip.complete_at
+            state.members.known[link.hello.origin].complete_at = link.gossip.complete_at
         state.absences.widen_horizon(reading.mono_ns)
     number = state.rng.choice(list(state.links))
     owner.outbox.send_context(state.links[number], reading)

@@ -162,7 +162,7 @@ class Server:
                     self._accept()
             reading = self._clock.reading()
             while self._coming:
-                self._add(self._coming.popleft(), reading, beside=False)
+                self._add(self._coming.popleft(), reading, same_host=False)
             changed = before != (upstream.changes, len(self._channels))
             worked = upstream.is_busy()
             if worked or at_s >= self._tick_s:
@@ -201,15 +201,15 @@ class Server:
             connection.close()
         else:
             channel = FramedSocket(connection, self.limit)
-            self._add(channel, self._clock.reading(), beside=True)
+            self._add(channel, self._clock.reading(), same_host=True)
             channel.to_pass = shared_memory.offer(self.upstream.table)
 
-    def _add(self, channel: FramedSocket, reading: Reading, *, beside: bool) -> None:
+    def _add(self, channel: FramedSocket, reading: Reading, *, same_host: bool) -> None:
         number = next(self._numbers)
         self._channels[number] = channel
         self._selector.register(channel.socket, selectors.EVENT_READ, number)
         self._host.update_upstream()
-        self.upstream.connected(number, reading, beside=beside)
+        self.upstream.connected(number, reading, same_host=same_host)
 
     def _read(self, number: int) -> None:
         """Process the frames of one follower.

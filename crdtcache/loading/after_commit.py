@@ -100,7 +100,7 @@ class _Rechecks:
                     try:
                         call()
                     except Exception:
-                        log.exception("the second look at a key that was written through has failed")
+                        log.exception("the second check of a key that was written through has failed")
             self._running.release()
             if not (self._due and self._running.acquire(blocking=False)):
                 return

@@ -375,7 +375,7 @@ def is_async(function: Callable[..., Any]) -> bool:
 
 
 def check_times(**times: Ttl) -> None:
-    """Raises `ConfigError`, the caller's fault, for a time to live that is none."""
+    """Raises `ConfigError`, the caller's fault, for an invalid time to live."""
     for name, time in times.items():
         if time is not None and not isinstance(time, Default) and not callable(time) and milliseconds(time, name) <= 0:
             raise ConfigError(f"{name}={time!r}: must be positive; ttl=None means never")

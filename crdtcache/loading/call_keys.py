@@ -319,7 +319,7 @@ class _ByTemplate(KeyOf):
             pieces = list(_formatter.parse(template))
         except ValueError as error:
             raise ConfigError(f"{self.given} is no template: {error}") from None
-        self.begin, self.end = "", ""
+        self.begin = ""
         self.fields: list[tuple[str, str, str | None]] = []  # name, format, conversion
         self.after: list[str] = []  # the literal text behind each field
         for literal, field, spec, conversion in pieces:

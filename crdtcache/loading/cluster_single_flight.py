@@ -31,7 +31,7 @@ _PAUSE_S: Final = 0.25  # the longest pause before a load, in which an earlier o
 _TAKEOVER_SHARE: Final = 0.1  # of the wait for another region, in which this one agrees on its own loader
 
 
-class Pace:
+class SourceStats:
     """How long the last run of a function took, and which runs have failed. All calls of `get_or_set` share one."""
 
     __slots__ = ("outages", "took_s")

@@ -46,7 +46,7 @@ class _OfConnection(Transaction):
         return self.has_failed or self._connection.needs_rollback or status in _FAILED_IN_LIBPQ
 
 
-class _Follower:
+class _TransactionTracker:
     """The execute wrapper of one connection."""
 
     def __init__(self, connection: Any) -> None:
@@ -102,10 +102,10 @@ class _Follower:
         return ending
 
 
-def _follower(connection: Any) -> _Follower:
+def _follower(connection: Any) -> _TransactionTracker:
     if _NAME not in vars(connection):
-        setattr(connection, _NAME, _Follower(connection))
-    follower: _Follower = getattr(connection, _NAME)
+        setattr(connection, _NAME, _TransactionTracker(connection))
+    follower: _TransactionTracker = getattr(connection, _NAME)
     return follower
 
 

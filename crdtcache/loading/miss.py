@@ -63,7 +63,7 @@ class Call(Execution):
                 yield from self._detach(loads, source.rule.soft_timeout_s)
                 loads = [load for load in loads if load.value is MISSING]
             while loads and self._error is None:
-                own, joined = self._board(loads)
+                own, joined = self._lead_or_join(loads)
                 if own:
                     yield from self._lead(own)
                 for load in joined:
@@ -124,7 +124,7 @@ class Call(Execution):
         """A signal handler or finalizer may not wait if its thread holds a lock: the others need it to go on."""
         return not (self._cache.interrupts() or Flights.interrupts())
 
-    def _board(self, loads: list[Load]) -> tuple[list[Load], list[Load]]:
+    def _lead_or_join(self, loads: list[Load]) -> tuple[list[Load], list[Load]]:
         """The loads for which this caller runs the function, and those for which it waits for another one."""
         flights, own, joined, may_wait = self._source.flights, [], [], self._may_wait()
         for load in loads:
@@ -244,13 +244,13 @@ class Call(Execution):
                 why = "its key= depends on the thread, or its arguments change after the call"
             cache.note_once(f"background {name}", f"{name} is not renewed in the background: {why}")
         elif self._may_wait() and self._source.flights.background.is_open:
-            yield from self._renew_apart(loads, most_s)
+            yield from self._renew_in_background(loads, most_s)
             return
         for load in loads:
             if load.is_early:
                 load.serve_old()
 
-    def _renew_apart(self, loads: list[Load], most_s: float) -> Steps:
+    def _renew_in_background(self, loads: list[Load], most_s: float) -> Steps:
         cache, flights, ended = self._cache, self._source.flights, Flight(None)
         idle = [
             load
@@ -259,7 +259,7 @@ class Call(Execution):
         ]
         twin = copy.copy(self)
         twin.loads, twin._is_detached = [Load(load.key, load.tags) for load in idle], True  # noqa: SLF001 - of this class
-        steps, keys = twin._apart(), [load.key for load in idle]  # noqa: SLF001
+        steps, keys = twin._background_steps(), [load.key for load in idle]  # noqa: SLF001
         started = idle and flights.background.start(keys, steps, ended.end, plain=self._plain)
         waits = started and most_s and not all(load.is_early for load in idle)
         if waits:
@@ -273,7 +273,7 @@ class Call(Execution):
                 if renewed.value is not MISSING:
                     load.value, load.marks = renewed.value, renewed.marks
 
-    def _apart(self) -> Steps:
+    def _background_steps(self) -> Steps:
         """The steps in the background. A key may differ there: by the thread, or by arguments that were changed."""
         if self._has_same_keys():
             yield from self.steps([MISSING] * len(self.loads))

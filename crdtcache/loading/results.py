@@ -154,7 +154,7 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
         elif load.old is MISSING and key in cache.mapping and cache.latest(key) < load.as_of:
             cache.mapping.delete(key)
     except NotSaved:
-        with forgiven(cache, rule.name):
+        with suppress_not_saved(cache, rule.name):
             raise
     if flight is not None and flight.shared:  # also if the key has changed: the callers began to wait before that
         flight.read = functools.partial(cache.reader.open, stored, key)
@@ -195,7 +195,7 @@ def remove(cache: Loads, keys: list[Hashable], *, keep_stale: bool) -> bool:
     return cache.mapping.delete(keys[0]) if len(keys) == 1 else cache.mapping.delete_many(keys) > 0
 
 
-class forgiven:  # noqa: N801 - used as `contextlib.suppress` is
+class suppress_not_saved:  # noqa: N801 - used as `contextlib.suppress` is
     """The function `name` has succeeded. If the disk does not take the change, only log that, or it would run again."""
 
     __slots__ = ("_cache", "_name")

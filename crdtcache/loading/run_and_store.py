@@ -17,10 +17,10 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.clock import stamp_ms
 from crdtcache.loading import cluster_single_flight
 from crdtcache.loading.call_keys import KeyOf
-from crdtcache.loading.cluster_single_flight import Pace
+from crdtcache.loading.cluster_single_flight import SourceStats
 from crdtcache.loading.django_transactions import follow_django
 from crdtcache.loading.failure_backoff import is_outage
-from crdtcache.loading.results import Load, Rule, forgiven, invalidate, store
+from crdtcache.loading.results import Load, Rule, invalidate, store, suppress_not_saved
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.sync_and_async import Run, Steps, inside
 from crdtcache.loading.transactions import Failures, Transaction, current, has_broken, is_changing, still_open, unseen
@@ -40,11 +40,11 @@ class Source:
 
     __slots__ = ("cache", "flights", "hits", "key_of", "misses", "needs_caller", "pace", "renews", "rule")
 
-    def __init__(self, cache: Loads, flights: Flights, rule: Rule, pace: Pace | None = None) -> None:
+    def __init__(self, cache: Loads, flights: Flights, rule: Rule, pace: SourceStats | None = None) -> None:
         self.cache = cache
         self.flights = flights
         self.rule = rule
-        self.pace = pace or Pace(one_source=True)
+        self.pace = pace or SourceStats(one_source=True)
         #: Whether a value that is found may be due for a renewal.
         self.renews = bool(rule.stale_ms or rule.refresh_ahead)
         self.hits = self.misses = 0
@@ -218,7 +218,7 @@ class Execution:
             elif load.old is not MISSING:
                 outages.succeeded(load.key)
                 if cache.latest(load.key) < load.as_of:
-                    with forgiven(cache, name):
+                    with suppress_not_saved(cache, name):
                         cache.mapping.delete(load.key)
         has_all = is_down and all(load.old is not MISSING for load in loads)
         if has_all and not has_broken(error, run, transactions):

@@ -33,7 +33,7 @@ from crdtcache.loading.cached import Cached, check_function
 from crdtcache.loading.cached_many import CachedMany
 from crdtcache.loading.call_keys import Call, KeyOf, Tags, TagsOf, Variants, by_name, explicit_key, tag_maker
 from crdtcache.loading.django_transactions import follow_django
-from crdtcache.loading.results import Rule, forgiven, invalidate, remove
+from crdtcache.loading.results import Rule, invalidate, remove, suppress_not_saved
 from crdtcache.loading.transactions import at_end, current
 from crdtcache.values.registry import register_result
 from crdtcache.values.type_hints import signature
@@ -78,7 +78,7 @@ def writing(
 
     def store(call: Call, result: Any, begun: _Begun | None) -> None:
         at, arguments = _key_after(key_of, call, begun), (*_arguments(call), result)
-        with forgiven(cache, key_of.name):
+        with suppress_not_saved(cache, key_of.name):
             if begun is None or begun.saving.key != at:
                 if begun is not None:
                     invalidate(cache, begun.saving.key, arguments)  # the function has changed its arguments
@@ -201,7 +201,7 @@ def _in_doubt(cache: Loads, begun: _Begun | None, call: Call) -> Iterator[None]:
         yield
     except BaseException:
         if begun is not None:
-            with forgiven(cache, begun.saving.name):
+            with suppress_not_saved(cache, begun.saving.name):
                 invalidate(cache, begun.saving.key, _arguments(call))
         raise
 
@@ -215,7 +215,7 @@ def invalidate_tags(cache: Loads, tags: list[str], *, keep_stale: bool = False) 
     cache.invalidate_tags(tags, keep_stale=keep_stale)
 
 
-class _Gone(NamedTuple):
+class _Invalidations(NamedTuple):
     """What a call of a function that invalidates removes."""
 
     keys: list[Hashable]
@@ -236,27 +236,27 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
     of_ids = {target.ids.name for target in targets if isinstance(target, CachedMany)}
     with_lists = functools.partial(_with_lists, KeyOf(function), of_ids)
 
-    def aim(call: Call) -> _Gone:
+    def aim(call: Call) -> _Invalidations:
         """Before the function runs, because it may change its arguments."""
-        gone = _Gone([], [], tags_of(*call) if tags_of else [], _arguments(call))
-        cache.forms.tag_keys(gone.tags)  # raises for a tag that is none
+        gone = _Invalidations([], [], tags_of(*call) if tags_of else [], _arguments(call))
+        cache.forms.tag_keys(gone.tags)  # raises for an invalid tag
         for each in aims:
             each(call, gone)
         return gone
 
-    def delete(gone: _Gone) -> None:
+    def delete(gone: _Invalidations) -> None:
         name, transactions = getattr(function, "__qualname__", repr(function)), current(gone.arguments)
         for key in gone.keys:
             at_end(transactions, cache, key, functools.partial(remove, cache, [key], keep_stale=keep_stale))
-        with forgiven(cache, name):
+        with suppress_not_saved(cache, name):
             invalidate_tags(cache, gone.tags, keep_stale=keep_stale)
-        with forgiven(cache, name):
+        with suppress_not_saved(cache, name):
             remove(cache, gone.keys, keep_stale=keep_stale)
         for target, variants in gone.variants:
-            with forgiven(cache, name):
+            with suppress_not_saved(cache, name):
                 target._invalidate_where(*variants, keep_stale=keep_stale)  # noqa: SLF001
 
-    async def finish(running: Awaitable[Any], gone: _Gone) -> Any:
+    async def finish(running: Awaitable[Any], gone: _Invalidations) -> Any:
         try:
             return await running
         finally:
@@ -300,7 +300,7 @@ def _with_lists(
     return (call.args, call.kwargs) if lists else (args, kwargs)
 
 
-def _aim(function: Any, target: Target) -> Callable[[Call, _Gone], None]:
+def _aim(function: Any, target: Target) -> Callable[[Call, _Invalidations], None]:
     """Adds the keys of `target` for a call of `function`. The parameters of a cached function are found by name.
 
     If `function` lacks one that has a default, the results for all its values are meant.
@@ -333,7 +333,7 @@ def _aim(function: Any, target: Target) -> Callable[[Call, _Gone], None]:
         )
         free = []
 
-    def aim(call: Call, gone: _Gone) -> None:
+    def aim(call: Call, gone: _Invalidations) -> None:
         bound = ours.bound(*call)
         given = inspect.BoundArguments(theirs, ignored | {name: bound[name] for name in shared})
         given.apply_defaults()
@@ -346,18 +346,18 @@ def _aim(function: Any, target: Target) -> Callable[[Call, _Gone], None]:
 
 
 class StoreOptions(NamedTuple):
-    """How one reader stores its results. `tags`: None if it has tags that the call of the writer does not tell.
-
-    A reader is found by its key. Its parameters are taken by name from the call of the writer, and if that gives the
-    same key, it also gives the reader's tags. Otherwise the key must fit the reader's template.
-    """
+    """How one reader stores its results. `tags`: None if it has tags that the call of the writer does not tell."""
 
     rule: Rule
     tags: list[str] | None
 
 
 class Readers:
-    """The readers of one node. It does not keep a cached function alive."""
+    """The readers of one node. It does not keep a cached function alive.
+
+    A reader is found by its key. Its parameters are taken by name from the call of the writer, and if that gives the
+    same key, it also gives the reader's tags. Otherwise the key must fit the reader's template.
+    """
 
     def __init__(self) -> None:
         self._functions: dict[int, weakref.ref[Cached[Any, Any]]] = {}
@@ -376,7 +376,7 @@ class Readers:
             self._namespaces[name] = rule
 
     def of(self, key: Hashable, writer: KeyOf, call: Call) -> list[StoreOptions]:
-        """The terms of the functions that read `key`, which `writer` made of `call`; else those of its namespace."""
+        """The options of the functions that read `key`, which `writer` made of `call`; else those of its namespace."""
         return list(self._of_functions(key, writer, call)) or list(self._of_namespaces(key))
 
     def _of_functions(self, key: Hashable, writer: KeyOf, call: Call) -> Iterator[StoreOptions]:

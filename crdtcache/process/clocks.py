@@ -1,4 +1,4 @@
-"""The only place that reads a clock: wall time for stamps, expiry and leases, monotonic time for timers.
+"""The clocks that the core is given: wall time for stamps, expiry and leases, monotonic time for timers.
 
 Nearly every change takes a `Reading`, so this is also where `fork_hooks` notices a fork without hooks.
 

@@ -81,8 +81,8 @@ def new_replica(settings: Settings, correction: Correction, reading: Reading) ->
 
 def new_follower(settings: Settings, correction: Correction) -> Follower:
     """An empty follower."""
-    beside = bool(settings.one_copy_per_host) and not settings.follow
-    limits = follower_limits(settings.max_bytes, settings.follower_max_bytes, beside=beside)
+    same_host = bool(settings.one_copy_per_host) and not settings.follow
+    limits = follower_limits(settings.max_bytes, settings.follower_max_bytes, same_host=same_host)
     table = new_table(settings.maxsize, limits.cache, settings.policy)
     follower = Follower(table, limits.queue, correction, random.Random(), settings.tuning, _seed(settings))
     follower.limits = limits.cache, limits.mirrored_cache

@@ -4,7 +4,7 @@ Each row has up to a few hundred changes. Row 0 has the context, and a sum over 
 can prove that each row is there and unchanged. SQLite itself does not notice a flipped bit. The optional table
 `compacted` has the time of the last compaction.
 
-Decision: a log that is written anew when half of it is out of date. Refused: a row for each key. Then each write of 100
+Decision: a log that is compacted when half of it is out of date. Refused: a row for each key. Then each write of 100
 bytes changes a page of 4,096.
 """
 
@@ -32,8 +32,8 @@ ENTRIES, _ASIDE = "cache.db", "aside.db"
 _HASH_BYTES = 8
 _ROW_BYTES = 512  # of each row besides its data, about
 _SPARE_BYTES = 4_000_000  # of outdated rows, whatever the size of the rest
-_ANEW_S = 3_600.0  # a deleted value is gone from the file after this time
-_head = struct.Struct(">QQ")  # of row 0: the sum of the hashes, and the size when the file was last written anew
+_COMPACT_S = 3_600.0  # a deleted value is gone from the file after this time
+_head = struct.Struct(">QQ")  # of row 0: the sum of the hashes, and the size when the file was last compacted
 _SETUP = (
     "PRAGMA journal_mode = WAL",
     *DURABLE_COMMITS,
@@ -71,8 +71,10 @@ class Database(SqliteFile):
         super().__init__(self._path, fork_lock, writes=writes)
         self._next = 1  # the number of the next row; none is used twice
         self._sum = 0
-        self._bytes = self._bytes_anew = 0  # of the log: now, and when it was last written anew
-        self._anew_s: float | None = None  # the Unix time of that; it is saved, because a process may live for minutes
+        self._bytes = self._compacted_bytes = 0  # of the log: now, and when it was last compacted
+        self._compacted_s: float | None = (
+            None  # the Unix time of that; it is saved, because a process may live for minutes
+        )
         try:
             self._inode = self._path.stat().st_ino
             self._run("PRAGMA locking_mode = EXCLUSIVE")  # before the first access: then no shared memory is needed
@@ -89,15 +91,15 @@ class Database(SqliteFile):
 
     @property
     def size(self) -> int:
-        """About how many bytes the log has, if it was loaded or written anew; otherwise those of the file."""
+        """About how many bytes the log has, if it was loaded or compacted; otherwise those of the file."""
         return self._bytes or self._path.stat().st_size
 
     @property
     def needs_compaction(self) -> bool:
-        """Whether the log should be written anew: half of it is out of date, or it has had deleted values for long."""
-        added = self._bytes - self._bytes_anew
-        old = self._anew_s is not None and abs(time.time() - self._anew_s) > _ANEW_S
-        return added > self._bytes_anew + _SPARE_BYTES or (old and added > 0)
+        """Whether the log should be compacted: half of it is out of date, or it has had deleted values for long."""
+        added = self._bytes - self._compacted_bytes
+        old = self._compacted_s is not None and abs(time.time() - self._compacted_s) > _COMPACT_S
+        return added > self._compacted_bytes + _SPARE_BYTES or (old and added > 0)
 
     # ---- reading --------------------------------------------------------------------------------------------------
 
@@ -109,13 +111,13 @@ class Database(SqliteFile):
         except sqlite3.DatabaseError:
             return Contents(b"", whole=False)
         with suppress(sqlite3.DatabaseError, ValueError):  # releases up to 0.3.0 neither write nor read this table
-            [[self._anew_s]] = self._run("SELECT CAST(unix_s AS REAL) FROM compacted")
+            [[self._compacted_s]] = self._run("SELECT CAST(unix_s AS REAL) FROM compacted")
         for number in numbers:
             data = self._row(number)
             if data is None:
                 whole = False
             elif number == 0:
-                expected, self._bytes_anew = _head.unpack_from(data)
+                expected, self._compacted_bytes = _head.unpack_from(data)
                 context = data[_head.size :]
             else:
                 self._count(number, data)
@@ -148,12 +150,12 @@ class Database(SqliteFile):
             self._write(self._next, data)
             self._count(self._next, data)
         if anew:
-            self._bytes_anew = self._bytes
-        if anew or self._anew_s is None:
-            self._anew_s = time.time()
+            self._compacted_bytes = self._bytes
+        if anew or self._compacted_s is None:
+            self._compacted_s = time.time()
             self._run("CREATE TABLE IF NOT EXISTS compacted (id INTEGER PRIMARY KEY, unix_s REAL)")
-            self._run("INSERT OR REPLACE INTO compacted VALUES (0, ?)", self._anew_s)
-        self._write(0, _head.pack(self._sum, self._bytes_anew) + context)
+            self._run("INSERT OR REPLACE INTO compacted VALUES (0, ?)", self._compacted_s)
+        self._write(0, _head.pack(self._sum, self._compacted_bytes) + context)
         self._run("COMMIT")
         if anew:
             self._run("PRAGMA wal_checkpoint(TRUNCATE)")  # deleted values are in the journal, too

@@ -3,7 +3,7 @@
 Entries and context are taken from the replica in one turn of its lock, and stored in one transaction. So a file never
 has a context without its entries. A context alone would delete these entries on all nodes.
 
-The order of use is saved when the node closes, and whenever the file is written anew. Without it, the next process
+The order of use is saved when the node closes, and whenever the file is compacted. Without it, the next process
 would evict the values that were written first, and those are often the hottest.
 
 Nothing that happens to the disk reaches the application. A file that cannot be used is set aside, and a disk that fails
@@ -71,44 +71,44 @@ class Commits:
 
     def __init__(self) -> None:
         self.wanted = threading.Event()  # a caller waits
-        self._turn = threading.Condition(threading.Lock())
+        self._condition = threading.Condition(threading.Lock())
         self._taken = self._saved = 0
         self._problem = ""
 
     def wait(self) -> None:
         """Return when all earlier changes of this thread are on disk. Raises `NotSaved` if they cannot be saved."""
-        with self._turn:
+        with self._condition:
             number = self._taken + 1
             self.wanted.set()
-            self._turn.wait_for(lambda: self._saved >= number or self._problem, _LONGEST_COMMIT_S)
+            self._condition.wait_for(lambda: self._saved >= number or self._problem, _LONGEST_COMMIT_S)
             if self._saved < number:
                 problem = self._problem or f"the disk has not answered for {_LONGEST_COMMIT_S:g} s"
                 raise NotSaved(f"the change was made in memory, but it is not on disk: {problem}")
 
     def ask(self) -> Callable[[], bool]:
         """As `wait`, but it returns a function that says whether the wait is over. A failing disk ends it, too."""
-        with self._turn:
+        with self._condition:
             number = self._taken + 1
             self.wanted.set()
         return lambda: self._saved >= number or bool(self._problem)
 
     def take(self) -> int:
         """The number of the checkpoint that is taken now. Call it under the lock of the node."""
-        with self._turn:
+        with self._condition:
             self._taken += 1
             return self._taken
 
     def save(self, number: int) -> None:
         """This checkpoint is on disk, and all earlier ones."""
-        with self._turn:
+        with self._condition:
             self._saved, self._problem = number, ""
-            self._turn.notify_all()
+            self._condition.notify_all()
 
     def fail(self, problem: str) -> None:
         """Nothing can be saved until the next `save`."""
-        with self._turn:
+        with self._condition:
             self._problem = problem
-            self._turn.notify_all()
+            self._condition.notify_all()
 
 
 class Saver:
@@ -147,7 +147,7 @@ class Saver:
         self._commits = Commits()
         self._waiting: dict[int, None] = {}  # threads that wait for a commit
         self._parts: list[Staged] | None = None  # the older changes of the next checkpoint; None outside of `_save`
-        self._most_values = 0  # that the table has had; the parts have fewer changes together
+        self._most_values = 0  # the peak number of live values, which bounds the changes in `_parts`
 
     @property
     def state(self) -> str | None:

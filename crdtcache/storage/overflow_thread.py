@@ -273,7 +273,7 @@ class Overflow:
     def _read(self, file: ValueFile) -> None:
         for key in list(self._wanted):
             entry = self._current(key)
-            with self._lock:  # a value that the native front has evicted is kept when the lock is next taken
+            with self._lock:  # a value that the native fast path has evicted is kept when the lock is next taken
                 saved = self._evicted.get(key) or self._writing.get(key)
             if entry is not None and (saved is None or saved[:2] != entry[:2]):
                 saved = file.read(key, entry)

@@ -55,7 +55,7 @@ def collected_during_a_session() -> list[Patch]:
 @bug("dies-with-its-knowledge")
 def writer_not_heard_out() -> list[Patch]:
     """Collection: a delete is forgotten although its writer died before it could tell what the delete had seen."""
-    return [Patch(tombstones, "_heard_out", lambda *_: NEVER)]
+    return [Patch(tombstones, "_complete_at", lambda *_: NEVER)]
 
 
 @bug("partial-members")

@@ -8,11 +8,11 @@ from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.core.map.replication_log import Log
 from crdtcache.core.repair.handover import Handover
 from crdtcache.core.spread.catch_up import Gaps
-from crdtcache.followers.protocol.apply_writes import Intake
+from crdtcache.followers.protocol.apply_writes import WriteApplier
 from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import LISTEN, USED
-from crdtcache.followers.protocol.served_followers import FollowerState, Holders
+from crdtcache.followers.protocol.served_followers import FollowerState, KeyTracker
 from crdtcache.followers.protocol.stream_and_lease import Attachment
 from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.followers.protocol.write_queue import Queue
@@ -36,13 +36,13 @@ def pending_writes_are_not_merged() -> list[Patch]:
 @bug("frozen-readers", "followers")
 def registers_change_no_sum() -> list[Patch]:
     """N1: a follower that holds a counter is not notified of the increments of others."""
-    changed = Holders.changed
+    changed = KeyTracker.changed
 
-    def broken(self: Holders, key: Any) -> None:
+    def broken(self: KeyTracker, key: Any) -> None:
         if key.__class__ is not tuple:
             changed(self, key)
 
-    return [Patch(Holders, "changed", broken)]
+    return [Patch(KeyTracker, "changed", broken)]
 
 
 @bug("undisturbed-followers", "followers")
@@ -95,11 +95,11 @@ def all_values_count_as_late() -> list[Patch]:
 def applied_counts_as_safe() -> list[Patch]:
     """N4: a follower lets go of a write that only its upstream has."""
 
-    def broken(_: Intake, served: FollowerState, _now_ns: int) -> None:
+    def broken(_: WriteApplier, served: FollowerState, _now_ns: int) -> None:
         served.unsafe.clear()
         served.safe = served.applied
 
-    return [Patch(Intake, "note_safe", broken)]
+    return [Patch(WriteApplier, "note_safe", broken)]
 
 
 @bug("followers")
@@ -171,13 +171,13 @@ def hits_of_followers_are_no_use() -> list[Patch]:
 @bug("followers")
 def dropped_keys_stay_noted() -> list[Patch]:
     """I21: an upstream notes each key that a follower has ever cached."""
-    drop = Holders.drop
+    drop = KeyTracker.drop
 
-    def broken(self: Holders, served: FollowerState, keys: Any) -> None:
+    def broken(self: KeyTracker, served: FollowerState, keys: Any) -> None:
         if isinstance(keys, list):  # the follower has gone
             drop(self, served, keys)
 
-    return [Patch(Holders, "drop", broken)]
+    return [Patch(KeyTracker, "drop", broken)]
 
 
 @bug("outgrown-nodes")

@@ -82,10 +82,10 @@ def c2_parked_item_skipped() -> list[Patch]:
     """C2: a parked item is skipped, and the frontier passes it."""
     apply_slice = delta_slices.apply_slice
 
-    def broken(lwwmap: LWWMap, part: Any, reading: Reading, slowest_ms: int | None) -> Any:
+    def broken(lwwmap: LWWMap, part: Any, reading: Reading, cutoff_ms: int | None) -> Any:
         judge = lwwmap.clock.judge
         now = [i for i in part.items if judge(max(i.entry[0], i.entry[2]), reading.wall_ms) is Guard.ACCEPT]
-        return apply_slice(lwwmap, part._replace(items=now), reading, slowest_ms)
+        return apply_slice(lwwmap, part._replace(items=now), reading, cutoff_ms)
 
     return [Patch(inbox, "apply_slice", broken)]
 

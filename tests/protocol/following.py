@@ -40,7 +40,7 @@ class Process:
     def attach(self, name):
         self.detach()
         self.at, self.link = name, self.world.next_link()
-        self.world.upstream(name).connected(self.link, self.world.reading(name), beside=False)
+        self.world.upstream(name).connected(self.link, self.world.reading(name), same_host=False)
         self.attachment.connected(self.now)
         self.exchange()
 

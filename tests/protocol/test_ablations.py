@@ -113,9 +113,9 @@ def the_covered_dead_are_stored(patch: Patch) -> None:
 def parked_items_skipped(patch: Patch) -> None:
     apply = inbox_room.apply_slice
 
-    def apply_slice(held: LWWMap, part: Slice, reading: Any, slowest_ms: int | None) -> object:
+    def apply_slice(held: LWWMap, part: Slice, reading: Any, cutoff_ms: int | None) -> object:
         items = [i for i in part.items if held.clock.judge(i.entry[0], reading.wall_ms) is Guard.ACCEPT]
-        return apply(held, part._replace(items=items), reading, slowest_ms)
+        return apply(held, part._replace(items=items), reading, cutoff_ms)
 
     patch.setattr(inbox_room, "apply_slice", apply_slice)
 

@@ -100,7 +100,7 @@ def test_a_write_is_not_reported_back_to_its_writer(process):
 
 def test_only_a_clear_may_have_no_key(world, process):
     with pytest.raises(Broken):
-        world.upstream("a").intake.write(served(process), (messages.TOUCH, None, 1, 1, 0), world.reading("a"))
+        world.upstream("a").applier.write(served(process), (messages.TOUCH, None, 1, 1, 0), world.reading("a"))
 
 
 def test_a_long_frame_is_not_decoded_twice(world, process):

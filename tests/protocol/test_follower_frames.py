@@ -97,7 +97,7 @@ def test_bytes_that_are_no_frame(frame):
 def test_a_stream_begins_with_one_attach():
     world, process = attached()
     upstream, attach = world.upstream("a"), (messages.ATTACH, *process.attachment.identity)
-    upstream.connected(99, world.reading("a"), beside=False)
+    upstream.connected(99, world.reading("a"), same_host=False)
     for link, request in ((99, REQUESTS[0]), (process.link, attach)):
         with pytest.raises(Broken, match="ATTACH"):
             upstream.receive(link, pack((0, 0, False, [request])), world.reading("a"))

@@ -80,7 +80,7 @@ class Job:
                 self.world.upstream("a").lost(self.link, self.world.reading("a"))
                 near, self.far = (FramedSocket(self.sockets.enter_context(end), LIMIT) for end in socket.socketpair())
                 self.link = self.world.next_link()
-                self.world.upstream("a").connected(self.link, self.world.reading("a"), beside=False)
+                self.world.upstream("a").connected(self.link, self.world.reading("a"), same_host=False)
                 self.connection.attach(near)
             self.serve()
 

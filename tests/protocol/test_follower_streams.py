@@ -61,7 +61,7 @@ def test_a_request_for_an_ack_is_answered_although_another_frame_follows_it(worl
 
 def test_a_barrier_does_not_wait_for_a_connection_without_a_handshake(world):
     upstream, reading = world.upstream("a"), world.reading("a")
-    upstream.connected(world.next_link(), reading, beside=False)
+    upstream.connected(world.next_link(), reading, same_host=False)
     world["a"].map.clock.accept((reading.wall_ms + 50) << 16)
     assert not upstream.barriers.lagging(upstream.barriers.begin(reading), reading)
 

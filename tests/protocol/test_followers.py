@@ -58,7 +58,7 @@ class TestCrashedUpstream:
         assert barriers.awaits_writes(world.reading("a"))
         if comes:
             process.at, process.link = "a", world.next_link()
-            world.upstream("a").connected(process.link, world.reading("a"), beside=True)
+            world.upstream("a").connected(process.link, world.reading("a"), same_host=True)
             process.attachment.connected(process.now)
             process.send()
             assert (barriers.awaits_writes(world.reading("a")), world.get("a", "session")) == (True, None)

@@ -22,7 +22,7 @@ def a_map() -> LWWMap:
 
 
 def offer(held: LWWMap, entry: Entry, **arguments: object) -> Verdict:
-    return held.offer("k", entry, NOW, arguments.pop("slowest_ms", None), **arguments)  # type: ignore[arg-type]
+    return held.offer("k", entry, NOW, arguments.pop("cutoff_ms", None), **arguments)  # type: ignore[arg-type]
 
 
 def live(stamp: int, origin: int = A, value: object = "v", *, expires_at: int = 0) -> Entry:
@@ -161,7 +161,7 @@ def test_o4_a_dead_one_that_is_covered_is_stored_only_where_a_smaller_version_is
 def test_o4_a_live_one_whose_expiry_has_passed_by_all_clocks_is_stored_dead() -> None:
     for slowest, state in ((WALL_MS, DEAD), (WALL_MS - 1, LIVE), (None, LIVE)):
         stored = a_map()
-        assert offer(stored, live(1, expires_at=WALL_MS), slowest_ms=slowest) is Verdict.TAKEN
+        assert offer(stored, live(1, expires_at=WALL_MS), cutoff_ms=slowest) is Verdict.TAKEN
         assert stored.table.entries["k"][STATE] == state
         assert stored.visible("k", NOW) is None
         stored.check()

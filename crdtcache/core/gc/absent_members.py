@@ -14,7 +14,9 @@ from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.members.member_list import Member, Members
 from crdtcache.core.spread.catch_up import Gaps
 
-_SIGNED: Final = 8  # with more members than this, an idle one sends its frontier less often than every `keepalive_ms`
+_MEMBERS_PER_KEEPALIVE: Final = (
+    8  # with more members than this, an idle one sends its frontier less often than every `keepalive_ms`
+)
 
 
 class _RelayedFrontier(NamedTuple):
@@ -67,7 +69,7 @@ class Absences:
         for member in members:
             origin, started = member.row.origin, member.row.generation << COUNTER_BITS
             frontier = self._map.context.reach(origin)
-            known = before.get(origin) or _RelayedFrontier(max(member.heard_out, started), frontier, now_ns)
+            known = before.get(origin) or _RelayedFrontier(max(member.complete_at, started), frontier, now_ns)
             is_due = now_ns - known.since_ns >= self._tuning.session_idle_ms * MS
             self._relayed[origin] = _RelayedFrontier(known.latest, frontier, now_ns) if is_due else known
         return [known.settled for known in self._relayed.values()]
@@ -87,7 +89,7 @@ class Absences:
             awaited += filter(members.may_return, members.known.values())
         # Frontiers move in steps, at different moments on each replica. With a delay that they have usually passed,
         # all replicas let an entry die at the same time, and their digests stay equal.
-        steps_ms = 2 * tuning.keepalive_ms * max(1, len(awaited) // _SIGNED)
+        steps_ms = 2 * tuning.keepalive_ms * max(1, len(awaited) // _MEMBERS_PER_KEEPALIVE)
         usual_ms = reading.wall_ms - (min(tuning.max_drift_ms + steps_ms, tuning.load_ms()) if awaited else 0)
         present, absent, departed_ms = [], [], 0
         for member in awaited:

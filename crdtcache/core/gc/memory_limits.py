@@ -19,12 +19,12 @@ class MemoryLimits:
         self._rounds, self._zone = rounds, zone
         self.due_ns = NEVER
 
-    def keep(self, reading: Reading) -> None:
+    def enforce(self, reading: Reading) -> None:
         """Make room if a limit is exceeded."""
         if self._map.table.budget.over():
-            self.make(reading)
+            self.free(reading)
 
-    def make(self, reading: Reading) -> None:
+    def free(self, reading: Reading) -> None:
         """Free a bounded amount of memory. A limit is exceeded."""
         lwwmap, table, step = self._map, self._map.table, self._map.tuning.step_entries
         crowded = table.budget.crowded()

@@ -16,7 +16,7 @@ from crdtcache.core.replica_state import ReplicaState
 def collect(state: ReplicaState, reading: Reading) -> int:
     """Forget dead entries that are old enough, at most `step_entries`. Returns how many.
 
-    A delete waits until its stamp is at or below both the `watermark` and `_heard_out`. The second can take months, so
+    A delete waits until its stamp is at or below both the `watermark` and `_complete_at`. That one can take months, so
     only `dead_share` of the index waits for it.
     """
     lwwmap, count = state.map, state.tuning.step_entries
@@ -29,7 +29,7 @@ def collect(state: ReplicaState, reading: Reading) -> int:
             entry = entries[key]
             young = reading.mono_ns - since < min_age_ns
             above = entry[STAMP] > mark and not entry[EXPIRES]
-            waits = above or (entry[STAMP] > _heard_out(state, entry[ORIGIN], least) and not entry[EXPIRES])
+            waits = above or (entry[STAMP] > _complete_at(state, entry[ORIGIN], least) and not entry[EXPIRES])
             waits = waits or (entry[TOUCH] > mark and lwwmap.counters.ends_others(key, entry))
             forced = waits and not above and budget > 0 and not young
             if queue is not dead.aged and (young or above):
@@ -70,7 +70,7 @@ def watermark(state: ReplicaState, now_ns: int) -> int:
     return min(lows) - (state.tuning.load_ms() << COUNTER_BITS if now_ns else 0)
 
 
-def _heard_out(state: ReplicaState, writer: int, least: int) -> int:
+def _complete_at(state: ReplicaState, writer: int, least: int) -> int:
     """G3: the stamp up to which the deletes of `writer` may go. `least`: the watermark over all that may come back."""
     member = state.members.known.get(writer)
     if writer == state.map.origin:
@@ -79,7 +79,7 @@ def _heard_out(state: ReplicaState, writer: int, least: int) -> int:
         return least
     # A living member without a link here has sent its rows to others. They pass them on, long before the delete is old.
     indirect = not (member.claim.gone or state.members.worth(writer))
-    return NEVER if indirect else max(least, member.heard_out)
+    return NEVER if indirect else max(least, member.complete_at)
 
 
 class Sweeper:

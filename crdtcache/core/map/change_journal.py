@@ -28,7 +28,7 @@ class Journal:
         self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # those that no member could give
         self.overwritten = self.evicted = self.expired = self.unsafe_gc = self.shed = self.dropped_counters = 0
         self.conflicts: list[tuple[Key, Version, Version]] = []  # the latest overwritten ones: key, winner, loser
-        self.pressed: dict[str, int] = {}  # a kind of loss for lack of room -> its last time, in Unix ms
+        self.last_loss_ms: dict[str, int] = {}  # a kind of loss for lack of room -> its last time, in Unix ms
 
     def emit(self, kind: str, key: Key, entry: Entry, previous: Entry | None = None, *, remote: bool = False) -> None:
         """Collect a change for the event handlers, if there are any."""
@@ -44,7 +44,7 @@ class Journal:
             for key, _ in entries:
                 self.on_change(key)
 
-    def lack(self, key: Key, most: int = 0) -> None:
+    def note_missing_value(self, key: Key, most: int = 0) -> None:
         """The latest write of `key` came without its value. `most` raises the limit of such keys."""
         if len(self.lacking) < max(most, _MOST_LACKING):
             self.lacking[key] = None

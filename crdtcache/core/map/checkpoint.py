@@ -69,7 +69,7 @@ def restore(
         coming, lwwmap.large.news = lwwmap.large.news, []
         for key in coming:  # no peer is about to send these evicted values, so `refetch` requests them
             lwwmap.end_wait(key, lwwmap.table.entries[key], reading)
-            lwwmap.journal.lack(key)
+            lwwmap.journal.note_missing_value(key)
     finally:
         journal.unsaved, journal.listening = unsaved, listening
         if unsaved is not None:  # the disk may have had newer entries than those that were noted

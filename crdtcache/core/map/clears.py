@@ -67,7 +67,7 @@ class Clears:
         found = [each for each in relatives if each in self._table.entries]
         return found + [space_key(name) for name, version in self.marks.items() if version == mark]
 
-    def follow(self, key: Key, entry: Entry | None) -> None:
+    def on_replace(self, key: Key, entry: Entry | None) -> None:
         """Update the marks after a tombstone was stored or replaced: it may be the clear of a namespace."""
         name = space_of(key)
         if name is None:

@@ -1,7 +1,7 @@
 """K1 and K5: the increments of this process, and the folding of idle registers.
 
-Registers that were idle for `fold_ms` are folded. This is right if no write is unknown for half of `fold_ms`. So a
-process folds only if it is not new.
+Registers that were idle for `fold_ms` are folded. That is exact if every write arrives within half of `fold_ms`. So a
+replica folds only when it has caught up and has run for `min_dead_age_ms`.
 
 Decision: a process begins another register if its own one has been idle for half of `fold_ms`, or if it was cut off for
 long. The old one may have been folded, or removed by a delete that is forgotten already.

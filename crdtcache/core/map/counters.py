@@ -41,7 +41,7 @@ class Counters:
         self._table, self._clears, self._expired_entries, self._journal = table, clears, expired_entries, journal
         self.registers: dict[Key, dict[Key, Entry]] = {}  # of each counter, dead ones included
         self.counting: dict[Key, Key] = {}  # the register of each counter to which this process adds
-        self.veiled: dict[Key, Entry] = {}  # sums that a clear has hidden, until their registers are checked
+        self.hidden_sums: dict[Key, Entry] = {}  # sums that a clear has hidden, until their registers are checked
         self._sampled = 0  # the group of the digest with the next sample
 
     def tally(self, key: Key) -> Tally:
@@ -81,7 +81,7 @@ class Counters:
         return entry[TOUCH] > entry[AS_OF] and named(key) in self.registers
 
     def sample(self, count: int) -> dict[Key, Entry]:
-        """About `count` random counters with their sums. Expired ones that wait for a slow clock have a register."""
+        """About `count` random counters with their sums. Expired ones that wait for a member have a register."""
         table, found, looked = self._table, dict[Key, Entry](), 0
         while len(found) < min(count, len(self.registers)) and looked < min(16 * count, 2 * len(table.entries)):
             keys, group = table.digest.keys_from(self._sampled, count)
@@ -94,7 +94,7 @@ class Counters:
 
     # ---- the cached sums ------------------------------------------------------------------------------------------
 
-    def follow(self, key: Key, old: Entry | None, entry: Entry | None, reading: Reading, *, remote: bool) -> bool:
+    def on_replace(self, key: Key, old: Entry | None, entry: Entry | None, reading: Reading, *, remote: bool) -> bool:
         """`entry` has replaced `old`: show the new sum, if `key` is a counter or a register of one.
 
         Returns whether the change needs no further event.
@@ -149,7 +149,7 @@ class Counters:
         """
         table, tally = self._table, self.tally(key)
         found = tally.parts(reading.wall_ms)
-        hidden = self.veiled.pop(key, None)  # hidden by a clear, so it gets an event again
+        hidden = self.hidden_sums.pop(key, None)  # hidden by a clear, so it gets an event again
         was = table.show_sum(key, None) or hidden
         if clears:
             self._clears.pending += [r for r, e in tally.registers.items() if r not in found and e[STATE] == COUNT]
@@ -177,18 +177,18 @@ class Counters:
                 self._journal.emit(kind, key, tally.number or before, before, remote=remote)
         return True
 
-    def veil(self, keys: Iterable[Key]) -> None:
+    def hide_sums(self, keys: Iterable[Key]) -> None:
         """Hide the sums of these counters, because a clear may have removed them."""
         for key in keys:
             if (whole := self._table.show_sum(key, None)) is not None:
-                self.veiled[key] = whole
+                self.hidden_sums[key] = whole
 
     def rebuild(self, sums: dict[Key, Entry], reading: Reading) -> None:
         """Compute registers and sums from the entries. `sums`: those that subscribers know."""
         self.registers.clear()
         self.registers.update(self._listed())
         self.counting.clear()
-        self.veiled.update({key: whole for key, whole in sums.items() if key not in self.registers})
+        self.hidden_sums.update({key: whole for key, whole in sums.items() if key not in self.registers})
         for key in self.registers:
             self.refresh(key, sums.get(key), reading)
 

@@ -206,7 +206,7 @@ def _crosses_apart(lwwmap: LWWMap, entry: Entry, origin: int, lo: int, record: R
     return (is_touch or stamp <= overtaken) and entry[STAMP] <= lwwmap.context.reach(entry[ORIGIN])
 
 
-def apply_slice(lwwmap: LWWMap, part: Slice, reading: Reading, slowest_ms: int | None) -> Applied:
+def apply_slice(lwwmap: LWWMap, part: Slice, reading: Reading, cutoff_ms: int | None) -> Applied:
     """C2: apply a slice up to the first item that must wait. After a gap, its items are plain offers."""
     context, origin = lwwmap.context, part.origin
     items = ItemColumns.of(part.items)
@@ -225,7 +225,7 @@ def apply_slice(lwwmap: LWWMap, part: Slice, reading: Reading, slowest_ms: int |
         within = firsts.get(key, entry[STAMP]) <= hi
         # The cap applies only after a gap. Within the slice it could stop the frontier for ever: if an origin ended
         # before any node could adopt its rows, its dots stay.
-        verdict = lwwmap.offer(key, entry, reading, slowest_ms, upto=upto if within else (0, 0), capped=not within)
+        verdict = lwwmap.offer(key, entry, reading, cutoff_ms, upto=upto if within else (0, 0), capped=not within)
         if verdict is Verdict.TAKEN:
             taken.append(key)
         elif verdict is Verdict.GONE:

@@ -170,4 +170,4 @@ def _come_back(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None
         table.show(key, entry)
         lwwmap.journal.emit("set", key, entry)
     elif entry[STATE] == GHOST:  # its value may have made room meanwhile
-        lwwmap.journal.lack(key)
+        lwwmap.journal.note_missing_value(key)

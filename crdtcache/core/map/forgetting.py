@@ -142,7 +142,7 @@ def drop_dead(lwwmap: LWWMap, reading: Reading, count: int) -> None:
                 needed = space_of(key) is not None or (lwwmap.clears.pending and key in lwwmap.counters.registers)
                 if not needed and forget_early(lwwmap, key, table.entries[key], reading):
                     lwwmap.journal.unsafe_gc += 1
-                    lwwmap.journal.pressed["tombstones"] = reading.wall_ms
+                    lwwmap.journal.last_loss_ms["tombstones"] = reading.wall_ms
                 else:
                     queue[key] = queue.pop(key)
 
@@ -189,7 +189,9 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
             lwwmap.context.leave_dot(*entry[:2])  # if the clear mark does not cover it
             theirs = mark[1] != lwwmap.origin
             begun = key in lwwmap.table.sums  # restarted since the clear, and already reported
-            notifies = entry[STATE] not in (DEAD, LOADING, COUNT) and key not in lwwmap.counters.veiled and not begun
+            notifies = (
+                entry[STATE] not in (DEAD, LOADING, COUNT) and key not in lwwmap.counters.hidden_sums and not begun
+            )
             if notifies and not lwwmap.expired_entries.reported_expired(key, entry, reading):
                 lwwmap.journal.emit("deleted", key, entry, remote=theirs)
             lwwmap.replace(key, None, entry, reading, remote=theirs, silent=True)

@@ -179,7 +179,7 @@ class LargeValues:
         return oldest
 
     def due_ns(self) -> int:
-        """When `overdue` or `unbrought` may have something."""
+        """When `overdue` or `undelivered` may have something."""
         return min(self._shown[0][0] if self._shown else NEVER, self._early_ns if self.early else NEVER)
 
     def overdue(self, now_ns: int) -> list[Key]:
@@ -191,7 +191,7 @@ class LargeValues:
                 keys[key] = None
         return list(keys)
 
-    def unbrought(self, context: Context, now_ns: int, target: Callable[[int], int]) -> list[tuple[Key, Early]]:
+    def undelivered(self, context: Context, now_ns: int, target: Callable[[int], int]) -> list[tuple[Key, Early]]:
         """One step of the early versions that are still ghosts, although no slice will deliver their values any more.
 
         `target`: the stamp up to which slices of an origin are missing. Beyond it, one is expected for `context_ms`.

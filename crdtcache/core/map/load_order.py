@@ -64,7 +64,7 @@ class LoadOrder:
         """A4: the `as_of` of an announcement, which is that of the latest change that is known here.
 
         So it never hides a value that another node stores, and the result of the load replaces it. Of two nodes that
-        announce a load at once, the earlier one is to win: its entry is as of a little later.
+        announce a load at once, the earlier one gets the greater `as_of`, unless the cycle of 62 ms wraps between them.
         """
         changed = self.latest(key)
         return max(changed, (changed | _LAST) - 1 - reading.wall_ms % (_LAST - 1))

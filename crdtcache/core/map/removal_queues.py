@@ -52,10 +52,10 @@ class ExpiredEntries:
         if not self._met:
             self._begun_ns, self._met = now_ns, met
 
-    def may_die(self, entry: Entry, reading: Reading, slowest_ms: int | None) -> bool:
-        """Whether `entry` has expired by the local clock and until the cutoff `slowest_ms` (None: there is none)."""
+    def may_die(self, entry: Entry, reading: Reading, cutoff_ms: int | None) -> bool:
+        """Whether `entry` has expired by the local clock and until `cutoff_ms` (None: there is none)."""
         expires = entry[EXPIRES]
-        is_expired = bool(expires) and slowest_ms is not None and expires <= min(reading.wall_ms, slowest_ms)
+        is_expired = bool(expires) and cutoff_ms is not None and expires <= min(reading.wall_ms, cutoff_ms)
         return is_expired and expires > self.doubted_until_ms(reading)
 
     def doubted_until_ms(self, reading: Reading) -> int:
@@ -91,7 +91,7 @@ class Tombstones:
     def __iter__(self) -> Iterator[Key]:
         return chain(self.aged, self.deleted, self.ttl_expired)
 
-    def follow(self, key: Key, entry: Entry | None, reading: Reading) -> None:
+    def on_replace(self, key: Key, entry: Entry | None, reading: Reading) -> None:
         """Update the queues after a tombstone was stored or replaced.
 
         A tombstone that was older than `min_dead_age` when it came here does not wait that long again. Otherwise

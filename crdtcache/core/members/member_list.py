@@ -113,7 +113,7 @@ class Member:
     witness: bool = False  # this replica has asked others, and none of them hears it
     round_trip_ms: int = 0
     max_bytes: int | None = None  # its memory limit, from its handshake; None: it was never linked
-    heard_out: int = 0  # G3: all that it had accounted for at this stamp of its own is accounted for here
+    complete_at: int = 0  # G3: all that it had accounted for at this stamp of its own is accounted for here
 
     def __post_init__(self) -> None:
         self.claim = Claim(self.row.generation, 0, Standing.ALIVE)

@@ -120,9 +120,9 @@ class Sessions:
             number, own, self._map, opener=True, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
         )
         # A node that needs the rows of the peer changes this number, so that the answer is not EQUAL.
-        lasts = origins.lasts(self._map, own.slowest_ms) ^ bool(link.too_old or rows)
+        lasts = origins.lasts(self._map, own.cutoff_ms) ^ bool(link.too_old or rows)
         root = self._map.table.digest.root()
-        link.send(encode(wire.Open(number, lasts, own.slowest_ms, own.clear_mark, root, own.size)))
+        link.send(encode(wire.Open(number, lasts, own.cutoff_ms, own.clear_mark, root, own.size)))
 
     def _is_removing(self) -> bool:
         """Whether a clear or a key GC round is removing entries. Comparing digests is useless meanwhile."""
@@ -131,9 +131,9 @@ class Sessions:
     def _ready(self, number: int, reading: Reading, their_ms: int = 0) -> wire.Ready:
         rows, _, mark = self._outbox.position(reading, {})
         cutoff = self._cutoff(reading, their_ms)
-        slowest_ms = min(cutoff.all_ms, reading.wall_ms) if cutoff is not None else 0
+        cutoff_ms = min(cutoff.all_ms, reading.wall_ms) if cutoff is not None else 0
         size, prune_mark = len(self._map.table.entries), self._map.context.prune_mark
-        return wire.Ready(number, rows, slowest_ms, mark, size, (), prune_mark)
+        return wire.Ready(number, rows, cutoff_ms, mark, size, (), prune_mark)
 
     def _cutoff(self, reading: Reading, their_ms: int) -> Cutoff | None:
         cutoff = self._state.absences.cutoff(reading)
@@ -153,11 +153,11 @@ class Sessions:
             link.session = None  # so that this one is not answered
         lwwmap = self._map
         busy = self._is_removing() or self._too_many(link, reading) or self._taken(link, message, reading)
-        if busy or not self._swept(reading, message.slowest_ms):
+        if busy or not self._swept(reading, message.cutoff_ms):
             link.send(encode(wire.Busy(message.session, lwwmap.tuning.busy_ms)))
             return
         self._put_off(self._remote(link), reading)
-        same = message.root == lwwmap.table.digest.root() and message.lasts == origins.lasts(lwwmap, message.slowest_ms)
+        same = message.root == lwwmap.table.digest.root() and message.lasts == origins.lasts(lwwmap, message.cutoff_ms)
         if same and not link.too_old:
             link.session = None
             link.repairs.compared += 1
@@ -165,7 +165,7 @@ class Sessions:
             origins.adopt(lwwmap, link.prune_mark, reading)
             link.send(encode(wire.Equal(message.session)))
             return
-        own = self._ready(message.session, reading, message.slowest_ms)
+        own = self._ready(message.session, reading, message.cutoff_ms)
         session = link.session = Session(
             message.session, own, self._map, opener=False, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
         )
@@ -272,7 +272,7 @@ class Sessions:
 
     def _on_window(self, session: Session, offer: wire.Offer, reading: Reading) -> None:
         self._counts["entries_received"] += len(offer.entries)
-        gone, better = self._offers(session, offer.entries, reading, self._state.slowest_ms(reading))
+        gone, better = self._offers(session, offer.entries, reading, self._state.cutoff_ms(reading))
         if session.bootstrapping:
             self._map.table.inherit([key for key, _ in offer.entries], used=offer.used)
         session.moved += len(offer.entries)
@@ -282,7 +282,7 @@ class Sessions:
         """Entries that answer something offered from here; in a session or outside of one."""
         session = link.session if link.session is not None and link.session.number == offer.session else None
         self._counts["entries_received"] += len(offer.entries)
-        gone, _ = self._offers(session, offer.entries, reading, self._state.slowest_ms(reading))
+        gone, _ = self._offers(session, offer.entries, reading, self._state.cutoff_ms(reading))
         inherit(link, self._map, (key for key, _ in offer.entries))
         if gone:
             link.send(encode(wire.Gone(gone)))
@@ -292,7 +292,7 @@ class Sessions:
             return
         if session.phase is Phase.ASKED:
             session.agree(tuple(link.too_old))
-            self._swept(reading, message.slowest_ms)
+            self._swept(reading, message.cutoff_ms)
         session.begin(message)
         for origin, upto in self._gaps.overtaken_stamps() if not self._remote(link) else ():
             link.send(encode(wire.Ahead(origin, upto, [])))  # X4: the ghosts of this backlog are not evicted values
@@ -313,9 +313,9 @@ class Sessions:
 
     def _on_list(self, session: Session, message: wire.List, reading: Reading) -> None:
         """Treat listed entries as offers without values. An entry that would be taken is asked for instead."""
-        lwwmap, slowest = self._map, self._state.slowest_ms(reading)  # once: it scans all members
+        lwwmap, cutoff_ms = self._map, self._state.cutoff_ms(reading)  # once: it scans all members
         entries = lwwmap.table.entries
-        lately = range((slowest or reading.wall_ms) - lwwmap.tuning.max_drift_ms, reading.wall_ms + 1)
+        lately = range((cutoff_ms or reading.wall_ms) - lwwmap.tuning.max_drift_ms, reading.wall_ms + 1)
         session.comparison.listed(message.nodes, dict(message.entries))
         for key, entry in message.entries:
             mine = entries.get(key)
@@ -325,7 +325,7 @@ class Sessions:
                     session.comparison.want(key)
                     continue
                 entry = (*entry[:STATE], GHOST, None)
-            gone, better = self._offers(session, [(key, entry)], reading, slowest)
+            gone, better = self._offers(session, [(key, entry)], reading, cutoff_ms)
             session.answers.window(session.number, gone, [], 0, True)
             session.comparison.find(better, version)
             mine = entries.get(key)
@@ -333,7 +333,7 @@ class Sessions:
                 session.comparison.find([key], version)
 
     def _offers(
-        self, session: Session | None, entries: Iterable[tuple[Key, Entry]], reading: Reading, slowest: int | None
+        self, session: Session | None, entries: Iterable[tuple[Key, Entry]], reading: Reading, cutoff_ms: int | None
     ) -> tuple[list[tuple[Key, int, int]], list[Key]]:
         """Apply offers. Returns the versions to answer with GONE, and the keys of entries that have beaten others."""
         lwwmap = self._map
@@ -345,7 +345,7 @@ class Sessions:
         for key, entry in others:
             before = lwwmap.table.entries.get(key) if entry[STATE] == DEAD else None
             is_overtaken = entry[STAMP] in backlogs.get(entry[ORIGIN], ())
-            verdict = lwwmap.offer(key, entry, reading, slowest, upto=(entry[ORIGIN] if is_overtaken else 0, 0))
+            verdict = lwwmap.offer(key, entry, reading, cutoff_ms, upto=(entry[ORIGIN] if is_overtaken else 0, 0))
             if verdict is Verdict.MERGED:
                 if before is not None and before[STATE] != DEAD:
                     died.append((key, entry[STAMP], entry[ORIGIN]))

@@ -74,7 +74,7 @@ class Table(ABC):
     scans_above = sys.maxsize
     #: The number of clears whose keys `scan_step` has yet to return. The budget counts these keys as shown until then.
     scans = 0
-    #: The writer or a reader of the shared memory of this host (`followers.mirror`). Only the native table uses it.
+    #: The writer or a reader of `followers.shared_memory`. Only the native table uses it.
     mirror: object = None
     _sums: dict[Key, Entry]
     _digest: Tree | None

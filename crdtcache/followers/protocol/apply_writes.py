@@ -13,22 +13,22 @@ from crdtcache.core.replica import Replica
 from crdtcache.errors import CounterError
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.messages import Broken, check_numbers, checked_entry, checked_key
-from crdtcache.followers.protocol.served_followers import FollowerState, Holders
+from crdtcache.followers.protocol.served_followers import FollowerState, KeyTracker
 
 _SAFE_NS: Final = 10_000_000_000  # by then a disk has the write, and a replica without peers can do no more for it
 
 
-class Intake:
+class WriteApplier:
     """Applies the writes of followers.
 
     `stranded` has those that are stored but not logged, because earlier ones are missing, each with its time of
     arrival.
     """
 
-    def __init__(self, replica: Replica, holders: Holders) -> None:
+    def __init__(self, replica: Replica, tracker: KeyTracker) -> None:
         self.stranded: deque[tuple[Record, FollowerState, int]] = deque()
         self.withdrawn: list[tuple[Key, Version, int]] = []  # the adds to revert, each with its time of arrival
-        self._replica, self._relay, self._holders = replica, replica.relay, holders
+        self._replica, self._relay, self._tracker = replica, replica.relay, tracker
 
     def view(self, follower: FollowerState, reading: Reading, key: Key) -> Entry:
         """The entry of `key` as it is sent to this follower."""
@@ -41,9 +41,9 @@ class Intake:
         replica, code = self._replica, request[0]
         key = request[4] if code == messages.WRITE else request[2 if code == messages.ADD else 1]
         if key is not None or code != messages.WRITE:
-            self._holders.track(follower, checked_key(key))
+            self._tracker.track(follower, checked_key(key))
         replica.take_events()  # those so far are not this follower's own
-        self._holders.writing, written, known = (follower, key), replica.operations.written, None
+        self._tracker.writing, written, known = (follower, key), replica.operations.written, None
         dropped = self._relay.dropped
         if code == messages.WRITE:
             known = checked_entry(request[5]) if key is not None else None
@@ -53,7 +53,7 @@ class Intake:
         else:
             self._touch(follower, request, reading)
         replica.take_events()
-        self._holders.writing = None  # a call in the same frame may change this key, as a confirmed add does
+        self._tracker.writing = None  # a call in the same frame may change this key, as a confirmed add does
         follower.applied += 1
         follower.unreported += self._relay.dropped - dropped
         if replica.operations.written != written:
@@ -100,7 +100,7 @@ class Intake:
         """N4: spread stranded writes once the writes before them are here, or will not come any more."""
         for _ in range(len(self.stranded)):
             record, follower, since_ns = self.stranded[0]
-            if self._relay.follows(record):
+            if self._relay.is_contiguous(record):
                 self._relay.write(record, reading)
                 follower.versions[record.origin] = max(record.stamp, follower.versions.get(record.origin, 0))
             elif (ready and self._replica.report.caught_up()) or reading.mono_ns - since_ns > _SAFE_NS:

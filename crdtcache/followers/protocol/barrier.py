@@ -11,15 +11,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from crdtcache.core.clock import Reading, stamp_ms
+from crdtcache.core.clock import MS, Reading, stamp_ms
 from crdtcache.core.replica import Replica
 from crdtcache.core.spread.acks import Owed
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.served_followers import FollowerState
-
-_MS: Final = 1_000_000
 
 
 class Barrier(NamedTuple):
@@ -46,7 +44,7 @@ class Barriers:
     def expect(self, followers: Iterable[Identity], reading: Reading) -> None:
         """The former replica of this host had these followers. Each may show its entries until its lease is over."""
         self._expected = {follower.number: follower for follower in followers}
-        self._expected_ns = reading.mono_ns + self._replica.tuning.silent_ms * _MS if self._expected else 0
+        self._expected_ns = reading.mono_ns + self._replica.tuning.silent_ms * MS if self._expected else 0
         self.changed()
 
     def arrived(self, follower: int) -> None:
@@ -74,11 +72,11 @@ class Barriers:
         ]
         reports = {}
         for follower in others:
-            report = follower.number + 1 if ahead and follower.reported[0] < clock else follower.owes()
+            report = follower.number + 1 if ahead and follower.reported.clock < clock else follower.owes()
             if report:
-                reports[follower], follower.syncs = report, True
+                reports[follower], follower.requests_ack = report, True
                 self._make_due(follower)
-        return Barrier(reports, stamp_ms(clock) if others and not ahead else 0, reading.mono_ns + _MS)
+        return Barrier(reports, stamp_ms(clock) if others and not ahead else 0, reading.mono_ns + MS)
 
     def has_aged(self, barrier: Barrier, reading: Reading) -> bool:
         """Whether each stamp that a follower makes from now on is beyond `barrier`."""

@@ -7,15 +7,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import Key
 from crdtcache.followers.protocol.messages import CALL, GET
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-_MS: Final = 1_000_000
-ASK_NS: Final = 30_000 * _MS
+ASK_NS: Final = 30_000 * MS
 """No caller waits longer for an entry or a value."""
 
 
@@ -43,7 +42,7 @@ class Call:
         """The request as it is sent."""
         if not self.name:
             return GET, self.number, self.arguments[0]
-        return CALL, self.number, self.name, max(0, self.until_ns - now_ns) // _MS, self.arguments
+        return CALL, self.number, self.name, max(0, self.until_ns - now_ns) // MS, self.arguments
 
 
 class Calls:

@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final, Protocol
 
-from crdtcache.core.clock import NEVER, STEP, Clock, Reading
+from crdtcache.core.clock import MS, NEVER, STEP, Clock, Reading
 from crdtcache.core.entry import (
     AS_OF,
     DEAD,
@@ -39,11 +39,10 @@ from crdtcache.errors import CounterError
 from crdtcache.followers.protocol.calls import ASK_NS, Call, Calls
 from crdtcache.followers.protocol.messages import ADD, WRITE, is_visible
 from crdtcache.followers.protocol.messages import TOUCH as RENEW
-from crdtcache.followers.protocol.near_cache import Near
+from crdtcache.followers.protocol.near_cache import NearCache
 from crdtcache.followers.protocol.write_queue import Queue, QueuedWrite
 from crdtcache.tuning import Tuning
 
-_MS: Final = 1_000_000
 _NOTHING: Final = dead_entry(0, 0)
 
 
@@ -70,7 +69,7 @@ class Follower:
         seed: int = 0,
     ) -> None:
         self.table, self.tuning, self.correction, self.seed = table, tuning, correction, seed
-        self.near, self.queue, self.calls = Near(table), Queue(queue_bytes), Calls()
+        self.near, self.queue, self.calls = NearCache(table), Queue(queue_bytes), Calls()
         self.clock = Clock(tuning.max_drift_ms, tuning.reject_ms)
         self.listening = self.attached = False
         self.emit: Callable[[list[Event]], None] | None = None
@@ -252,19 +251,19 @@ class Follower:
         new = QueuedWrite(code, 0, 0, stamp, key, entry).over(old, wall_ms) if code != WRITE else entry
         self.enqueue(code, stamp, key, entry)
         self.cache(key, new, used=True, is_sum=code == ADD or (code == RENEW and key in self.near.sums))
-        if self.queue.spoiled:
-            self.forget_spoiled()
+        if self.queue.lost_keys:
+            self.forget_lost()
         if self.listening and code != RENEW:
             before = old if is_visible(old, wall_ms) else None
             if new[STATE] == LIVE or before is not None:
                 self.events.append(Change("set" if new[STATE] == LIVE else "deleted", key, new, before, remote=False))
 
-    def forget_spoiled(self) -> None:
+    def forget_lost(self) -> None:
         """Forget the keys of writes that the queue has lost, since no upstream would correct what they show.
 
         Without an upstream they stay: the process is a cache of its own until it is attached.
         """
-        keys, self.queue.spoiled = self.queue.spoiled, []
+        keys, self.queue.lost_keys = self.queue.lost_keys, []
         if self.attached:
             self.near.forget(keys)
 
@@ -343,7 +342,7 @@ class Follower:
         if self.lease_ms == NEVER or (ends and key not in self.announcing):
             self.announcing.pop(key, None)
             return False
-        self.announcing[key] = self.call("announce", (key, expires_at), reading.mono_ns + self.tuning.silent_ms * _MS)
+        self.announcing[key] = self.call("announce", (key, expires_at), reading.mono_ns + self.tuning.silent_ms * MS)
         if ends:
             del self.announcing[key]
         return True

@@ -15,7 +15,7 @@ _NEAR_BYTES: Final = 8_000_000  # the cache of a follower of its host's replica,
 _MIRRORED_BYTES: Final = 2_000_000  # beside shared memory, it has only own writes, counters and missing keys
 
 
-class Limits(NamedTuple):
+class FollowerLimits(NamedTuple):
     """The memory of a follower in bytes; None for no limit."""
 
     cache: int | None  # of the cached entries
@@ -23,17 +23,17 @@ class Limits(NamedTuple):
     queue: int | None  # of the queued writes; as much as a replica would take, because a write must not be lost
 
 
-def follower_limits(max_bytes: int | None, follower_max_bytes: int | None, *, beside: bool) -> Limits:
-    """The limits for these settings. `beside`: it follows the replica of its own host."""
+def follower_limits(max_bytes: int | None, follower_max_bytes: int | None, *, same_host: bool) -> FollowerLimits:
+    """The limits for these settings. `same_host`: it follows the replica of its own host."""
 
     def cache(usual: int | None) -> int | None:
         return min(filter(None, (follower_max_bytes or usual, max_bytes)), default=None)
 
     queue = None if max_bytes is None else max(max_bytes, _NEAR_BYTES)
-    return Limits(cache(_NEAR_BYTES if beside else None), cache(_MIRRORED_BYTES), queue)
+    return FollowerLimits(cache(_NEAR_BYTES if same_host else None), cache(_MIRRORED_BYTES), queue)
 
 
-class Near:
+class NearCache:
     """A table that forgets whole keys when it is full.
 
     `dropped` has the forgotten keys that are not yet reported to the upstream. `sums` has the keys whose value is the

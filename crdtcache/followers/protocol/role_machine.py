@@ -6,7 +6,7 @@
        | become_replica                                                   become_follower |
        |                                                                                  v
     PROMOTING <---------------------------------------------------------------------- FOLLOWER
-               it has the host lock (N6), or no larger replica is left to follow (F10)
+               it has the host lock, or no larger replica is left to follow (F10)
 
 The machine only decides. Its driver stops the old backend, builds the new one, and then calls `become_...`.
 """
@@ -66,7 +66,7 @@ class RoleMachine:
         return self.larger is not None
 
     def review_follower(self, now_ns: int, *, connected: bool, has_host_lock: bool, orphaned: bool) -> bool:
-        """N6 and F10. Returns whether the node begins to promote.
+        """Apply F10, or take over a host. Returns whether the node begins to promote.
 
         `orphaned`: its upstream is about to leave, and a search has found no other one.
         """

@@ -32,13 +32,25 @@ class Batch(NamedTuple):
     at_ns: int
 
 
+class LastReport(NamedTuple):
+    """The state of the upstream in the last report to a follower."""
+
+    clock: int  # the replica's latest stamp
+    applied: int  # the number of the follower's writes that it had applied
+    ready: bool  # whether it was ready
+    authoritative: bool  # whether a miss there proved that the key is absent
+
+
+_NO_REPORT: Final = LastReport(0, 0, ready=False, authoritative=False)
+
+
 @dataclass(slots=True, eq=False)
 class FollowerState:
     """The follower at one connection."""
 
     link: int  # the number of the connection
-    bit: int  # identifies it in the bit masks of `Holders`
-    beside: bool  # whether it runs on the upstream's host
+    bit: int  # identifies it in the bit masks of `KeyTracker`
+    same_host: bool  # whether it runs on the upstream's host
     heard_ns: int  # when its last frame arrived
     identity: Identity | None = None  # None until its ATTACH
     home: str = ""  # the region whose regional values it may get; none if it runs an earlier release
@@ -61,9 +73,8 @@ class FollowerState:
     news: int = 0  # the last report that changed its cache
     asked: int = 0  # the oldest report whose requested ack may be outstanding
     echo_ms: int = 0  # the time at which it sent its last frame, on its own clock
-    # of the last report: the clock, `applied`, and whether the upstream was ready and authoritative
-    reported: tuple[int, int, bool, bool] = (0, 0, False, False)
-    syncs: bool = False  # the next report asks for an immediate ack
+    reported: LastReport = _NO_REPORT  # what it knows of the upstream
+    requests_ack: bool = False  # the next report asks for an immediate ack
     listens: bool = False  # whether it wants all changes as events
     dismissed: bool = False  # whether it was asked to hang up
 
@@ -92,7 +103,7 @@ class FollowerState:
         return parts
 
 
-class Holders:
+class KeyTracker:
     """Tracks which followers cache which keys. A change to a key that none caches costs one dict lookup.
 
     It marks their keys as stale, and `make_due` schedules a report for a follower.
@@ -106,10 +117,10 @@ class Holders:
         self.by_key: dict[Key, int] = {}  # key -> the bits of the followers that cache it
         self._by_bit: dict[int, FollowerState] = {}
 
-    def add(self, link: int, now_ns: int, *, beside: bool) -> FollowerState:
+    def add(self, link: int, now_ns: int, *, same_host: bool) -> FollowerState:
         """A new follower, with the lowest bit that is free."""
         bit = next(1 << index for index in range(len(self._by_bit) + 1) if 1 << index not in self._by_bit)
-        follower = self._by_bit[bit] = FollowerState(link, bit, beside, now_ns)
+        follower = self._by_bit[bit] = FollowerState(link, bit, same_host, now_ns)
         return follower
 
     def remove(self, follower: FollowerState) -> None:
@@ -145,7 +156,7 @@ class Holders:
         bits = self.by_key.get(key, 0)
         # Sets compare hashes first, and `python -bb` refuses to compare text with bytes.
         if bits and self.writing is not None and {self.writing[1]} == {key}:
-            bits &= ~self.writing[0].bit  # `Intake.write` checks whether the writer knows the result
+            bits &= ~self.writing[0].bit  # `WriteApplier.write` checks whether the writer knows the result
         while bits:
             follower = self._by_bit[bits & -bits]
             follower.stale[key] = None

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from crdtcache.core.clock import NEVER, PIN, STEP, Reading, stamp_ms
+from crdtcache.core.clock import MS, NEVER, PIN, STEP, Reading, stamp_ms
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, LIVE, ORIGIN, STATE, VALUE, Entry, Key, Version
 from crdtcache.core.events import Change, PeerDown, PeerGone, PeerUp
 from crdtcache.core.follower_relay import ceiling
@@ -19,10 +19,9 @@ from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import Broken, Identity, pack, unpack
 
-_MS: Final = 1_000_000
 _MOST_KEYS: Final = 2_048  # in one request
 _DROPS: Final = 256  # so many forgotten keys are reported without waiting for the next keepalive
-_LATE_NS: Final = 5_000 * _MS  # a call is dropped this long after its caller's timeout
+_LATE_NS: Final = 5_000 * MS  # a call is dropped this long after its caller's timeout
 
 
 class Attachment:
@@ -98,7 +97,7 @@ class Attachment:
 
     def is_silent(self, reading: Reading) -> bool:
         """Whether the upstream has sent nothing for `silent_ms`."""
-        return reading.mono_ns - self._heard_ns > self.follower.tuning.silent_ms * _MS
+        return reading.mono_ns - self._heard_ns > self.follower.tuning.silent_ms * MS
 
     def leave(self) -> None:
         """N8: return the origin with the next frame, if every write is sent by then. Call `lost` after that."""
@@ -131,7 +130,7 @@ class Attachment:
         if not current or key in calls.asked or not self.is_idle(reading):
             return None
         call = calls.get_sent(key, reading.mono_ns)
-        return call, pack((reading.mono_ns // _MS, self._number, False, ((messages.GET, call.number, key),)))
+        return call, pack((reading.mono_ns // MS, self._number, False, ((messages.GET, call.number, key),)))
 
     def poll(self, reading: Reading) -> bytes | None:
         """The next frame; None if there is nothing to send now."""
@@ -140,7 +139,7 @@ class Attachment:
         requests, self._requests = self._requests, []
         follower, ping = self.follower, reading.mono_ns >= self._ping_ns
         if ping:
-            self._ping_ns = reading.mono_ns + follower.tuning.keepalive_ms * _MS
+            self._ping_ns = reading.mono_ns + follower.tuning.keepalive_ms * MS
             follower.calls.expire(reading.mono_ns - _LATE_NS)
         # After the lease, the upstream may have closed the stream. An increment that is sent into it would be lost.
         if self.is_current(reading):
@@ -148,7 +147,7 @@ class Attachment:
         if not (requests or ping or self._answers):
             return None
         self._answers = False
-        return pack((reading.mono_ns // _MS, self._number, ping, requests))
+        return pack((reading.mono_ns // MS, self._number, ping, requests))
 
     def _add_requests(self, requests: list[Sequence[object]], reading: Reading, *, ping: bool) -> None:
         follower = self.follower
@@ -158,7 +157,7 @@ class Attachment:
             requests.append((messages.LISTEN, self._listens))
         if queue.unsent:
             requests += queue.take(self._largest, follower.home)
-            follower.forget_spoiled()
+            follower.forget_lost()
         if follower.calls.unsent:
             requests += follower.calls.take(queue.sent, reading.mono_ns)
         if queue.unsent:
@@ -190,9 +189,9 @@ class Attachment:
         follower, first = self.follower, not self.welcomed
         # first: frames that were buffered during a stall must not renew the lease
         follower.check_lease(reading.wall_ms)
-        age_ms, tuning = reading.mono_ns // _MS - echo_ms, follower.tuning
+        age_ms, tuning = reading.mono_ns // MS - echo_ms, follower.tuning
         if first or abs(wall_ms - reading.wall_ms) > tuning.max_drift_ms // 2:
-            reading = self._follow_clock(wall_ms, clock, age_ms, reading)
+            reading = self._sync_clock(wall_ms, clock, age_ms, reading)
         if clock > follower.clock.last:
             follower.clock.accept(clock)
         if age_ms < tuning.silent_ms:
@@ -300,7 +299,7 @@ class Attachment:
             reported = cached
         return self.follower.queue.over(key, reported, reading.wall_ms)
 
-    def _follow_clock(self, wall_ms: int, clock: int, age_ms: int, reading: Reading) -> Reading:
+    def _sync_clock(self, wall_ms: int, clock: int, age_ms: int, reading: Reading) -> Reading:
         """N1: adopt the upstream's time if the local clock differs. Returns the corrected reading."""
         follower, half = self.follower, (age_ms + 1) // 2
         offset = offset_of(wall_ms + half, reading.mono_ns)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import EXPIRES, Key, Version, is_key
 from crdtcache.core.events import Change, Event, PeerDown, PeerGone, PeerUp
 from crdtcache.core.replica import Replica
@@ -20,17 +20,16 @@ from crdtcache.core.report import Peer, row_of
 from crdtcache.core.spread.topology import GROUPS
 from crdtcache.errors import KeyTypeError
 from crdtcache.followers.protocol import messages
-from crdtcache.followers.protocol.apply_writes import Intake
+from crdtcache.followers.protocol.apply_writes import WriteApplier
 from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.messages import Broken, Identity, check_numbers, checked_key, pack, portable
-from crdtcache.followers.protocol.served_followers import Batch, FollowerState, Holders, Pending
+from crdtcache.followers.protocol.served_followers import Batch, FollowerState, KeyTracker, LastReport, Pending
 from crdtcache.followers.protocol.stream_and_lease import Attachment
 
 Service = Callable[..., Wait[object]]
 """Begins the work of a call. It gets the `FollowerState` that calls, and the arguments. It may raise ValueError."""
 
-_MS: Final = 1_000_000
 _MOST_NOTICES: Final = 200_000  # events that wait for one follower
 _SHORT: Final = 512  # bytes of a frame that may be a lone GET
 _MOST_CALLS: Final = 10_000
@@ -66,8 +65,8 @@ class Upstream:
             "withdraw": self._withdraw,
             **services,
         }
-        self._holders = Holders(self._make_due)
-        self.intake = Intake(replica, self._holders)
+        self._tracker = KeyTracker(self._make_due)
+        self.applier = WriteApplier(replica, self._tracker)
         self._lent: deque[tuple[int, int]] = deque(maxlen=_MOST_LENT)  # returned origins, each with the replica's
         #: The stamps of the latest confirmed adds, which the replica writes for its followers.
         self.adds: deque[tuple[int, Identity]] = deque(maxlen=_MOST_LENT)
@@ -80,10 +79,10 @@ class Upstream:
 
     # ---- connections ----------------------------------------------------------------------------------------------
 
-    def connected(self, number: int, reading: Reading, *, beside: bool) -> None:
-        """Register a new connection. `beside`: it comes from a process of this host."""
-        self.followers[number] = self._holders.add(number, reading.mono_ns, beside=beside)
-        self._relay.watch(self._holders.changed, self._holders.by_key)
+    def connected(self, number: int, reading: Reading, *, same_host: bool) -> None:
+        """Register a new connection. `same_host`: it comes from a process of this host."""
+        self.followers[number] = self._tracker.add(number, reading.mono_ns, same_host=same_host)
+        self._relay.watch(self._tracker.changed, self._tracker.by_key)
         self.barriers.changed()
 
     def lost(self, number: int, reading: Reading) -> None:
@@ -91,13 +90,13 @@ class Upstream:
         follower = self.followers.pop(number, None)
         if follower is None:
             return
-        self._holders.remove(follower)
+        self._tracker.remove(follower)
         self.due.pop(follower, None)
         for key in [key for key, bit in self._relay.loaders.items() if bit == follower.bit]:
             self._replica.operations.announce(key, 0, reading, by=follower.bit)
         if not self.followers:
             self._stop_watching()
-        if follower.beside:
+        if follower.same_host:
             self._review_ns = 0
         self.barriers.changed()
 
@@ -131,7 +130,7 @@ class Upstream:
         calls.expire(NEVER)
         attachment.follower.listening = False
         attachment.connected(reading)
-        self.connected(0, reading, beside=False)
+        self.connected(0, reading, same_host=False)
         follower = self.followers[0]
         while (frame := attachment.poll(reading)) is not None:
             self.receive(0, frame, reading)
@@ -158,7 +157,7 @@ class Upstream:
         found = [
             follower.identity
             for follower in self.followers.values()
-            if follower.beside and follower.identity is not None
+            if follower.same_host and follower.identity is not None
         ]
         return [Peer(*who[1:4], who.number, who.generation, "", True, 0, "alive", True) for who in found]
 
@@ -195,14 +194,14 @@ class Upstream:
             return None
         entry = table.promote(key)
         if entry is None or key in table.sums or key in table.former or 0 < entry[EXPIRES] <= reading.wall_ms:
-            entry = self.intake.view(follower, reading, key)
-        self._holders.track(follower, key)
-        if follower.beside:
+            entry = self.applier.view(follower, reading, key)
+        self._tracker.track(follower, key)
+        if follower.same_host:
             table.share(key)
         follower.echo_ms, follower.acknowledged, follower.heard_ns = echo_ms, acknowledged, reading.mono_ns
         follower.number += 1
         clock = self._replica.report.last_stamp
-        follower.reported = (clock, follower.applied, self.ready, self.authoritative)
+        follower.reported = LastReport(clock, follower.applied, self.ready, self.authoritative)
         state = (follower.number, echo_ms, reading.wall_ms, clock, follower.applied, follower.safe, self.ready, False)
         return pack((*state, ((messages.FOUND, call, portable(entry, key, follower.home)),), self.authoritative))
 
@@ -221,12 +220,12 @@ class Upstream:
         except (ValueError, TypeError, IndexError, KeyError, KeyTypeError) as error:
             raise Broken(f"a malformed frame: {error}") from None
         finally:
-            self._holders.writing = None
+            self._tracker.writing = None
             if follower.applied != applied:
                 follower.unsafe.append(Batch(follower.applied, tuple(follower.versions.items()), reading.mono_ns))
                 self._replica.relay.finish(reading)
-        if ping or follower.gets or follower.stale or follower.applied - follower.reported[1] >= _UNREPORTED:
-            self.intake.note_safe(follower, reading.mono_ns)
+        if ping or follower.gets or follower.stale or follower.applied - follower.reported.applied >= _UNREPORTED:
+            self.applier.note_safe(follower, reading.mono_ns)
             self.due[follower] = None
 
     def _take(self, follower: FollowerState, request: Any, reading: Reading) -> None:
@@ -235,15 +234,15 @@ class Upstream:
         self.changes += request[0] not in (messages.GET, messages.DROP, messages.USED)
         match request[0]:
             case messages.GET:
-                self._holders.track(follower, checked_key(request[2]))
+                self._tracker.track(follower, checked_key(request[2]))
                 self._replica.table.promote(request[2])
-                if follower.beside:
+                if follower.same_host:
                     self._replica.table.share(request[2])
                 follower.gets.append(request[1:3])
             case messages.WRITE | messages.ADD | messages.TOUCH:
-                self.intake.write(follower, request, reading)
+                self.applier.write(follower, request, reading)
             case messages.DROP:
-                self._holders.drop(follower, request[1])
+                self._tracker.drop(follower, request[1])
             case messages.USED:
                 for key in request[1]:
                     self._replica.table.promote(checked_key(key))
@@ -275,7 +274,7 @@ class Upstream:
         profile = self._replica.profile
         self.notify(follower, (messages.WELCOME, follower.origin, last, profile.limits.value_bytes, profile.region))
         self.barriers.arrived(identity.number)
-        if not (follower.beside and self._notify_peers(reading)):
+        if not (follower.same_host and self._notify_peers(reading)):
             self.notify(follower, (messages.PEERS, [*map(row_of, self.peers(reading.mono_ns))]))
         if self._retiring:
             self.notify(follower, (messages.RETIRE,))
@@ -295,13 +294,13 @@ class Upstream:
             except ValueError as error:
                 self.notify(follower, (messages.REPLY, number, None, str(error)))
             else:
-                follower.calls[number] = Pending(wait, reading.mono_ns + most_ms * _MS)
+                follower.calls[number] = Pending(wait, reading.mono_ns + most_ms * MS)
                 if undo := getattr(wait, "undo", None):  # it leaves before the lock is released, so before the change
                     self.notify(follower, (messages.UNDO, number, *undo))
 
     def _announce(self, follower: FollowerState, key: Key, expires_at: int) -> Wait[object]:
         check_numbers(expires_at, bits=54)
-        self._holders.track(follower, checked_key(key))
+        self._tracker.track(follower, checked_key(key))
         follower.stale[key] = None
         self._relay.watch_load(key)
         begins = (
@@ -321,14 +320,14 @@ class Upstream:
 
     def _withdraw(self, _follower: FollowerState, key: Key, stamp: int, origin: int) -> Wait[object]:
         check_numbers(stamp, origin, bits=64)
-        self.intake.withdrawn.append((checked_key(key), Version(stamp, origin), self._now.mono_ns))
+        self.applier.withdrawn.append((checked_key(key), Version(stamp, origin), self._now.mono_ns))
         return Done(True)
 
     # ---- events of the replica ------------------------------------------------------------------------------------
 
     def emit(self, events: Sequence[Event]) -> None:
         """Forward the events of the replica. A follower generates the events of its own writes itself."""
-        writer, written = self._holders.writing or (None, None)
+        writer, written = self._tracker.writing or (None, None)
         listeners = [follower for follower in self.followers.values() if follower.listens]
         for event in events:
             if isinstance(event, Change):
@@ -360,7 +359,7 @@ class Upstream:
     def is_busy(self) -> bool:
         """Whether something waits for a change of the replica. The driver then calls `advance` often."""
         return (
-            bool(self.intake.stranded or self.intake.withdrawn)
+            bool(self.applier.stranded or self.applier.withdrawn)
             or self.barriers.is_busy()
             or any(follower.calls for follower in self.followers.values())
         )
@@ -368,10 +367,10 @@ class Upstream:
     def advance(self, reading: Reading) -> list[int]:
         """Do what is due. Returns the connections to close: silent ones, and those that do not take their events."""
         now, self._now = reading.mono_ns, reading
-        if self.intake.stranded:
-            self.intake.rescue(reading, ready=self.ready)
-        if self.intake.withdrawn and (self.ready or self.authoritative):
-            self.intake.revert(reading)
+        if self.applier.stranded:
+            self.applier.rescue(reading, ready=self.ready)
+        if self.applier.withdrawn and (self.ready or self.authoritative):
+            self.applier.revert(reading)
         self.barriers.advance(reading)
         clock, ahead = self._replica.report.last_stamp, self.barriers.is_ahead(reading)
         for follower in self.followers.values():
@@ -379,16 +378,16 @@ class Upstream:
                 if wait.step() or now >= until_ns:
                     del follower.calls[number]
                     self.notify(follower, (messages.REPLY, number, wait.result(), ""))
-            is_outdated = follower.reported[2:] != (self.ready, self.authoritative)
-            if follower.identity is not None and (is_outdated or (ahead and follower.reported[0] < clock)):
+            is_outdated = (follower.reported.ready, follower.reported.authoritative) != (self.ready, self.authoritative)
+            if follower.identity is not None and (is_outdated or (ahead and follower.reported.clock < clock)):
                 self.due[follower] = None
         if now < self._review_ns:
             return []
         tuning = self._replica.tuning
-        self._review_ns = now + tuning.keepalive_ms * _MS // 4
+        self._review_ns = now + tuning.keepalive_ms * MS // 4
         self._notify_peers(reading)
         self._replica.links.prune(reading)
-        since_ns = now - (tuning.silent_ms + tuning.keepalive_ms // 10) * _MS  # the lease, and some drift of clocks
+        since_ns = now - (tuning.silent_ms + tuning.keepalive_ms // 10) * MS  # the lease, and some drift of clocks
         return [
             n
             for n, follower in self.followers.items()
@@ -413,14 +412,15 @@ class Upstream:
         if self.due.pop(follower, NEVER) is NEVER or follower.identity is None or follower.dismissed:
             return []
         follower.dismissed = (messages.DISMISS,) in follower.notices if self._retiring else False
-        parts, clock = follower.take(partial(self.intake.view, follower, reading)), self._replica.report.last_stamp
+        parts, clock = follower.take(partial(self.applier.view, follower, reading)), self._replica.report.last_stamp
         state = (follower.echo_ms, reading.wall_ms, clock, follower.applied, follower.safe, self.ready)
         frames = [pack((follower.number, *state, False, part, self.authoritative)) for part in parts[:-1]]
         follower.number += 1
-        frames.append(pack((follower.number, *state, follower.syncs, parts[-1], self.authoritative)))
-        if follower.syncs and follower.acknowledged >= follower.asked:
+        frames.append(pack((follower.number, *state, follower.requests_ack, parts[-1], self.authoritative)))
+        if follower.requests_ack and follower.acknowledged >= follower.asked:
             follower.asked = follower.number
-        follower.reported, follower.syncs = (clock, follower.applied, self.ready, self.authoritative), False
+        follower.requests_ack = False
+        follower.reported = LastReport(clock, follower.applied, self.ready, self.authoritative)
         return frames
 
 

@@ -97,7 +97,7 @@ class QueuedWrite:
 class Queue:
     """The queued writes, of at most `most_bytes` (None: no limit). `lost` counts those that were buried or dropped.
 
-    `sent`, `applied` and `safe` count the writes on the current connection. `spoiled` has the keys of lost writes.
+    `sent`, `applied` and `safe` count the writes on the current connection. `lost_keys` has the keys of lost writes.
     `unreported` counts the lost writes that no `wait_replicated` has reported.
     """
 
@@ -106,10 +106,10 @@ class Queue:
         "_unsafe",
         "bytes",
         "lost",
+        "lost_keys",
         "most_bytes",
         "of_key",
         "safe",
-        "spoiled",
         "unreported",
         "unsent",
     )
@@ -120,7 +120,7 @@ class Queue:
         self._unapplied: deque[QueuedWrite] = deque()
         self._unsafe: deque[QueuedWrite] = deque()
         self.of_key: dict[Key | None, list[QueuedWrite]] = {}  # those that are not applied
-        self.spoiled: list[Key] = []
+        self.lost_keys: list[Key] = []
         self.bytes = self.lost = self.unreported = self.safe = 0
 
     def __len__(self) -> int:
@@ -265,7 +265,7 @@ class Queue:
         self.unreported += not write.is_lost
         write.is_lost = True
         if write.key is not None:
-            self.spoiled.append(write.key)
+            self.lost_keys.append(write.key)
 
     def _bury(self, write: QueuedWrite) -> None:
         before, size = write.entry, write.size

@@ -76,7 +76,7 @@ class Crowd:
         if (server := self.servers.pop(node.index, None)) is not None:
             server.end(power=power)
         for process in list(self.processes.values()):
-            if process.node is node and (power or (leave and process.beside)):
+            if process.node is node and (power or (leave and process.same_host)):
                 self.end(process, power=power)
 
     def turned(self, node: SimNode) -> None:
@@ -106,7 +106,7 @@ class Crowd:
             self.world.engine.at(self.world.now + op.ttl_ms * MS, Rank.HEAL, self.start, node, op.by)
         elif process.stream is not None and op.kind == "hang up":
             process.stream.reset()
-        elif process.stream is not None and not process.beside:
+        elif process.stream is not None and not process.same_host:
             process.stream.swallowed = True
 
     def start(self, node: SimNode, slot: int) -> None:
@@ -124,7 +124,7 @@ class Crowd:
     def connect(self, process: Process) -> None:
         """Find an upstream for `process`. A worker that finds none becomes the replica."""
         here = process.node
-        if process.beside:
+        if process.same_host:
             server = self.servers.get(here.index)
             if process.review(has_host_lock=here.replica is None):
                 self.promote(process)
@@ -142,7 +142,7 @@ class Crowd:
             self._numbers += 1
             stream = Stream(self._numbers, here, server.node, (server.turn, process.turn))
             process.attach(stream, server)
-            server.accept(stream, beside=process.beside)
+            server.accept(stream, same_host=process.same_host)
 
     def move_on(self, process: Process) -> None:
         """The upstream of `process` is about to leave."""
@@ -162,13 +162,13 @@ class Crowd:
         self._successor = process
         node.start()
         self._successor = None
-        if process.beside:
+        if process.same_host:
             self.world.engine.at(self.world.now + _RESPAWN_MS * MS, Rank.HEAL, self.start, node, process.slot)
 
     def _take_over(self, successor: Process, server: UpstreamProcess) -> None:
         """As `Roles._take_over`."""
         replica, attachment, reading = server.replica, successor.attachment, server.node.reading()
-        peers = attachment.peers[successor.beside :]  # the upstream of a worker was killed
+        peers = attachment.peers[successor.same_host :]  # the upstream of a worker was killed
         members = [p for p in peers if not p.indirect and p.standing in ("alive", "suspect")]
         replica.map.clock.accept(successor.follower.clock.last)
         replica.links.meet(
@@ -176,7 +176,7 @@ class Crowd:
         )
         listening, replica.operations.listening = replica.operations.listening, False
         replica.relay.take(attachment.handoff_state(reading), reading)
-        siblings = attachment.siblings() if successor.beside else []
+        siblings = attachment.siblings() if successor.same_host else []
         server.inherit(attachment)
         replica.operations.listening = listening
         server.upstream.barriers.expect(siblings, reading)
@@ -188,12 +188,12 @@ class Crowd:
     def unsettled(self) -> str:
         """Why the followers are not at rest; "" if they are."""
         for process in self.processes.values():
-            served = process.node.index in self.servers if process.beside else self.servers
+            served = process.node.index in self.servers if process.same_host else self.servers
             if served and not process.is_at_rest():
                 return f"f{process.number} on n{process.node.index} is not attached, or waits for its upstream"
         if shifting := self.roles.unsettled():
             return shifting
-        stranded = [index for index, server in self.servers.items() if server.upstream.intake.stranded]
+        stranded = [index for index, server in self.servers.items() if server.upstream.applier.stranded]
         return f"n{stranded[0]} has writes of followers that it has not spread" if stranded else ""
 
     # ---- reports ----------------------------------------------------------------------------------------------------
@@ -246,7 +246,7 @@ class Crowd:
 
     def applied(self, server: UpstreamProcess, made: Made, *, buried: bool) -> None:
         """An upstream has applied a write. `buried`: as a tombstone, although it was a set."""
-        made.stranded = made.stranded or bool(server.upstream.intake.stranded)
+        made.stranded = made.stranded or bool(server.upstream.applier.stranded)
         for check in self._checks:
             check.applied(server, made, buried=buried)
         if buried:

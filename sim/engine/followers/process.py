@@ -57,7 +57,7 @@ class Surroundings(Protocol):
 
 
 class Process:
-    """One follower on the machine of `node`. `beside`: it is a worker.
+    """One follower on the machine of `node`. `same_host`: it is a worker.
 
     At slot 0, it is the process that was the replica there. `owed`: its writes that are not safe yet.
 
@@ -68,7 +68,7 @@ class Process:
     def __init__(self, crowd: Surroundings, node: SimNode, slot: int, number: int, role: RoleMachine) -> None:
         self.crowd, self.node, self.slot, self.number, self.role = crowd, node, slot, number, role
         machine = node.machine
-        self.beside = 0 < slot <= machine.workers
+        self.same_host = 0 < slot <= machine.workers
         self.stream: Stream | None = None
         self.server: UpstreamProcess | None = None
         self.owed: dict[QueuedWrite, Made] = {}
@@ -170,7 +170,7 @@ class Process:
                 self.detach()
                 return
             self.crowd.heard(self, frame)
-        if not self.beside and self.attachment.is_silent(self.reading()):
+        if not self.same_host and self.attachment.is_silent(self.reading()):
             self.detach()
 
     def _receive(self, frame: bytes) -> bool:

@@ -110,8 +110,8 @@ class UpstreamProcess:
         self._alarm, self._serving = 0, False
         self._changes: list[Change] | None = None  # during a turn: those that the checks are notified after it
         self._noted = 0  # the oracle knows the writes of the replica up to this stamp
-        self._write = self.upstream.intake.write
-        vars(self.upstream.intake).update(write=self._apply)
+        self._write = self.upstream.applier.write
+        vars(self.upstream.applier).update(write=self._apply)
         replica.operations.emit = self._notify
 
     @property
@@ -119,10 +119,10 @@ class UpstreamProcess:
         """Whether its process is still there."""
         return self.node.replica is self.replica
 
-    def accept(self, stream: Stream, *, beside: bool) -> None:
+    def accept(self, stream: Stream, *, same_host: bool) -> None:
         """A follower has connected."""
         self.streams[stream.number] = stream
-        self.upstream.connected(stream.number, self.node.reading(), beside=beside)
+        self.upstream.connected(stream.number, self.node.reading(), same_host=same_host)
         self.wake()
 
     def inherit(self, attachment: Attachment) -> None:
@@ -224,7 +224,7 @@ class UpstreamProcess:
             self._changes += [event for event in events if isinstance(event, Change)]
 
     def _apply(self, served: FollowerState, request: Any, reading: Reading) -> None:
-        """In the place of `Intake.write`."""
+        """In the place of `WriteApplier.write`."""
         self._note_own()
         if request[0] == messages.WRITE and self.replica.relay.limit(reading) >= request[3]:
             made = self.crowd.arrives(self, Version(request[3], request[1]))

@@ -502,7 +502,7 @@ def test_a_counter_shows_its_expiry() -> None:
 def test_an_interrupted_change_is_repaired() -> None:
     world = World("a")
     add(world, "a", delta=2), world.put("a", "free", 5), add(world, "a", "free")
-    world["a"].map.counters.veil(["hits"])
+    world["a"].map.counters.hide_sums(["hits"])
     world["a"]._state.dirty_ns = 0
     world["a"]._state.rebuild()
     assert (sums(world), sums(world, "free")) == ([2], [6])

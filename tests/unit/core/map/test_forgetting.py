@@ -150,7 +150,7 @@ def test_a_refused_late_write_is_noted_for_the_conditions():
     world.delete("a", "k")
     forgetting.forget_early(world["a"].map, "k", world.held("a", "k"), world.reading("a"))
     world.carry(("b", "a"))
-    assert (world.get("a", "k"), world["a"].map.journal.pressed) == (None, {"late writes": world.wall_ms("a")})
+    assert (world.get("a", "k"), world["a"].map.journal.last_loss_ms) == (None, {"late writes": world.wall_ms("a")})
 
 
 @pytest.mark.parametrize(("age_ms", "spares"), [(10, True), (FAST.min_dead_age_ms, False)])
@@ -183,4 +183,4 @@ def test_an_expired_entry_that_makes_room_before_the_first_member_still_beats_ol
         world.put("a", number, "x" * 2_000)
     assert world.held("a", "price") is None
     world.calm()
-    assert world.everywhere("price") == [None, None]
+    assert world.get("a", "price") is world.get("b", "price") is None

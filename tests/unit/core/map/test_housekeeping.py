@@ -95,7 +95,7 @@ def test_a_value_is_not_expected_from_a_slice_that_has_come():
     early = Early(world.put("a", "k", 1), None, now.mono_ns)
     lwwmap.evict("k", now)
     lwwmap.large.early["k"] = early
-    assert lwwmap.large.unbrought(lwwmap.context, now.mono_ns, lambda _: NEVER) == [("k", early)]
+    assert lwwmap.large.undelivered(lwwmap.context, now.mono_ns, lambda _: NEVER) == [("k", early)]
 
 
 def test_the_horizon_does_not_refuse_the_number_that_a_counter_starts_from():

@@ -161,9 +161,9 @@ def test_an_early_version_waits_a_moment_for_a_slice_that_no_row_has_named():
         if stored := world.held("a", "k"):
             lwwmap.gone("k", stored[:2], reading)
         lwwmap.offer("k", (stamp, 5, stamp, 5, 0, stamp, GHOST, None), reading, None, capped=True)
-    assert lwwmap.large.unbrought(lwwmap.context, reading.mono_ns, lambda _: 0) == []
+    assert lwwmap.large.undelivered(lwwmap.context, reading.mono_ns, lambda _: 0) == []
     later_ns = reading.mono_ns + world.tuning.context_ms * MS
-    assert [key for key, _ in lwwmap.large.unbrought(lwwmap.context, later_ns, lambda _: 0)] == ["k"]
+    assert [key for key, _ in lwwmap.large.undelivered(lwwmap.context, later_ns, lambda _: 0)] == ["k"]
 
 
 def test_an_origin_that_a_session_is_fetching_may_have_more_dots_and_an_empty_slice_is_no_duplicate():

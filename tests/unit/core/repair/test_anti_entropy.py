@@ -89,8 +89,8 @@ def test_a_list_needs_the_slowest_clock_once(monkeypatch: pytest.MonkeyPatch) ->
     world.pump("b", "a")
     [pipe] = [pipe for ends, pipe in world.pipes.items() if ends == ("b", "a")]
     pipe.frames.clear()  # lost, so that the digests differ
-    plain, looks = ReplicaState.slowest_ms, []
-    monkeypatch.setattr(ReplicaState, "slowest_ms", lambda *given: looks.append(1) or plain(*given))
+    plain, looks = ReplicaState.cutoff_ms, []
+    monkeypatch.setattr(ReplicaState, "cutoff_ms", lambda *given: looks.append(1) or plain(*given))
     b, [link] = world["b"], world["b"]._state.links.values()
     session = link.session = Session(
         2, Ready(2, [], 0, (0, 0), 0, ()), b.map, opener=True, now_ns=world.reading("b").mono_ns
