@@ -39,24 +39,22 @@ class Timers:
         self.rounds, self.joining = components.rounds, components.joining
         self.forwarding, self.sessions, self.outbox = components.forwarding, components.sessions, components.outbox
         self.gossip_ns = reading.mono_ns
-        self._expected_ns = 0  # when `advance` was due; shows whether this process was stalled
+        self._expected_ns: list[int] = []  # the timers that were set ahead, the earliest first
         self._ran_ns = 0  # when the last frame or timer was handled
         self._stalled = False
 
     def deadline(self) -> int | None:
         """The earliest time of the table."""
         due = min(map(call, _DUE, repeat(self)))
-        if due:  # 0 means at once, and does not say since when
-            # Only a timer that was set ahead can be late. Others, such as the sweeper's, may begin in the past.
-            state = self.state
-            timers = [state.detector.due_ns, _pull_ns(self), self.joining.pauses.due_ns]
-            if state.links:
-                timers += self.gossip_ns, self.links.due_ns, self.sessions.due_ns()
-            else:
-                timers.append(state.directory.book.next_call_ns)
-            # It stays expected until `advance` runs: an overloaded process handles frames all the time, but late.
-            ahead = [at for at in timers if self._ran_ns < at < NEVER or 0 < at == self._expected_ns]
-            self._expected_ns = min(ahead, default=0)
+        # Only a timer that was set ahead can be late. Others, such as the sweeper's, may begin in the past.
+        state = self.state
+        timers = [state.detector.due_ns, _pull_ns(self), self.joining.pauses.due_ns]
+        if state.links:
+            timers += self.gossip_ns, self.links.due_ns, self.sessions.due_ns()
+        else:
+            timers.append(state.directory.book.next_call_ns)
+        # Each stays expected until `advance` runs: an overloaded process handles frames all the time, but late.
+        self._expected_ns = sorted([at for at in timers if self._ran_ns < at or at in self._expected_ns])
         return due if due < NEVER else None
 
     def advance(self, reading: Reading) -> None:
@@ -73,13 +71,13 @@ class Timers:
     def note_stall(self, now_ns: int) -> None:
         """Note whether the last deadline has passed long ago."""
         self._ran_ns = now_ns
-        if 0 < self._expected_ns < now_ns - _LATE_NS:
+        if self._expected_ns and self._expected_ns[0] < now_ns - _LATE_NS:
             self._stalled = True
 
     def forgive_silence(self, now_ns: int) -> None:
         """The stall rule: if this process was stalled, it has not read yet what its peers sent meanwhile."""
         self.note_stall(now_ns)
-        self._expected_ns = 0
+        self._expected_ns = []
         if self._stalled:
             self._stalled = False
             for link in self.state.links.values():

@@ -55,7 +55,7 @@ def frames_hide_a_stall() -> list[Patch]:
     deadline = Timers.deadline
 
     def broken(self: Any) -> int | None:
-        self._expected_ns = 0
+        self._expected_ns = []
         return deadline(self)
 
     return [Patch(Timers, "deadline", broken)]

@@ -314,7 +314,7 @@ def receipt_when_sent() -> list[Patch]:
 @bug("stalled-link")
 def stall_rule_off() -> list[Patch]:
     """Links: a process that stalled closes links although it has not read their frames yet."""
-    return [Patch(Timers, "_expected_ns", property(lambda _: 0, lambda *_: None))]
+    return [Patch(Timers, "_expected_ns", property(lambda _: [], lambda *_: None))]
 
 
 @bug("stalled-link")

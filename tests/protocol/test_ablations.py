@@ -230,7 +230,7 @@ def no_frame_age(patch: Patch) -> None:
 
 
 def no_stall_rule(patch: Patch) -> None:
-    patch.setattr(Timers, "_expected_ns", property(lambda self: 0, lambda self, value: None), raising=False)
+    patch.setattr(Timers, "_expected_ns", property(lambda self: [], lambda self, value: None), raising=False)
 
 
 def jumps_believed(patch: Patch) -> None:

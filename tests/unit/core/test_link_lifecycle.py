@@ -82,6 +82,20 @@ def test_a_stall_shows_by_the_timer_of_keepalives():
     assert world["a"].report.peers()[0].connected
 
 
+def test_a_stall_shows_although_frames_have_settled_the_earliest_timer():
+    world = star(2, replace(QUIET, probe_timeout_ms=100_000))
+    world.run(10)
+    replica, detector = world["a"], world["a"]._state.detector
+    for number in range(3 * FAST.silent_ms // 200):
+        detector.due_ns = world.reading("a").mono_ns + 1
+        replica.deadline()
+        world.now_ms += 200
+        world.put("0", "k", number)
+        world.carry(("0", "a"))
+    replica.advance(world.reading("a"))
+    assert [peer.connected for peer in replica.report.peers()] == [True, True]
+
+
 def test_a_process_that_reads_frames_and_never_gets_to_its_timers_is_stalled_too():
     """The frames of one peer kept it busy, while those of the other waited behind its timer."""
     world = star(2, replace(QUIET, probe_timeout_ms=100_000))

@@ -298,7 +298,7 @@ def test_of_ten_thousand_processes_that_lived_for_a_minute_each_no_trace_is_left
         world.now_ms += 59_000
         if number % 500 == 499:
             for replica in replicas:  # a stall is not what this is about
-                replica._timers._expected_ns = 0
+                replica._timers._expected_ns = []
                 for link in replica._state.links.values():
                     link.heard_ns += 500 * 59_000 * MS
             world.run(2_000, 1_000)
