@@ -177,7 +177,8 @@ class Cached(functools.partial[Any], Generic[P, R]):
         """Delete every result of this function on every node: all keys that its `key=` can produce.
 
         A template is taken by its word: "user:{id}" also owns "user:1:cart". Raises TypeError for `key=function`.
-        A result that another node is computing just now may be stored afterwards. `Namespace.clear` removes it, too.
+        It misses results that this node has not heard of: one that another node is computing just now, or has stored
+        beyond a partition. `invalidate_tags` and `Namespace.clear` remove those, too.
         """
         self._invalidate_where(self.key_of.below, self.key_of.owns)
         self._loader.hits = self._loader.misses = 0

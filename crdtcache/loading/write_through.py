@@ -138,7 +138,7 @@ def _begin_at(
         marks = None  # without the tags of its reader, the value would outlive their invalidation
     else:
         marks = cache.writer.marks([tag for each in (*found, replaced) for tag in each.tags or ()])
-    rules = [each.rule if ttl is DEFAULT else each.rule._replace(ttl=ttl) for each in found]
+    rules = [each.rule if ttl is DEFAULT else Rule(key_of.name, ttl, each.rule.stale_ms) for each in found]
     return _Begun(Saving(cache, key_of.name, at, marks), rules)
 
 

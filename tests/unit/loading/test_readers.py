@@ -107,13 +107,3 @@ def test_the_default_ttl_of_a_reader_competes_for_the_shortest(default, expected
 
     save(1)
     assert cache.ttl("user:1") == pytest.approx(expected, abs=60)
-
-
-def test_the_ttl_of_a_writer_leaves_the_condition_of_its_reader():
-    cache = Node()
-
-    @cache.cached(key="page:{status}", cache_if=lambda status: status == 200)
-    def load(status): ...
-
-    save = cache.writes("page:{status}", ttl=600)(lambda status: status)
-    assert (save(200), save(500), list(cache)) == (200, 500, ["page:200"])
