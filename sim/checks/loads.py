@@ -84,6 +84,7 @@ class FreshLoads(Check):
         """Whether `write` or its successor may have left no trace by the time when `load` arrived.
 
         A tombstone waits for no member beyond a long absence (G3), and neither does the horizon of a full cache (F5).
+        A full replica that has started without a peer forgets its expired entries at once (D7).
         """
         world = self.world
         later = [each for each in world.oracle.writes[write.key] if each.order >= write.order]
@@ -91,7 +92,9 @@ class FreshLoads(Check):
         if any(each.removal and each.at < aged and outlives(world, load.version, each) for each in later):
             return True
         is_given_up = any(each.version in world.oracle.waived for each in later)
-        return is_given_up and overlaps(world.long_absences, load.at / MS, write.at / MS)
+        limited = [each for each in later if world.plan.machines[each.node].max_bytes]
+        has_made_room = any(each.may_expire_by(world.unix_ms + world.skew_ms) for each in limited)
+        return (is_given_up or has_made_room) and overlaps(world.long_absences, load.at / MS, write.at / MS)
 
     def _beaten(self, write: Write, load: Write) -> bool:
         former = [w for w in self.world.oracle.writes[load.key] if w.at <= load.began and w.kind != "claim"]

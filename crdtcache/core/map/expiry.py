@@ -110,6 +110,9 @@ def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     They may not die (D2), so they are forgotten instead. If others may store them too, their origin is not
     accounted for any more. That is impossible for own entries that a fork shares, so these go on waiting. A few of them
     end the step, because each write takes one while the memory is full.
+
+    Refused: to note them in the horizon. It would refuse live sessions of the same shares when others offer them again,
+    and G4 lets an older write follow an expired one anyway.
     """
     waiting = 0
     for _ in range(min(count, len(lwwmap.expired_entries.overdue))):
@@ -127,8 +130,6 @@ def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
         eviction.drop(lwwmap, key, entry, reading)
         if not nowhere_else:
             _uncover(lwwmap, entry[ORIGIN])
-        elif entry[STATE] in (LIVE, GHOST):  # F5: no other node has anything that beats an older write
-            lwwmap.horizon.note([lwwmap.table.digest.keyhash64(key)], [expired_entry(entry)])
 
 
 def _uncover(lwwmap: LWWMap, origin: int) -> None:

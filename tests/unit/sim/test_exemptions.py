@@ -65,6 +65,7 @@ EXEMPTIONS = {
         FreshLoads,
         "loads-ordered-by-their-end",
     ),
+    "or has expired there, and made room": (kitchen_sink(9800485), FreshLoads, "loads-ordered-by-their-end"),
     "but not in a short one": ({"scenario": "deploy-in-a-cut"}, FreshLoads, "g1-tombstones-forced-out"),
     "a disk has stamps of a wrong clock": (
         {"scenario": "slow-loads", "faults": [FAST_CLOCK], "disk": "good"},

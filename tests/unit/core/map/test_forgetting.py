@@ -169,18 +169,3 @@ def test_a_round_that_spares_an_absent_member_leaves_the_low_end_for_the_next():
         world.put("a", world.now_ms, "v")
         world.run(5)
     assert world["a"]._components.rounds._spared > world["a"].map.horizon.born
-
-
-def test_an_expired_entry_that_makes_room_before_the_first_member_still_beats_older_writes():
-    world = World("b")
-    world.add("a", seeded=True, max_bytes=60_000)
-    world.run(100)
-    world.put("b", "price", "old")
-    world.run(100)
-    world.put("a", "price", "new", 100)
-    world.run(300)
-    for number in range(40):
-        world.put("a", number, "x" * 2_000)
-    assert world.held("a", "price") is None
-    world.calm()
-    assert world.get("a", "price") is world.get("b", "price") is None
