@@ -92,7 +92,7 @@ class FreshLoads(Check):
         if any(each.removal and each.at < aged and outlives(world, load.version, each) for each in later):
             return True
         is_given_up = any(each.version in world.oracle.waived for each in later)
-        limited = [each for each in later if world.plan.machines[each.node].max_bytes]
+        limited = [each for each in later if world.plan.machines[each.node].max_bytes and world.alone(each)]
         has_made_room = any(each.may_expire_by(world.unix_ms + world.skew_ms) for each in limited)
         return (is_given_up or has_made_room) and overlaps(world.long_absences, load.at / MS, write.at / MS)
 

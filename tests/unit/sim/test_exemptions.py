@@ -65,7 +65,7 @@ EXEMPTIONS = {
         FreshLoads,
         "loads-ordered-by-their-end",
     ),
-    "or has expired there, and made room": (kitchen_sink(9800485), FreshLoads, "loads-ordered-by-their-end"),
+    "or has expired there, and made room": (kitchen_sink(9800485), FreshLoads, "c4-without-last"),
     "but not in a short one": ({"scenario": "deploy-in-a-cut"}, FreshLoads, "g1-tombstones-forced-out"),
     "a disk has stamps of a wrong clock": (
         {"scenario": "slow-loads", "faults": [FAST_CLOCK], "disk": "good"},
@@ -148,6 +148,18 @@ def test_the_later_set_must_win_although_both_writers_started_before_their_seed(
     plan = make("late-seed", 0, nodes=3, calm_ms=4_000, ops=ops, count=0, machines=machines)
     assert long_absences(plan) == [(0, 2_000 + settling_ms(plan))]
     assert_found(plan, Clients, "o2-the-older-value-wins")
+
+
+def test_a_lone_full_replica_must_beat_a_load_until_its_write_expires():
+    ops = [
+        Op(1_000_000, 0, "begin", "k"),
+        Op(1_500_000, 1, "put", "k", "new", 5_000),
+        Op(1_800_000, 0, "load", "k", "old"),
+    ]
+    given = {"faults": [cut(((0, 1),), 0, 3_000)], "machines": {1: {"start_ms": 500, "max_bytes": 8_000}}}
+    plan = make("lone-writer", 0, nodes=2, calm_ms=4_000, ops=ops, count=0, **given)
+    assert long_absences(plan)
+    assert_found(plan, FreshLoads, "loads-ordered-by-their-end")
 
 
 def assert_found(plan, check, bug):
