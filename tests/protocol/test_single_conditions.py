@@ -55,7 +55,7 @@ def test_the_touch_of_a_follower_concerns_only_the_version_that_it_saw():
     now = world.reading("a")
     world["a"].relay.touch("k", seen, world["a"].relay.limit(now), now.wall_ms + HOUR_MS, now)
     assert world.held("a", "k")[EXPIRES] == now.wall_ms + 5_000
-    world["a"].relay.touch("k", current, now.wall_ms + HOUR_MS, now)
+    world["a"].relay.touch("k", current, world["a"].relay.limit(now), now.wall_ms + HOUR_MS, now)
     assert world.held("a", "k")[EXPIRES] == now.wall_ms + HOUR_MS
 
 
