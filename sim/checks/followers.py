@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Protocol
 
 from crdtcache.core.clock import NEVER, stamp_ms
@@ -28,6 +29,7 @@ class WatchedCrowd(Protocol):
     servers: dict[int, UpstreamProcess]
     past: list[UpstreamProcess]
     writes: dict[tuple[int, int], Made]
+    increments: Counter[tuple[int, int]]
 
 
 class FollowerCheck(Check):
@@ -192,17 +194,13 @@ class CountedOnce(FollowerCheck):
 
     name = "N5"
 
-    def __init__(self, world: Watched) -> None:
-        super().__init__(world)
-        self._made: set[tuple[int, int]] = set()
-
     def counted(self, server: UpstreamProcess, served: FollowerState, stamp: int, registers: list[Write]) -> None:
-        """Check the increment against all earlier ones of its follower."""
+        """Check the increment against the calls of its follower."""
+        assert self.crowd is not None
         assert served.identity is not None
         who = served.identity.number
-        if (who, stamp) in self._made:
+        if self.crowd.increments[who, stamp] < 0:
             raise self.fail(f"has made the increment {stamp:x} of f{who} again", node=server.node.index)
-        self._made.add((who, stamp))
         if registers and registers[0].as_of > stamp:
             text = f"has put the increment {stamp:x} of f{who} into a register from {registers[0].as_of:x}"
             raise self.fail(text, node=server.node.index, key=registers[0].key)

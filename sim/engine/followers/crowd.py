@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from crdtcache.core.clock import NEVER
@@ -42,6 +43,8 @@ class Crowd:
         self.processes: dict[tuple[int, int], Process] = {}
         self.servers: dict[int, UpstreamProcess] = {}
         self.past: list[UpstreamProcess] = []
+        # Queued and not yet made, by follower and stamp. A clock that is set back may issue a stamp twice.
+        self.increments: Counter[tuple[int, int]] = Counter()
         self.writes: dict[tuple[int, int], Made] = {}
         self._checks = [check for check in checks if isinstance(check, FollowerCheck)]
         self._numbers = 0
@@ -255,6 +258,8 @@ class Crowd:
 
     def counted(self, server: UpstreamProcess, served: FollowerState, stamp: int, registers: list[Write]) -> None:
         """An upstream has made the increment that a follower had stamped so."""
+        assert served.identity is not None
+        self.increments[served.identity.number, stamp] -= 1
         for check in self._checks:
             check.counted(server, served, stamp, registers)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Protocol
 
 from crdtcache.core.clock import Reading
@@ -9,7 +10,7 @@ from crdtcache.core.entry import DEAD, STATE, Entry, Key, Version, order_of
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.protocol.follower import Follower
-from crdtcache.followers.protocol.messages import WRITE, Broken, Identity
+from crdtcache.followers.protocol.messages import ADD, WRITE, Broken, Identity
 from crdtcache.followers.protocol.role_machine import RoleMachine
 from crdtcache.followers.protocol.stream_and_lease import Attachment
 from crdtcache.followers.protocol.write_queue import QueuedWrite
@@ -33,6 +34,7 @@ class Surroundings(Protocol):
     """The crowd, as a follower sees it."""
 
     luck: Luck
+    increments: Counter[tuple[int, int]]
 
     def connect(self, process: Process) -> None:
         """Find an upstream for it."""
@@ -304,6 +306,8 @@ class Process:
         self.written_bytes += _WRITE_BYTES + len(str(key)) + len(str(entry))
         write = self._enqueue(code, stamp, key, entry)
         self._restamped = self._receiving
+        if code == ADD:
+            self.crowd.increments[self.number, stamp] += 1
         if code == WRITE:
             # The time of a write that is stamped again is not known, so no check relies on it.
             at = 0 if self._receiving else now
