@@ -144,11 +144,9 @@ def test_frames_that_are_too_old(world):
 
 
 def test_a_link_given_up_with_its_frames_unread(world):
-    check(world, Stalled).gave_up(world.nodes[0], 250 * MS)
-    expect("I12", check(world, Stalled).gave_up, world.nodes[0], 251 * MS)
-    world.nodes[0].service_ns = 3 * MS
-    check(world, Stalled).gave_up(world.nodes[0], 265 * MS)
-    expect("I12", check(world, Stalled).gave_up, world.nodes[0], 266 * MS)
+    limit = (world.tuning.keepalive_ms + 250) * MS
+    check(world, Stalled).gave_up(world.nodes[0], limit)
+    expect("I12", check(world, Stalled).gave_up, world.nodes[0], limit + MS)
 
 
 def test_only_frames_count_as_unread(world):
@@ -200,12 +198,11 @@ def test_each_expired_entry_may_be_answered_gone_once_when_all_agree(world):
     expect("I14", quiet.final)
 
 
-def test_a_process_counts_as_slow_only_for_the_frames_that_have_waited_since_then(world):
-    stalled, node = check(world, Stalled), world.nodes[0]
-    world.plan = world.plan.but(faults=(Fault("slow", 2_000, 2_720, nodes=(0,), amount=10_000),))
-    stalled.gave_up(node, 290 * MS)
-    for unread_ms in (270, 310):
-        expect("I12", stalled.gave_up, node, unread_ms * MS)
+def test_a_slow_process_gets_no_more_time_to_read_a_refutation(world):
+    stalled, node, limit = check(world, Stalled), world.nodes[0], (world.tuning.keepalive_ms + 250) * MS
+    node.service_ns = 10 * MS
+    stalled.judged(node, 1, "silent", limit)
+    expect("I12", stalled.judged, node, 1, "silent", limit + MS)
 
 
 def test_an_entry_that_expires_when_all_agree_excuses_one_session(world):
