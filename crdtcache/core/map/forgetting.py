@@ -19,7 +19,6 @@ from typing import Final
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import (
-    AS_OF,
     COUNT,
     DEAD,
     EXPIRES,
@@ -83,7 +82,6 @@ def forget_unnamed(
     for key in others:
         entry, shown = entries[key], lwwmap.table.shown(key)
         if forget_early(lwwmap, key, entry, reading):
-            lwwmap.loads.forgot(key, entry[AS_OF])
             lwwmap.journal.shed += 1
             lwwmap.journal.evicted += shown is not None
             if shown is not None:

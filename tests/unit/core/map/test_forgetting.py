@@ -169,3 +169,12 @@ def test_a_round_that_spares_an_absent_member_leaves_the_low_end_for_the_next():
         world.put("a", world.now_ms, "v")
         world.run(5)
     assert world["a"]._components.rounds._spared > world["a"].map.horizon.born
+
+
+def test_a_load_loses_to_a_write_that_was_answered_gone_meanwhile():
+    world = World("a")
+    lwwmap, reading = world["a"].map, world.reading("a")
+    as_of = lwwmap.loads.began("k", reading)
+    assert lwwmap.gone("k", world.put("a", "k", "newer"), reading)
+    assert not lwwmap.put_loaded("k", "older", 0, as_of, reading)
+    assert lwwmap.put_loaded("k", "fresh", 0, lwwmap.loads.began("k", reading), reading)
