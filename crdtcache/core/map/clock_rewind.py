@@ -80,7 +80,7 @@ def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[
         if version[1] == origin:  # a load keeps its duration
             as_of = max(stamp - (entry[STAMP] - as_of), seen + 1)
         again: Entry = (*version, stamp, origin, expires, as_of, entry[STATE], value)
-        lwwmap.replace(key, again, entry, reading, remote=False, silent=True)
+        lwwmap.replace(key, again, entry, reading, remote=True, silent=True)  # V1: this is no use of the value
         if lwwmap.large.awaited.get(key) == entry[:2]:
             lwwmap.large.expect(key, again, None, reading)  # its value is wanted under the new version
         log.append(origin, stamp, key, base if base is not None or as_of == stamp else order_of(again))

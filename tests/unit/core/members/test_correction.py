@@ -549,3 +549,17 @@ def test_a_correction_never_takes_a_clock_further_from_its_peer(measured_ms, mov
     correction = Correction(1_000, Reading(WALL_MS, 0))
     peer = ClockOffset(WALL_MS + measured_ms, WALL_MS + measured_ms, error_ms=3_000, since_ns=0)
     assert correction.judge([(True, peer)], 0) == moved_ms
+
+
+def test_entries_that_are_stamped_again_do_not_count_as_used() -> None:
+    world = World("ab", maxsize=20)
+    world.link_all()
+    world.put("a", "hot", 1)
+    world.run(1_000)
+    for number in range(19):
+        world.put("b", number, number)
+    world.calm()
+    stored, now = world["a"].map, world.reading("a")
+    stored.table.promote("hot")
+    assert len(rewind(stored, 5, 60_000, Reading(now.wall_ms - 60_000, now.mono_ns))) == 20
+    assert stored.table.oldest() == 0
