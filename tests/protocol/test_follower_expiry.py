@@ -118,3 +118,19 @@ def test_an_expired_part_leaves_the_sum_while_it_waits_for_an_absent_member(worl
     world.cut_off("c")
     world.run(5_200, 100)
     assert process.get("n") == 1
+
+
+def test_the_touches_of_one_follower_keep_their_order_in_a_backlog_of_any_length(world, monkeypatch):
+    monkeypatch.setattr("crdtcache.core.follower_relay._MOST_TOUCHES", 1)
+    world.put("a", "other", "Bob")
+    process = reader(world)
+    assert process.get("other") == "Bob"
+    process.frozen = True
+    for key, ttl_ms in ("session", 2_000), ("other", 2_000), ("session", HOUR_MS):
+        touch(process, ttl_ms, key)
+    world.run(100)
+    process.frozen = False
+    process.attach("a")
+    world.run(11_000, 100)
+    assert world.everywhere("session") == ["Ada"] * 3
+    assert not world.upstream("a").followers[process.link].backlog_touches

@@ -55,6 +55,8 @@ class WriteApplier:
         replica.take_events()
         self._tracker.writing = None  # a call in the same frame may change this key, as a confirmed add does
         follower.applied += 1
+        if follower.applied == follower.backlog:
+            follower.backlog_touches.clear()
         follower.unreported += self._relay.dropped - dropped
         if replica.operations.written != written:
             follower.versions[replica.origin] = replica.operations.written.stamp
@@ -88,9 +90,12 @@ class WriteApplier:
         stamp = request[5] if len(request) > 5 else self._relay.limit(reading)
         check_numbers(expires_at, bits=54)
         check_numbers(stamp)
-        has_waited = follower.applied < follower.backlog  # all others count in the order of their arrival
-        if not (has_waited and self._relay.is_touch_outdated(key, stamp)):
-            self._relay.touch(key, version, stamp, expires_at, reading)
+        # Only the first valid touch of a key in a backlog is compared. All others count in the order of their arrival.
+        if follower.applied < follower.backlog and key not in follower.backlog_touches:
+            if self._relay.is_touch_outdated(key, stamp):
+                return
+            follower.backlog_touches[key] = None
+        self._relay.touch(key, version, stamp, expires_at, reading)
 
     def is_stranded(self, follower: FollowerState) -> bool:
         """N4: whether writes of this follower are applied, and wait for earlier ones before they are spread."""

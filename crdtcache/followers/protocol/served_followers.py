@@ -65,6 +65,7 @@ class FollowerState:
     versions: dict[int, int] = field(default_factory=dict)  # by origin, the last stamp that was written for it
     unsafe: deque[Batch] = field(default_factory=deque)  # applied writes that it must keep for another upstream
     backlog: int = 0  # the number of writes in its queue when it attached
+    backlog_touches: dict[Key, None] = field(default_factory=dict)  # the keys that those have touched so far
     applied: int = 0  # the number of its writes that were applied
     safe: int = 0  # the number of those that it need not keep
     unreported: int = 0  # the number of its lost writes that no `wait_replicated` has reported
