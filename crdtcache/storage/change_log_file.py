@@ -72,9 +72,7 @@ class Database(SqliteFile):
         self._next = 1  # the number of the next row; none is used twice
         self._sum = 0
         self._bytes = self._compacted_bytes = 0  # of the log: now, and when it was last compacted
-        self._compacted_s: float | None = (
-            None  # the Unix time of that; it is saved, because a process may live for minutes
-        )
+        self._compacted_s: float | None = None  # the Unix time of that; saved, because processes may be short-lived
         try:
             self._inode = self._path.stat().st_ino
             self._run("PRAGMA locking_mode = EXCLUSIVE")  # before the first access: then no shared memory is needed
