@@ -25,6 +25,16 @@ static bool has_fields(PyObject *layout, PyObject *state)
     return has_all;
 }
 
+/* `object.__setattr__(object, "__dict__", dict)`. `PyObject_GenericSetDict` would not do: on Python 3.13 it leaves the
+ * empty inline values of a new object in use, which hide all attributes of `dict`. */
+static bool set_dict(PyObject *object, PyObject *dict)
+{
+    static PyObject *name;
+    if (name == NULL && (name = PyUnicode_InternFromString("__dict__")) == NULL)
+        return false;
+    return PyObject_GenericSetAttr(object, name, dict) == 0;
+}
+
 /* `state` is fresh, so it becomes the object's own dict. */
 static PyObject *build_attributes(PyObject *layout, PyObject *state)
 {
@@ -41,7 +51,7 @@ static PyObject *build_attributes(PyObject *layout, PyObject *state)
             is_built = set_slot(*slot, object, value)
                        && (!has_dict(layout) || PyDict_DelItem(state, PyDescr_NAME(*slot)) == 0);
     }
-    if (!is_built || (has_dict(layout) && PyObject_GenericSetDict(object, state, NULL) < 0))
+    if (!is_built || (has_dict(layout) && !set_dict(object, state)))
         Py_CLEAR(object);
     return object;
 }
@@ -54,7 +64,7 @@ static PyObject *build_model(PyObject *layout, PyObject *state)
     if (!has_fields(layout, fields) || PyDict_GET_SIZE(fields) != PyTuple_GET_SIZE(PART(layout, FIELDS)))
         return NULL;
     PyObject *model = CLASS_OF(layout)->tp_alloc(CLASS_OF(layout), 0);
-    bool is_built = model != NULL && PyObject_GenericSetDict(model, fields, NULL) == 0;
+    bool is_built = model != NULL && set_dict(model, fields);
     for (int i = 0; is_built && i < MODEL_SLOTS; i++) {
         PyObject *value = has_slots ? PyTuple_GET_ITEM(state, 1 + i) : Py_None;
         value = i == GIVEN && value == Py_None ? PySet_New(fields) : Py_NewRef(value);
