@@ -49,8 +49,10 @@ _OF_WORKERS: Final = {  # the arguments that do not concern the replica
     *("name", "one_copy_per_host", "follow", "loader", "stale_ttl", "negative_ttl", "sweep_interval"),
     *("codec", "pickle_key", "thread", "switch_interval", "clock"),
 }
+# The child opens its session itself: a Python built for an old glibc, as conda's is, refuses `setsid=` in posix_spawn.
 _BOOT: Final = """\
 import os, sys
+os.setsid()
 os.closerange(4, 1 << 20)
 if os.fork(): os._exit(0)
 import json
@@ -294,7 +296,6 @@ def _spawn(lock: HostLock, mark: str, order: dict[str, Any]) -> socket.socket:
                     (os.POSIX_SPAWN_OPEN, 1, str(lock.log), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
                     (os.POSIX_SPAWN_DUP2, 1, 2),
                 ],
-                setsid=True,
                 setsigmask=(),
                 setsigdef=(signal.SIGTERM, signal.SIGCHLD),
             )
