@@ -17,7 +17,7 @@ from __future__ import annotations
 import logging
 import os
 import socket
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 from crdtcache.core.entry import Packed
@@ -25,7 +25,6 @@ from crdtcache.core.table.table import Table
 from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
-from crdtcache.process.platforms import forbid_shrinking
 
 _BYTES_OF_A_VALUE: Final = 500  # a guess, for the size of the index if only `max_bytes` limits the values
 _UNLIMITED_BYTES: Final = 1 << 32
@@ -41,7 +40,7 @@ def offer(table: Table) -> int | None:
         try:
             table.mirror = _new_writer(table.budget.maxsize, table.budget.max_bytes or _UNLIMITED_BYTES)
         except OSError as error:
-            _log.info("followers ask for values, because there is no shared memory: %s", error)
+            _warn_of_no_mirror(f"the system refuses shared memory: {error}")
             return None
     return table.mirror.descriptor
 
@@ -49,13 +48,16 @@ def offer(table: Table) -> int | None:
 def _new_writer(maxsize: int | None, max_bytes: int) -> compiled.MirrorWriter:
     # Twice the values: a key that finds its bucket full evicts another copy, which each follower must then ask for.
     values = 2 * min(maxsize, max_bytes // 100) if maxsize else max_bytes // _BYTES_OF_A_VALUE
-    descriptor = os.memfd_create("crdtcache", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    descriptor = compiled.new_memory_file()
     try:
-        writer = compiled.MirrorWriter(descriptor, values, max_bytes, int.from_bytes(os.urandom(8)))
-        forbid_shrinking(descriptor)  # or readers get SIGBUS
+        return compiled.MirrorWriter(descriptor, values, max_bytes, int.from_bytes(os.urandom(8)))
     finally:
         os.close(descriptor)
-    return writer
+
+
+@cache  # once for each cause, and not for each connection
+def _warn_of_no_mirror(cause: str) -> None:
+    _log.warning("workers ask their replica for each value that they do not keep, because %s", cause)
 
 
 def expect(channel: FramedSocket, follower: Follower) -> None:
@@ -65,13 +67,13 @@ def expect(channel: FramedSocket, follower: Follower) -> None:
 
 
 def _is_possible(table: Table) -> bool:
-    return hasattr(extension, "MirrorWriter") and hasattr(os, "memfd_create") and isinstance(table, compiled.Table)
+    return hasattr(extension, "MirrorWriter") and isinstance(table, compiled.Table)
 
 
 def _open(follower: Follower, descriptor: int) -> None:
     try:
         follower.use_mirror(compiled.MirrorReader(descriptor, Packed, follower.queue, follower.calls))
     except (OSError, ValueError) as error:
-        _log.info("this follower asks for values, because it cannot map the shared memory: %s", error)
+        _warn_of_no_mirror(f"the shared memory cannot be mapped: {error}")
     finally:
         os.close(descriptor)

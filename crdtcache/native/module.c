@@ -2,7 +2,29 @@
 #include "fast_path.h"
 
 #ifdef __linux__
+#include <fcntl.h>
+#include <linux/memfd.h>
 #include <sys/eventfd.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#ifndef F_ADD_SEALS /* before glibc 2.27 */
+#define F_ADD_SEALS 1033
+#define F_SEAL_SEAL 1
+#define F_SEAL_SHRINK 2
+#endif
+
+/* The descriptor of a new memfd that no process can make shorter, which would give its readers SIGBUS.
+ * A Python built for an old glibc, as conda's is, has no `os.memfd_create`. */
+static PyObject *new_memory_file(PyObject *module, PyObject *unused)
+{
+    int descriptor = (int)syscall(SYS_memfd_create, "crdtcache", MFD_CLOEXEC | MFD_ALLOW_SEALING);
+    bool is_sealed = descriptor >= 0 && fcntl(descriptor, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_SEAL) == 0;
+    PyObject *number = is_sealed ? PyLong_FromLong(descriptor) : PyErr_SetFromErrno(PyExc_OSError);
+    if (number == NULL && descriptor >= 0)
+        close(descriptor);
+    return number;
+}
 
 /* `os.eventfd_write(file.fileno(), 1)`, but it keeps the GIL. So no other thread can close the file meanwhile. */
 static PyObject *signal_event(PyObject *module, PyObject *file)
@@ -27,6 +49,7 @@ static PyMethodDef functions[] = {
     {"decode_one_write", METHOD(decode_one_write), METH_FASTCALL},
     {"is_plain_key", METHOD(check_key), METH_FASTCALL},
 #ifdef __linux__
+    {"new_memory_file", new_memory_file, METH_NOARGS},
     {"signal_event", signal_event, METH_O},
 #endif
     {NULL},

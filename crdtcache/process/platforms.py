@@ -87,11 +87,6 @@ def lock_for_process(file: int) -> None:
         fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
-def forbid_shrinking(memory_file: int) -> None:
-    """Seal a file of `os.memfd_create`, so that no process can make it shorter. Linux only."""
-    fcntl.fcntl(memory_file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)
-
-
 def open_files() -> int:
     """How many files and sockets this process may open."""
     if resource is None:

@@ -17,10 +17,7 @@ from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 from tests.unit.native.twins import ODD_KEYS
 
-pytestmark = pytest.mark.skipif(
-    not (hasattr(extension, "MirrorWriter") and hasattr(os, "memfd_create")),
-    reason="needs the extension, and a Python with memfd_create",
-)
+pytestmark = pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension")
 
 NOW_MS = 1_800_000_000_000
 NOW = Reading(NOW_MS, 0)
@@ -151,11 +148,18 @@ def test_many_laps_of_the_ring_show_no_wrong_value_and_give_memory_back():
     assert os.fstat(host.descriptor).st_blocks * 512 < 10_000_000  # of 100 MB that were written
 
 
-def test_a_file_of_another_layout_is_not_read():
-    host, other = Host(), os.memfd_create("other")
+def test_a_file_of_another_layout_is_not_read(caplog):
+    host, other = Host(), compiled.new_memory_file()
     os.write(other, b"mirror2\0" + bytes(100))
     with pytest.raises(ValueError, match="another release"):
         compiled.MirrorReader(other, Packed, None, None)
     host.follower.use_mirror(None)
     shared_memory._open(host.follower, other)
     assert host.follower.mirror is None
+    assert "the shared memory cannot be mapped" in caplog.text
+
+
+def test_no_process_can_cut_the_file_short_under_its_readers():
+    host = Host()
+    with pytest.raises(PermissionError):
+        os.ftruncate(host.descriptor, 0)

@@ -1,0 +1,50 @@
+"""The recommended set-up from end to end. CI runs this on every Python, also on portable builds such as conda's."""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from crdtcache.config.security import new_secret
+from crdtcache.native import extension
+from tests.system.followers import support
+from tests.system.followers.support import Worker, eventually, replicas_in
+
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the test finds replicas in /proc"), pytest.mark.slow]
+
+ACCOUNT = """
+import dataclasses, crdtcache
+
+@crdtcache.register
+@dataclasses.dataclass
+class Account:
+    number: int
+    blocked: bool = False
+"""
+
+
+def test_two_workers_share_a_replica_process_and_an_object_reaches_another_host(monkeypatch):
+    monkeypatch.setattr(support, "PROGRAM", ACCOUNT + support.PROGRAM)
+    secret = new_secret()
+    with tempfile.TemporaryDirectory() as here, tempfile.TemporaryDirectory() as there:
+        host, settings = Path(here), {"listen": "127.0.0.1:0", "one_copy_per_host": "process", "secret": secret}
+        with (
+            Worker(Path(there), one_copy_per_host=False, secret=secret) as far,
+            Worker(host, far.address, **settings) as writer,
+            Worker(host, far.address, **settings) as reader,
+        ):
+            assert [each("cache.wait_ready(60)") for each in (writer, reader)] == [True, True]
+            [replica] = replicas_in(host)
+            assert os.getsid(replica) != os.getsid(writer.process.pid)  # Ctrl-C in a terminal does not reach it
+
+            writer("bool(cache.set('account', Account(7, blocked=True)))")
+            for each in (writer, reader, far):
+                eventually(lambda each=each: each("'account' in cache"))
+                assert each("[cache['account'].number, cache['account'].blocked]") == [7, True]
+            if extension is not None:
+                assert "memfd:crdtcache" in Path(f"/proc/{reader.process.pid}/maps").read_text()
+        eventually(lambda: not replicas_in(host))
