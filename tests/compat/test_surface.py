@@ -6,10 +6,23 @@ import pytest
 
 from tests.compat.release import TOP, output
 from tests.compat.surface import LIST, arguments, missing
+from tests.extras import needed
+
+OF_SQLALCHEMY = "contrib.sqlalchemy."  # the one adapter whose library the extra `dev` does not install
 
 
-def test_everything_that_was_released_is_still_offered():
-    assert missing(LIST.read_text().splitlines(), output(TOP, "surface").splitlines()) == []
+@pytest.fixture(scope="module")
+def not_offered():
+    return missing(LIST.read_text().splitlines(), output(TOP, "surface").splitlines())
+
+
+def test_everything_that_was_released_is_still_offered(not_offered):
+    assert [line for line in not_offered if not line.startswith(OF_SQLALCHEMY)] == []
+
+
+def test_everything_that_was_released_for_sqlalchemy_is_still_offered(not_offered):
+    needed("sqlalchemy")
+    assert [line for line in not_offered if line.startswith(OF_SQLALCHEMY)] == []
 
 
 @pytest.mark.slow
