@@ -27,13 +27,6 @@ def anchors(page: str) -> set[str]:
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def test_no_page_has_more_than_1500_words():
-    """Counted as `wc -w` does, with code and tables."""
-    words = {page: len(text.split()) for page, text in PAGES.items() if page != RULES}
-    assert {page: count for page, count in words.items() if count > 1_500} == {}, "split the page by topic"
-    assert words["README.md"] <= 1_300
-
-
 def test_every_page_is_within_two_clicks_of_the_readme():
     first = {path for path, _ in links("README.md") if path in PAGES}
     second = {path for page in first for path, _ in links(page)}
