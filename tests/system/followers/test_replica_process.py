@@ -107,8 +107,8 @@ def delay_successor(host, former, seconds):
     """Stop the next replica while it starts, as a busy host does."""
 
     def successors():
-        with suppress(ProcessLookupError):  # the leader of its session only forks it, and ends
-            return [pid for pid in replicas_in(host) if pid not in (former, os.getsid(pid))]
+        with suppress(ProcessLookupError):  # the first process opens a session, forks it, and ends
+            return [pid for pid in replicas_in(host) if pid != former and os.getsid(pid) not in (pid, os.getsid(0))]
 
     [pid] = eventually(successors)
     os.kill(pid, signal.SIGSTOP)
