@@ -14,7 +14,6 @@ from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.writing import Writer
-from crdtcache.cluster.status import lag_conditions
 from crdtcache.cluster.wait_ready import BOOTSTRAP_S
 from crdtcache.config.settings import Settings
 from crdtcache.config.times_and_sizes import DEFAULT
@@ -29,12 +28,13 @@ from crdtcache.native import extension, warn_of_fallback
 from crdtcache.network.control_socket import Control
 from crdtcache.network.run_phase import Run
 from crdtcache.process.clocks import CorrectedClock, SystemClock
-from crdtcache.process.log import ConditionLog, speak_on_stderr
+from crdtcache.process.log import speak_on_stderr
 from crdtcache.process.reloads import close_former
 from crdtcache.process.wait import now
 from crdtcache.runtime.backends import Components, new_follower, new_replica
 from crdtcache.runtime.blocking_calls import BlockingCalls
 from crdtcache.runtime.lifecycle import Lifecycle
+from crdtcache.runtime.node_conditions import NodeConditions
 from crdtcache.runtime.roles import Roles
 from crdtcache.server import PortCounts
 
@@ -79,11 +79,11 @@ class Assembly:
         self.loads = Loads(node, self.state, self.forms, self.reader, self.writer)
         self.flights = Flights()
         self.port_counts = PortCounts()
-        self._condition_log = ConditionLog(self._computed_conditions)
         run = Run()
         components = Components(self.state, run, self._tick, self.control, self.client_ports)
         self.roles = Roles(settings, components, core)
         self.lifecycle = Lifecycle(self.roles, self.state, run, self.flights)
+        self.conditions = NodeConditions(self.state, self.loads, self.roles, self.lifecycle)
         self.waiting = BlockingCalls(self.state, self.loads, self.lifecycle, self.roles)
         self.state.handler_candidates = lambda: self.roles.cluster.handler_candidates()  # noqa: PLW0108 - roles change
         self.state.is_heard = lambda: self.roles.listening
@@ -94,29 +94,9 @@ class Assembly:
         """The arguments in force. A forked child has another name."""
         return self.roles.settings
 
-    def regional_conditions(self) -> list[str]:
-        """A line if processes that could leak regional values keep this node from sharing them."""
-        replica, connection = self.roles.replica, self.roles.connection
-        with self.state.lock:
-            if (
-                connection is not None
-                and connection.follower.attached
-                and connection.follower.home != self.settings.region
-            ):
-                why = "is in another region" if connection.follower.home else "runs an older release"
-                return [f"regional values are not stored beyond this process: its replica {why}"]
-            names = replica.links.without_home() if replica is not None else []
-        return [f"regional values are not stored on {name}: it runs an older release" for name in names[:1]]
-
-    def _computed_conditions(self) -> list[str]:
-        """The conditions that no component logs by itself. A follower leaves the lag to its upstream."""
-        cluster = self.roles.cluster
-        peers = cluster.peers(fresh=False) if self.roles.replica is not None else []
-        return [*cluster.conditions(), *lag_conditions(peers)]
-
     def _tick(self) -> None:
         self.reader.sample_lookups()
-        self._condition_log.poll()
+        self.conditions.log_changes()
         if (disk := self.roles.disk) is not None:
             disk.poll()
 

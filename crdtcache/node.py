@@ -1637,7 +1637,7 @@ class Node(MutableMapping[K, V]):
             http=host["http"],
             advertise=replica.profile.advertise if replica is not None else "",
             disk=host["disk"],
-            conditions=self._conditions(),
+            conditions=self._assembly.conditions.current(),
             clock=self._state.backend.correction,
             settings=self._assembly.settings.shown(),
             peers=self.peers,
@@ -1647,29 +1647,6 @@ class Node(MutableMapping[K, V]):
             ready=roles.cluster.can_serve(),
             partial=replica is None,
         )
-
-    def _conditions(self) -> list[str]:
-        driver, handlers = (
-            self._lifecycle.driver,
-            self._state.subscriptions.thread.conditions() + self._assembly.settings.conditions,
-        )
-        faults = [(name, fault) for name, fault in list(self._loads.faults.items()) if fault]
-        handlers += [f"results of {name} are never cached: {fault}; the log says more" for name, fault in faults]
-        handlers += self._assembly.roles.conditions()
-        if self._loads.has_regional:
-            handlers += self._assembly.regional_conditions()
-        if (disk := self._lifecycle.disk) is not None:
-            handlers += disk.conditions.texts()
-        if driver is None:
-            alone = (
-                self._lifecycle.began or not self._assembly.settings.peers
-            )  # it has been closed, or is for this process only
-            reason = self._lifecycle.refusal or ("" if alone else "not started: call start(), or use `with`")
-            return [*handlers, reason] if reason else handlers
-        itself = driver.names_only_itself and not any(peer.connected for peer in self._members())
-        alone_so_far = "peers= names only this node: working alone until another one calls"
-        found = [alone_so_far] if itself else []
-        return [*found, *handlers, *driver.conditions.texts()]
 
     def _repr_html_(self) -> str:
         """The table that a notebook shows."""

@@ -18,6 +18,7 @@ from math import inf
 from queue import Empty, SimpleQueue
 
 from crdtcache.errors import WouldBlock
+from crdtcache.process.conditions import Condition
 from crdtcache.process.exit_hooks import at_exit, not_at_exit
 from crdtcache.process.wait import Waiters
 
@@ -45,7 +46,7 @@ class HandlerThread:
         self._thread: threading.Thread | None = None
         self._running: tuple[object, float] | None = None  # the handler that runs, and since when
         self._round = 0
-        self._problem = ""
+        self._problem: Condition | None = None
         self._dropped = (0, -inf, "")  # events, the last time, and the name of a handler
 
     def put(self, call: Callable[[], object]) -> None:
@@ -64,12 +65,13 @@ class HandlerThread:
             if self._thread is not None or self._calls.empty():
                 return
             thread = threading.Thread(target=self._serve, args=(self._calls,), name="crdtcache handlers", daemon=True)
-            self._thread, self._problem = thread, ""
+            self._thread, self._problem = thread, None
             try:  # a signal handler may raise anywhere in it
                 at_exit(self._at_exit)
                 thread.start()
             except (RuntimeError, MemoryError) as error:
-                self._problem = f"event handlers wait, because no thread can be started: {error!r}"
+                text = f"event handlers wait, because no thread can be started: {error!r}"
+                self._problem = Condition("thread", "", text)
             finally:
                 if not thread.is_alive():
                     self._thread, self.asleep = None, True
@@ -165,21 +167,24 @@ class HandlerThread:
             return False
         if not self._problem:
             name = self._running[0] if self._running is not None else "?"
-            self._problem = f"the event handler {name!r} causes its own events: stopped after {_MOST_ROUNDS} in a row"
-            log.warning("%s", self._problem)
+            text = f"the event handler {name!r} causes its own events: stopped after {_MOST_ROUNDS} in a row"
+            self._problem = Condition("handler-loop", repr(name), text)
+            log.warning("%s", text)
         return True
 
     def dropped(self, count: int, handlers: tuple[object, ...]) -> None:
         """Events were dropped, because these handlers are too slow. Callers hold the lock of the node."""
         self._dropped = (self._dropped[0] + count, time.monotonic(), repr(handlers[0]) if handlers else "?")
 
-    def conditions(self) -> list[str]:
-        """One line for each thing that is wrong with handlers now."""
+    def conditions(self) -> list[Condition]:
+        """A condition for each thing that is wrong with handlers now."""
         count, last_s, name = self._dropped
         lines, running = [self._problem] if self._problem else [], self._running
         if time.monotonic() - last_s < _SHOWN_S:
-            lines.append(f"the event handler {name} is too slow: {count} events were dropped so far")
+            text = f"the event handler {name} is too slow: {count} events were dropped so far"
+            lines.append(Condition("slow-handler", name, text))
         if running is not None and time.monotonic() - running[1] > _SLOW_S:
             waiting, since_s = self._calls.qsize(), time.monotonic() - running[1]
-            lines.append(f"the event handler {running[0]!r} has run for {since_s:.0f} s; {waiting} events wait for it")
+            text = f"the event handler {running[0]!r} has run for {since_s:.0f} s; {waiting} events wait for it"
+            lines.append(Condition("slow-handler", repr(running[0]), text))
         return lines

@@ -37,6 +37,7 @@ from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.followers.spawn_replica import LOCK_FILE
 from crdtcache.node import assembly_of
+from crdtcache.process.conditions import conditions_json
 from crdtcache.process.log import HarmlessFormatter
 from crdtcache.process.pids import ProcessId, is_alive
 from crdtcache.process.platforms import now, other_user
@@ -277,7 +278,7 @@ class ReplicaProcess:
         with self._lock:
             if not self._joined:
                 return
-            facts = {**self._roles.replica_status(), "conditions": self._node._conditions()}  # noqa: SLF001
+            facts = {**self._roles.replica_status(), **conditions_json(assembly_of(self._node).conditions.current())}
             workers = [each for each in self._followers() if each in self._joined]
             deputy = next((each for each in workers if each.listens), next(iter(workers), None))  # the oldest
             waiting, duties = self._records.waiting, {"deputy": True, "wants_seeds": self._seed_requests}

@@ -21,6 +21,7 @@ from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.messages import portable_value
 from crdtcache.network.run_phase import Run
+from crdtcache.process.conditions import Condition
 from crdtcache.process.wait import now
 
 T = TypeVar("T")
@@ -106,7 +107,7 @@ class FollowerView:
         """The conflicts that the upstream has recorded."""
         return [(key, Version(*kept), Version(*lost)) for key, kept, lost in self.connection.rpc("conflicts") or ()]
 
-    def conditions(self) -> list[str]:
+    def conditions(self) -> list[Condition]:
         """None: a follower that is full forgets keys, and asks for them again."""
         return []
 

@@ -19,14 +19,15 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.python_table import PythonTable
+from crdtcache.process.conditions import Condition
 
 _ALL_SILENT: Final = 3  # times `silent_ms` until it counts that no other host answers
 _ONE_SILENT: Final = 10  # the same for one seed among others
 _MOST_NAMED: Final = 3
 
 
-def isolation_of(replica: Replica, now_ns: int) -> list[str]:
-    """A line for each way in which `replica` is cut off. The caller holds the lock.
+def isolation_of(replica: Replica, now_ns: int) -> list[Condition]:
+    """A condition for each way in which `replica` is cut off. The caller holds the lock.
 
     A replica without any link has none: the driver reports that, with the error of its last dial.
     """
@@ -50,11 +51,14 @@ def isolation_of(replica: Replica, now_ns: int) -> list[str]:
 
     lost = [peer.address for peer in peers if peer.standing == "down" and is_elsewhere(peer.address)]
     if not any(is_elsewhere(peer.address) for peer in alive) and (tried := [*silent_seeds(_ALL_SILENT), *lost]):
-        return [f"no other host can be reached ({_some(tried)}): this host misses all writes of the others"]
+        text = f"no other host can be reached ({_some(tried)}): this host misses all writes of the others"
+        return [Condition("isolated", "", text)]
     if regions := unreachable_regions(replica.profile.region, peers):
-        return [f"no node can be reached in the region {_some(regions)}: no write or delete crosses meanwhile"]
+        text = f"no node can be reached in the region {_some(regions)}: no write or delete crosses meanwhile"
+        return [Condition("region", _some(regions), text)]
     if seeds := silent_seeds(_ONE_SILENT):
-        return [f"a host in peers= does not answer ({_some(seeds)}): any nodes there have a cache of their own"]
+        text = f"a host in peers= does not answer ({_some(seeds)}): any nodes there have a cache of their own"
+        return [Condition("silent-seed", "", text)]
     return []
 
 
@@ -80,37 +84,45 @@ def _some(names: list[str]) -> str:
     return ", ".join(names[:_MOST_NAMED]) + ", ..." * (len(names) > _MOST_NAMED)
 
 
-def pressure_of(replica: Replica, wall_ms: int) -> list[str]:
-    """A line for each recent loss of `replica`, and for an excess of memory. The caller holds the lock."""
+def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
+    """A condition for each recent loss of `replica`, and for an excess of memory. The caller holds the lock."""
     budget, since_ms = replica.table.budget, wall_ms - replica.tuning.min_dead_age_ms
     lately = [cause for cause, at_ms in replica.report.journal.last_loss_ms.items() if at_ms > since_ms]
     found = []
     if "pins" in lately or budget.evicts_pins() or (budget.pins > 1 and not budget.admits_pin(0)):
-        found.append(
+        text = (
             f"pinned entries fill their half of the memory ({budget.pins} entries, {budget.pin_bytes} bytes): further "
             "locks and confirmed adds can be evicted, and pin=True raises"
         )
+        found.append(Condition("pins", "", text))
     if "late followers" in lately:
-        found.append("writes of a follower came too late and were dropped, because a later delete may be forgotten")
+        text = "writes of a follower came too late and were dropped, because a later delete may be forgotten"
+        found.append(Condition("late-follower", "", text))
     if budget.max_bytes is None:
         return found
     limit = f"max_bytes={budget.max_bytes}"
     far_above = 4 * budget.bytes > 5 * budget.max_bytes  # a key GC round takes a moment, and writes go on meanwhile
     if far_above and not budget.evicts() and not has_many_counters(budget):
-        found.append(
+        text = (
             f"{limit} is exceeded: {budget.sizes[GHOST]} bytes are keys of evicted values, which other members have in "
             "memory or have not released yet"
         )
+        found.append(Condition("evicted-keys", "", text))
     elif isinstance(replica.table, PythonTable) and _is_squeezed(budget):
-        found.append(f"{limit} leaves values only a quarter, because the Python table needs more room for each key")
+        text = f"{limit} leaves values only a quarter, because the Python table needs more room for each key"
+        found.append(Condition("python-table", "", text))
     if "tombstones" in lately:
-        found.append(f"{limit} has no room for all tombstones: the oldest are dropped early")
+        text = f"{limit} has no room for all tombstones: the oldest are dropped early"
+        found.append(Condition("tombstones", "", text))
     if "counters" in lately:
-        found.append(f"{limit} has no room for all counters: those written longest ago are deleted")
+        text = f"{limit} has no room for all counters: those written longest ago are deleted"
+        found.append(Condition("counters", "deleted", text))
     elif 2 * budget.sizes[COUNT] > budget.max_bytes and replica.report.journal.evicted and not budget.has_room(0):
-        found.append(f"counters take more than half of {limit}, and values are evicted for them")
+        text = f"counters take more than half of {limit}, and values are evicted for them"
+        found.append(Condition("counters", "", text))
     if "late writes" in lately:
-        found.append("some late writes were dropped, because this node may have forgotten newer ones to make room")
+        text = "some late writes were dropped, because this node may have forgotten newer ones to make room"
+        found.append(Condition("late-writes", "", text))
     return found
 
 

@@ -23,6 +23,7 @@ from crdtcache.followers.protocol.messages import check_numbers, checked_key, ch
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.followers.protocol.upstream import Service, Upstream
 from crdtcache.process.clocks import TimeSource
+from crdtcache.process.conditions import Condition
 from crdtcache.process.wait import Wakeable
 
 T = TypeVar("T")
@@ -135,7 +136,7 @@ class ReplicaView:
         with self._lock:
             return list(self._replica.report.journal.conflicts)
 
-    def conditions(self) -> list[str]:
+    def conditions(self) -> list[Condition]:
         """A line for each lack of memory, and for being cut off."""
         with self._lock:
             reading = self._clock.reading()

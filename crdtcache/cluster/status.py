@@ -16,6 +16,7 @@ from crdtcache.core.entry import Key, Version
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.report import Peer
 from crdtcache.native import TABLE
+from crdtcache.process.conditions import Condition, conditions_json
 
 if TYPE_CHECKING:
     from crdtcache.network.link import Traffic
@@ -74,15 +75,17 @@ def _send_lag(peers: list[Peer], region: str) -> int | None:
     return max((p.send_lag_ms for p in peers if p.region == region and p.send_lag_ms is not None), default=None)
 
 
-def lag_conditions(peers: list[Peer]) -> list[str]:
+def lag_conditions(peers: list[Peer]) -> list[Condition]:
     """The conditions of replication lag: a line for each direction, which names the worst peer."""
     lines = []
     source = max(peers, key=lambda peer: peer.lag_ms or 0, default=None)
     if source is not None and (lag := source.lag_ms or 0) > _LATE_MS:
-        lines.append(f"writes of {source.name} in {source.region} arrive late: this node is {time_text(lag)} behind")
+        text = f"writes of {source.name} in {source.region} arrive late: this node is {time_text(lag)} behind"
+        lines.append(Condition("lag", f"from {source.name}", text))
     target = max(peers, key=lambda peer: peer.send_lag_ms or 0, default=None)
     if target is not None and (lag := target.send_lag_ms or 0) > _LATE_MS:
-        lines.append(f"writes for {target.name} in {target.region} wait to be sent, the oldest for {time_text(lag)}")
+        text = f"writes for {target.name} in {target.region} wait to be sent, the oldest for {time_text(lag)}"
+        lines.append(Condition("lag", f"to {target.name}", text))
     return lines
 
 
@@ -122,7 +125,7 @@ def status_json(
     http: str,
     advertise: str,
     disk: str | None,
-    conditions: list[str],
+    conditions: list[Condition],
     clock: Correction,
     settings: dict[str, Any],
     peers: list[Peer],
@@ -150,7 +153,7 @@ def status_json(
         "http": http,
         "advertise": advertise,
         "disk": disk,
-        "conditions": [*conditions, *lag_conditions(peers)],
+        **conditions_json([*conditions, *lag_conditions(peers)]),
         "clock": {"corrected_by_ms": clock.ms, "suspect": clock.reason},
         "table": TABLE,
         "keys": stats["live"],

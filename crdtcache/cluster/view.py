@@ -10,6 +10,7 @@ from crdtcache.cluster.wait_replicated import Reach, Replicated
 from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.report import Peer
 from crdtcache.followers.protocol.calls import Wait
+from crdtcache.process.conditions import Condition
 
 
 class Readiness(Enum):
@@ -89,7 +90,7 @@ class Cluster(Protocol):
         """The latest concurrent writes: key, winner, loser."""
         ...
 
-    def conditions(self) -> list[str]:
+    def conditions(self) -> list[Condition]:
         """A line for each lack of memory, and for being cut off."""
         ...
 

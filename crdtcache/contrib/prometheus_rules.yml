@@ -41,8 +41,16 @@ groups:
         for: 60s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot save its cache"
-          description: Free space, or correct the permissions of path=. The node retries by itself.
+          summary: "{{ $labels.instance }} cannot save its cache, or found its file damaged"
+          description: Free space, or correct the permissions of path=. `crdtcache status` names the error.
+
+      # No `for`: the condition stays for only a minute after the loss.
+      - alert: CrdtcacheDroppedWrites
+        expr: max by (job, instance) (crdtcache_condition{kind="dropped_writes"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped writes of a follower"
+          description: The follower was cut off from its replica, or a value was too large. `crdtcache status` says which.
 
       - alert: CrdtcacheMemory
         expr: max by (job, instance) (crdtcache_condition{kind="memory"}) > 0

@@ -1,4 +1,4 @@
-"""The conditions of a node: one line in `status()` for each kind of problem, and a warning when it begins.
+"""The conditions that a component reports as they begin and end: one record for each kind, and a warning.
 
 A condition has a beginning and an end. It is logged when it begins and when it ends, not while it lasts:
 
@@ -6,8 +6,8 @@ A condition has a beginning and an end. It is logged when it begins and when it 
     conditions.texts()                         ["no address for db.internal: asking again"]
     conditions.end("seed db.internal", "db.internal has addresses now")                 INFO
 
-The first word of a case is its kind. Cases of one kind share one line and one warning a minute, so a thousand refused
-connections cannot hide the one condition that matters, nor fill the log.
+A case is a kind of `process.conditions`, a space, and the subject. Cases of one kind share one line and one warning a
+minute, so a thousand refused connections cannot hide the one condition that matters, nor fill the log.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from math import inf
 
 from crdtcache.core.events import Anew, Event, PeerDown, PeerGone, PeerUp
 from crdtcache.errors import ConfigError
+from crdtcache.process.conditions import Condition
 
 PASSING_S = 60.0  # a past event is shown for so long, so that a health check can see it
 _MOST_CASES = 16  # the latest ones of each kind are kept
@@ -46,15 +47,20 @@ class Conditions:
     def __init__(self) -> None:
         self._kinds: dict[str, _Kind] = {}
 
+    def current(self) -> list[Condition]:
+        """One condition for each kind: its latest case, whose text says how many more there are."""
+        found, now = [], time.monotonic()
+        for name, kind in list(self._kinds.items()):
+            cases = [(subject, text) for subject, (text, until) in list(kind.cases.items()) if until > now]
+            if cases:
+                subject, text = cases[-1]
+                more = len(cases) - 1 if len(cases) < _MOST_CASES else f"at least {_MOST_CASES - 1}"
+                found.append(Condition(name, subject, f"{text} (and {more} more like this)" if more else text))
+        return found
+
     def texts(self) -> list[str]:
-        """One line for each kind: its latest case, and how many more there are."""
-        lines, now = [], time.monotonic()
-        for kind in list(self._kinds.values()):
-            current = [text for text, until in list(kind.cases.values()) if until > now]
-            if current:
-                more = len(current) - 1 if len(current) < _MOST_CASES else f"at least {_MOST_CASES - 1}"
-                lines.append(f"{current[-1]} (and {more} more like this)" if more else current[-1])
-        return lines
+        """The lines of `current`."""
+        return [each.text for each in self.current()]
 
     def begin(
         self, case: str, text: str, *, warn: bool = True, lasts_s: float = inf, error: BaseException | None = None

@@ -12,15 +12,12 @@ import logging
 import re
 import sys
 import time
-from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from typing import Any, Final
 
 _AGAIN_S: Final = 3_600.0  # a cause is printed again after this time
 _MOST_CAUSES: Final = 1_024
-_POLL_S: Final = 1.0
-_OVER_S: Final = 30.0  # a condition that returns sooner is not logged again
 # Control characters, separators of lines, and the marks that turn the direction of the following text.
 _STEERING: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 
@@ -76,31 +73,6 @@ def speak_on_stderr() -> None:
     """Give the logger "crdtcache" its fallback, unless it has a handler."""
     if not _log.handlers:
         _log.addHandler(_Fallback())
-
-
-class ConditionLog:
-    """Logs the beginning and the end of conditions that are computed on request. `current` returns their lines."""
-
-    def __init__(self, current: Callable[[], list[str]]) -> None:
-        self._current = current
-        self._seen: dict[str, tuple[str, float]] = {}  # by cause: the line, and when it last held
-        self._polled_s = -inf
-
-    def poll(self) -> None:
-        """Log the conditions that have begun or ended. Call it often, without the lock of the node."""
-        now = time.monotonic()
-        if now - self._polled_s < _POLL_S:
-            return
-        self._polled_s = now
-        for line in self._current():
-            cause = _cause(re.sub(r"\(.*\)", "", line))
-            if cause not in self._seen:
-                _log.warning("%s", line)
-            self._seen[cause] = line, now
-        for cause, (line, seen_s) in list(self._seen.items()):
-            if now - seen_s > _OVER_S:
-                _log.info("no longer so: %s", line)
-                del self._seen[cause]
 
 
 def span(what: str, function: str = "") -> AbstractContextManager[object]:

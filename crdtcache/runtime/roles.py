@@ -128,12 +128,6 @@ class Roles:
         replica, connection = self.replica, self.connection
         return replica.profile.generation if replica else connection.attachment.identity.generation if connection else 0
 
-    def conditions(self) -> list[str]:
-        """The conditions of the backend, and those of the host's replica process."""
-        connection = self.connection
-        of_host = connection.attachment.host.get("conditions", ()) if connection is not None else ()
-        return [*self.cluster.conditions(), *filter(None, [self.sharing_failure]), *of_host]
-
     def host_status(self) -> dict[str, Any] | None:
         """The role of this process, and the replica that stores its entries; None for a replica that shares nothing."""
         connection, host_lock = self.connection, self._host_lock

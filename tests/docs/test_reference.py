@@ -17,6 +17,7 @@ from crdtcache.cache.events import KINDS
 from crdtcache.cli.commands import _parser
 from crdtcache.config.env_and_url import READABLE
 from crdtcache.config.settings import ARGUMENTS
+from crdtcache.process.conditions import KINDS as CONDITION_KINDS
 from crdtcache.server.http.metrics import metrics
 from tests.pages import PAGES, TOP, rows
 
@@ -93,27 +94,43 @@ def literals(tree: ast.AST) -> list[str]:
     return [node.value for node in ast.walk(tree) if isinstance(node, ast.Constant) and isinstance(node.value, str)]
 
 
-def conditions(module: ast.Module) -> Iterator[tuple[int, list[str]]]:
-    """Each call `conditions.begin(case, text)` as (line, fixed parts of the text), if the module spells the text out.
+def conditions(module: ast.Module) -> Iterator[tuple[str, list[str]]]:
+    """Each `conditions.begin(case, text)` and `Condition(kind, subject, text)` as (kind, fixed parts of the text).
 
-    A text in a variable is taken from the last assignment above the call.
+    A text in a variable is taken from the last assignment above the call. A kind in a variable is "".
     """
     assignments = sorted((node for node in ast.walk(module) if isinstance(node, ast.Assign)), key=lambda n: n.lineno)
     for call in ast.walk(module):
-        if isinstance(call, ast.Call) and ast.unparse(call.func).endswith("conditions.begin") and len(call.args) > 1:
-            name = ast.unparse(call.args[1])
+        if isinstance(call, ast.Call) and re.search(r"conditions\.begin$|^Condition$", ast.unparse(call.func)):
+            case, text = call.args[0], call.args[-1]
+            name = ast.unparse(text)
             above = [a.value for a in assignments if a.lineno < call.lineno and name in map(ast.unparse, a.targets)]
-            parts = literals(above[-1] if above else call.args[1])
-            if any(len(part.split()) > 2 for part in parts):
-                yield call.lineno, parts
+            kind = literals(case)[0].partition(" ")[0] if isinstance(case, ast.Constant | ast.JoinedStr) else ""
+            yield kind, literals(above[-1] if above else text)
+
+
+def quotes_by_kind() -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for quotes, cure, kinds in rows("docs/troubleshooting.md", "the line contains"):
+        assert cure, kinds
+        for kind in re.findall(r"`([^`]+)`", kinds):
+            found.setdefault(kind, []).extend(re.findall(r"`([^`]+)`", quotes))
+    return found
+
+
+def test_every_kind_of_condition_has_a_cure():
+    assert sorted(quotes_by_kind()) == sorted(kind for kinds in CONDITION_KINDS.values() for kind in kinds)
 
 
 @pytest.mark.slow
-def test_every_condition_has_a_cure():
-    quotes = quoted("docs/troubleshooting.md", "the line contains")
-    found = {f"{path}:{line}": parts for path, tree in modules().items() for line, parts in conditions(tree)}
-    assert len(found) > 15
-    assert {at: parts for at, parts in found.items() if not any(q in part for q in quotes for part in parts)} == {}
+def test_every_condition_is_quoted_in_a_row_of_its_kind():
+    quotes = quotes_by_kind() | {"": [*quoted("docs/troubleshooting.md", "the line contains"), "more like this"]}
+    found = [each for tree in modules().values() for each in conditions(tree)]
+    assert len(found) > 40
+    for kind, parts in found:
+        assert kind in quotes
+        if any(len(part.split()) > 2 for part in parts):
+            assert any(quote in part for quote in quotes[kind] for part in parts), (kind, parts)
 
 
 @pytest.mark.slow

@@ -348,7 +348,7 @@ class TestCounters:
         world.calm()
         assert [*world.everywhere("hits"), process.get("hits")] == [total] * 4
         lines = pressure_of(world["a"], world.wall_ms("a"))
-        assert ["came too late" in line for line in lines] == [True] * ("delete" in meanwhile)
+        assert [line.label for line in lines] == ["dropped_writes"] * ("delete" in meanwhile)
 
     def test_a_load_replaces_an_own_increment_that_is_still_queued(self):
         world = cluster()

@@ -258,7 +258,7 @@ def test_a_small_node_is_outgrown_only_while_a_much_larger_one_is_there(limit):
     world.stream("a", 400)
     assert (small.report.outgrown(), world["a"].report.outgrown()) == ("a:2738", None)
     assert world.known("s", hot) == 150
-    assert "max_bytes=40800 is exceeded" in pressure_of(small, world.wall_ms("s"))[0]
+    assert "max_bytes=40800 is exceeded" in pressure_of(small, world.wall_ms("s"))[0].text
     assert (world.values("a", hot), world["a"].report.stats()["forgotten"]) == (150, 0)
     world.end("a")
     assert small.report.outgrown() is None
@@ -275,7 +275,7 @@ def test_a_python_table_says_when_the_values_of_others_squeeze_its_own(monkeypat
     assert pressure_of(small, world.wall_ms("s")) == []
     world.stream("a", 2_000)
     assert 4 * small.table.budget.bytes <= 5 * LIMIT
-    assert "leaves values only a quarter" in "".join(pressure_of(small, world.wall_ms("s")))
+    assert "leaves values only a quarter" in str(pressure_of(small, world.wall_ms("s")))
 
 
 def test_a_small_node_leaves_its_values_in_use_to_a_larger_member_that_got_only_their_keys():

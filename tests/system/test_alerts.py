@@ -22,10 +22,9 @@ from importlib.resources import files
 import pytest
 
 from crdtcache import Node, Tuning
-from crdtcache.server.http import metrics
+from crdtcache.process.conditions import KINDS
 from crdtcache.testing import LocalCluster
 from tests.extras import missing
-from tests.pages import TOP
 from tests.ports import free_port
 from tests.waiting import eventually
 
@@ -209,7 +208,5 @@ def test_lost_metrics_fire_an_alert_but_a_restart_or_a_foreign_target_does_not(t
     subprocess.run(["promtool", "test", "rules", "test.yml"], cwd=tmp_path, check=True)
 
 
-def test_the_words_that_tell_the_kind_of_a_condition_are_those_of_the_manual():
-    page = (TOP / "docs/troubleshooting.md").read_text()
-    assert [text for texts in metrics._KINDS.values() for text in texts if text not in page] == []
-    assert [kind for kind in metrics._KINDS if not re.search(rf'kind=~?"(\w+\|)*{kind}\b', RULES)] == []
+def test_each_label_of_conditions_has_an_alert():
+    assert [kind for kind in KINDS if not re.search(rf'kind=~?"(\w+\|)*{kind}\b', RULES)] == []

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from crdtcache.process.conditions import KINDS, conditions_in
+
 
 class Metric(NamedTuple):
     """`kind`: "counter" or "gauge". `samples`: labels and value of each."""
@@ -78,26 +80,6 @@ _GAUGES: Final = {
     "dots": ("dots", "Accounted writes beyond a gap"),
     "log_records": ("log_records", "Writes in the log"),
 }
-# The kinds of conditions, each with words of its lines. They are those that docs/troubleshooting.md quotes.
-_KINDS: Final = {
-    "cut_off": ("no other node can be reached", "no other host can be reached", "has no replica to follow"),
-    "region": ("no node can be reached in the region",),
-    "seed": ("a host in peers= does not answer", "no address for"),
-    "refused": ("this node was refused by", "this node refused"),
-    "disk": ("the cache is not saved in", "evicted values are not kept in"),
-    "memory": (
-        *("bytes are keys of evicted values", "leaves values only a quarter", "has no room for all"),
-        *("counters take more than half of", "some late writes were dropped", "pinned entries fill"),
-    ),
-    "clock": ("the clock is suspect",),
-    "other": (),
-}
-
-
-def _kind_of(condition: str) -> str:
-    """The kind whose words come first, because a line may quote another one as its reason."""
-    found = [(condition.find(text), kind) for kind, texts in _KINDS.items() for text in texts if text in condition]
-    return min(found, default=(0, "other"))[1]
 
 
 def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
@@ -119,8 +101,8 @@ def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield Metric("crdtcache_info", "gauge", "Always 1; the labels describe the node", [(about, 1)])
     yield one("ready", "gauge", "Whether the node holds what its peers hold", status["ready"])
     yield one("conditions", "gauge", "Current problems; status() has them in words", len(status["conditions"]))
-    kinds = list(map(_kind_of, status["conditions"]))
-    counts: list[tuple[dict[str, str], float]] = [({"kind": kind}, kinds.count(kind)) for kind in _KINDS]
+    kinds = [condition.label for condition in conditions_in(status)]
+    counts: list[tuple[dict[str, str], float]] = [({"kind": kind}, kinds.count(kind)) for kind in KINDS]
     yield Metric("crdtcache_condition", "gauge", "Current problems, by kind", counts)
     yield one(
         "clock_correction_seconds", "gauge", "Added to the local clock", status["clock"]["corrected_by_ms"] / 1_000

@@ -148,7 +148,7 @@ def test_no_key_counts_as_missing_while_a_small_node_begins_to_follow(monkeypatc
     ("owner", "name", "call"),
     [
         (Lifecycle, "disk", lambda node: node.status()),
-        (Lifecycle, "disk", lambda node: node._conditions()),
+        (Lifecycle, "disk", lambda node: node._assembly.conditions.current()),
         (State, "overflow", lambda node: assembly_of(node).loads.begin_fetch("key")),
         (State, "overflow", lambda node: assembly_of(node).loads.is_fetching("key")),
     ],

@@ -6,8 +6,11 @@ import logging
 
 import pytest
 
+from crdtcache import Node
 from crdtcache.network import status_conditions as module
 from crdtcache.network.status_conditions import Conditions
+from crdtcache.process.conditions import conditions_json
+from crdtcache.server.http.metrics import metrics
 
 
 @pytest.fixture
@@ -87,3 +90,21 @@ def test_cases_that_were_repeated_and_have_ended_are_not_counted():
         conditions.begin(f"seed {number % 20}", "no address")
     conditions.end_others("seed ", {"19": ""}, "has addresses now")
     assert conditions.texts() == ["no address"]
+
+
+def counted(status) -> dict[str, float]:
+    [metric] = [each for each in metrics(status) if each.name == "crdtcache_condition"]
+    return {labels["kind"]: count for labels, count in metric.samples if count}
+
+
+@pytest.mark.parametrize(("case", "label"), [("queue", "dropped_writes"), ("aside", "disk"), ("name 7", "other")])
+def test_the_label_of_a_condition_follows_its_kind_and_not_its_words(case, label):
+    conditions = Conditions()
+    conditions.begin(case, "no other node can be reached")
+    assert counted(Node().status() | conditions_json(conditions.current())) == {label: 1}
+
+
+def test_the_conditions_of_a_worker_of_an_older_release_are_counted():
+    status = Node().status() | {"conditions": ["a line"]}
+    del status["condition_records"]
+    assert counted(status) == {"other": 1}

@@ -1,0 +1,60 @@
+"""A condition is a current problem of a node. This module has its record, and the registry of its kinds.
+
+To add a kind, name it in `KINDS` and give it a row in docs/troubleshooting.md. A component that sees the problem begin
+and end reports it to `network.status_conditions`. One that can be computed belongs in `runtime.node_conditions`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+#: All kinds, grouped by the label under which `crdtcache_condition` counts them. Users' alerts select these labels.
+KINDS: Final[Mapping[str, tuple[str, ...]]] = {
+    "cut_off": ("alone", "isolated", "host"),
+    "region": ("region",),
+    "seed": ("seed", "silent-seed"),
+    "refused": ("refused",),
+    "disk": ("disk", "aside"),
+    "memory": ("evicted-keys", "python-table", "tombstones", "counters", "late-writes", "pins"),
+    "clock": ("clock",),
+    "dropped_writes": ("queue", "late-follower"),
+    "other": (
+        *("not-started", "fork", "first", "apart", "advertise", "strangers", "name", "full", "lag"),
+        *("tls", "http-certificate", "resp-certificate", "http-port", "resp-port", "control", "sharing"),
+        *("uncached", "regional", "container", "slow-handler", "handler-loop", "thread"),
+        *("connection", "failed", "network", "redis", "http"),
+    ),
+}
+_LABELS: Final = {kind: label for label, kinds in KINDS.items() for kind in kinds}
+
+
+class Condition(NamedTuple):
+    """One problem. `subject` tells those of one kind apart, such as by an address, and may be empty.
+
+    `text` is the line for people. Its wording may change, so no code reads it.
+    """
+
+    kind: str
+    subject: str
+    text: str
+
+    @property
+    def label(self) -> str:
+        """The group in `KINDS`. A process of another release may report a kind that is unknown here."""
+        return _LABELS.get(self.kind, "other")
+
+
+def conditions_json(conditions: list[Condition]) -> dict[str, Any]:
+    """The fields in which `status()`, and a replica process to its workers, report `conditions`."""
+    return {
+        "conditions": [each.text for each in conditions],
+        "condition_records": [each._asdict() for each in conditions],
+    }
+
+
+def conditions_in(report: Mapping[str, Any]) -> list[Condition]:
+    """The reverse of `conditions_json`. Releases up to 0.4 report only the texts, so their kind is empty."""
+    if "condition_records" not in report:
+        return [Condition("", "", text) for text in report.get("conditions", ())]
+    return [Condition(each["kind"], each["subject"], each["text"]) for each in report["condition_records"]]

@@ -1,0 +1,98 @@
+"""Collects the conditions of a node from all of its components, for `status()`, the metrics and the log."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.state import State
+from crdtcache.cluster.status import lag_conditions
+from crdtcache.process.conditions import Condition, conditions_in
+from crdtcache.runtime.lifecycle import Lifecycle
+from crdtcache.runtime.roles import Roles
+
+_POLL_S: Final = 1.0
+_OVER_S: Final = 30.0  # a condition that returns sooner is not logged again
+
+_log = logging.getLogger("crdtcache")
+
+
+class NodeConditions:
+    """The conditions of one node. Call its methods without the node's lock."""
+
+    def __init__(self, state: State, loads: Loads, roles: Roles, lifecycle: Lifecycle) -> None:
+        self._state, self._loads, self._roles, self._lifecycle = state, loads, roles, lifecycle
+        #: The logged conditions by kind and subject, each with its text and the time at which it last held.
+        self._logged: dict[tuple[str, str], tuple[str, float]] = {}
+        self._polled_s = -inf
+
+    def current(self) -> list[Condition]:
+        """All conditions except the lag, which `status()` derives from the peers that it shows."""
+        driver, disk, connection = self._lifecycle.driver, self._lifecycle.disk, self._roles.connection
+        return [
+            *self._of_start(),
+            *self._state.subscriptions.thread.conditions(),
+            *self._of_machine(),
+            *self._of_results(),
+            *self._roles.cluster.conditions(),
+            *(conditions_in(connection.attachment.host) if connection is not None else ()),
+            *(self._of_regional_values() if self._loads.has_regional else ()),
+            *(disk.conditions.current() if disk is not None else ()),
+            *(driver.conditions.current() if driver is not None else ()),
+        ]
+
+    def log_changes(self) -> None:
+        """Log the beginning and the end of the cluster's conditions, which are computed and so have no event."""
+        now, cluster = time.monotonic(), self._roles.cluster
+        if now - self._polled_s < _POLL_S:
+            return
+        self._polled_s = now
+        peers = cluster.peers(fresh=False) if self._roles.replica is not None else []  # the upstream logs the lag
+        for kind, subject, text in [*cluster.conditions(), *lag_conditions(peers)]:
+            if (kind, subject) not in self._logged:
+                _log.warning("%s", text)
+            self._logged[kind, subject] = text, now
+        for case, (text, seen_s) in list(self._logged.items()):
+            if now - seen_s > _OVER_S:
+                _log.info("no longer so: %s", text)
+                del self._logged[case]
+
+    def _of_start(self) -> Iterator[Condition]:
+        lifecycle = self._lifecycle
+        if (driver := lifecycle.driver) is not None:
+            if driver.names_only_itself and not any(peer.connected for peer in self._roles.cluster.peers(fresh=False)):
+                yield Condition("first", "", "peers= names only this node: working alone until another one calls")
+        elif lifecycle.refusal:
+            yield Condition("fork", "", lifecycle.refusal)
+        elif self._roles.settings.peers and not lifecycle.began:
+            yield Condition("not-started", "", "not started: call start(), or use `with`")
+
+    def _of_machine(self) -> Iterator[Condition]:
+        for text in self._roles.settings.conditions:
+            yield Condition("container", "", text)
+        if failure := self._roles.sharing_failure:
+            yield Condition("sharing", "", failure)
+
+    def _of_results(self) -> Iterator[Condition]:
+        for name, fault in list(self._loads.faults.items()):
+            if fault:
+                yield Condition("uncached", name, f"results of {name} are never cached: {fault}; the log says more")
+
+    def _of_regional_values(self) -> list[Condition]:
+        """A condition if processes that could leak regional values keep this node from sharing them."""
+        replica, connection = self._roles.replica, self._roles.connection
+        with self._state.lock:
+            follower = connection.follower if connection is not None else None
+            if follower is not None and follower.attached and follower.home != self._roles.settings.region:
+                why = "is in another region" if follower.home else "runs an older release"
+                text = f"regional values are not stored beyond this process: its replica {why}"
+                return [Condition("regional", "", text)]
+            names = replica.links.without_home() if replica is not None else []
+        return [
+            Condition("regional", name, f"regional values are not stored on {name}: it runs an older release")
+            for name in names[:1]
+        ]
