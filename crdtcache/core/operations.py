@@ -6,6 +6,7 @@ Callers have checked keys and values. Times named `expires_at` are in Unix ms, a
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from typing import Protocol
 
 from crdtcache.core.clock import MS, NEVER, STEP, Reading, stamp_ms
 from crdtcache.core.components import Components
@@ -36,6 +37,18 @@ _new_version = tuple.__new__  # a third of the cost of calling Version
 _FOLDS = 64  # the idle registers of a counter are folded whenever the sum is a multiple of this
 
 
+class OverflowLookup(Protocol):
+    """The evicted values on disk (`crdtcache.storage.overflow_thread`). Neither method waits for the disk."""
+
+    def fetch_value(self, key: Key, within_ms: int) -> bool:
+        """Request the value of `key`. Returns whether it is being read. If the disk lacks it, the members are asked."""
+        ...
+
+    def is_reading(self, key: Key) -> bool:
+        """Whether the value of `key` is still being read from the disk."""
+        ...
+
+
 class Operations:
     """The operations that users call on one replica. `seed` is that of the digest.
 
@@ -47,6 +60,8 @@ class Operations:
         self.table, self.tuning, self.correction = state.map.table, state.tuning, state.correction
         #: Called by `take_events` with its result, under the lock. So the events are in the order of the changes.
         self.emit: Callable[[list[Event]], None] | None = None
+        #: With `path=`: the evicted values on disk.
+        self.overflow: OverflowLookup | None = None
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
         self._memory, self._awaited, self._sessions = components.memory, components.awaited, components.sessions
         self._loaders, self._acks, self._sweeper = components.relay.loaders, components.acks, components.sweeper
@@ -85,7 +100,7 @@ class Operations:
 
     def put(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
         """Write `value`, and return its version."""
-        return Version(self.write(key, value, expires_at, reading.wall_ms), self.origin)
+        return _new_version(Version, (self.write(key, value, expires_at, reading.wall_ms), self.origin))
 
     def write(self, key: Key, value: Value, expires_at: int, wall_ms: int) -> int:
         """Write `value`, and return only its stamp. This fast path of `put` needs only the wall clock."""
@@ -159,16 +174,26 @@ class Operations:
 
     @recovering
     def fetch_value(self, key: Key, reading: Reading, within_ms: int | None = NEVER) -> bool:
-        """Ask other members for a value that was evicted here. Returns whether one was asked.
+        """Ask the disk, and then other members, for a value that was evicted here. Returns whether it may arrive.
 
-        `within_ms`: how long the caller waits for another region (L7); None if no caller waits.
+        `within_ms`: how long the caller waits for another region (L7). With None, only members are asked.
         """
+        if self.entry(key, reading) is None:
+            return False
+        if within_ms is not None and self.overflow is not None and self.overflow.fetch_value(key, within_ms):
+            return True
+        return self.ask_members(key, reading, within_ms)
+
+    @recovering
+    def ask_members(self, key: Key, reading: Reading, within_ms: int | None) -> bool:
+        """The rest of `fetch_value`, for a value that the disk lacks. Returns whether a member was asked."""
         return self._state.fetches.fetch_value(key, reading.mono_ns, within_ms=within_ms)
 
     @recovering
     def asks(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
-        """Whether a member is still being asked for the value of `key`; in another region, for under `within_ms`."""
-        return self._state.fetches.asks(key, reading.mono_ns, within_ms)
+        """Whether the disk or a member is still being asked for `key`; another region, for under `within_ms`."""
+        is_reading = self.overflow is not None and self.overflow.is_reading(key)
+        return is_reading or self._state.fetches.asks(key, reading.mono_ns, within_ms)
 
     def is_far(self, origin: int) -> bool:
         """Whether `origin` is a member in another region."""

@@ -76,6 +76,7 @@ class Overflow:
         self._room_wanted = False  # the entries wait for room
         self._files = threading.Lock()  # held by the thread that uses the files of the values
         self._forgets = True  # whether keys were forgotten with the last values that were dropped
+        replica.operations.overflow = self
 
     # ---- lookups --------------------------------------------------------------------------------------------------
 
@@ -286,7 +287,7 @@ class Overflow:
             found = saved is not None and self._replica.persistence.take_back(key, saved, reading)
             within_ms = self._within_ms.pop(key, None)
             if self._wanted.pop(key, False) and not found:
-                self._replica.operations.fetch_value(key, reading, within_ms)
+                self._replica.operations.ask_members(key, reading, within_ms)
             self._replica.persistence.disk_answered(key)
         self._changed()
 
