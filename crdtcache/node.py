@@ -510,9 +510,7 @@ class Node(MutableMapping[K, V]):
         >>> cache["session"]
         'abc'
         """
-        if pin:
-            return self._writer.set_pinned(key, value, ttl, expires_at, (if_absent, if_present, keep_ttl), tags)
-        return self._writer.set(key, value, ttl, expires_at, if_absent, if_present, keep_ttl, tags)
+        return self._writer.set(key, value, ttl, expires_at, (if_absent, if_present, keep_ttl), tags, pin)
 
     put = set  # noqa: A003 - the method above is meant
 

@@ -1,7 +1,7 @@
 """The interfaces on both sides of the mapping: `Node` in front, and behind it a replica's `Operations` or a `Follower`.
 
 Backends are pure and not thread-safe. Callers hold the lock of the node, and pass a clock reading. A backend
-may lack keys, so the mapping first fetches those that it needs (`upstream_lookups`).
+may lack keys, so the mapping first fetches those that it needs (`State.decide`).
 """
 # ruff: noqa: D102
 

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias, TypeGuard
 
 import msgpack
 
-from crdtcache.core.entry import Key, Packed, Value, is_key, key_bytes
+from crdtcache.core.entry import VALUE, Entry, Key, Packed, Value, is_key, key_bytes
 from crdtcache.errors import EncodeError
 from crdtcache.values.format import cause_of
 
@@ -53,6 +53,16 @@ def unwrap(envelope: Packed) -> tuple[Value, Marks]:
     if not is_valid or (is_packed and stored[:1] == b"\x03"):
         raise EncodeError(f"a value with tags of {len(envelope)} bytes has parts of the wrong types")
     return (Packed(stored) if is_packed else stored), marks
+
+
+def marks_in(entry: Entry | None) -> Marks:
+    """The marks of the value of `entry`. There are none if it has no tags, is not in memory, or is damaged."""
+    if entry is None or not is_tagged(value := entry[VALUE]):
+        return ()
+    try:
+        return unwrap(value)[1]
+    except EncodeError:  # a lookup reports it
+        return ()
 
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
