@@ -78,10 +78,10 @@ class ReplicaReadiness:
         behind = self._is_paused()
         with self._lock:
             replica = self._replica
-            up = [peer for peer in replica.report.peers() if peer.connected]
+            up = replica.report.connected()
             joined = replica.joining.ready if driver is not None else not self._has_seeds
             rows = replica.report.frontier  # a peer has no row here until a session has transferred its entries
-            whole = all(peer.origin in rows or peer.indirect for peer in up)
+            whole = all(peer.origin in rows or peer.partial for peer in up)
             # Without seeds it joins at once.
             settled = not up or self._has_seeds or (whole and replica.report.caught_up())
             self._was_ready = self._was_ready or (joined and settled)

@@ -1,7 +1,8 @@
 """Waiting until other nodes have the writes of this one.
 
 The node asks all members how far they have accounted for its writes (`AckBook.ask`). Members that relay the request
-also relay the acks. A node counts only after its ack, although it may have the write before.
+also relay the acks. A node counts only after its ack, although it may have the write before. Members that are late
+are reminded on another path (`core.spread.reminders`), so a stalled member does not make others seem stalled.
 
 Decision: the wait checks what the replica knows whenever it is woken (`process.wait`). The replica keeps no record of
 it, so a write without a waiter pays nothing, and a wait that fails leaves nothing behind.
@@ -15,7 +16,7 @@ from typing import Literal, NamedTuple
 
 from crdtcache.core.entry import Version
 from crdtcache.core.replica import Replica
-from crdtcache.core.report import Peer
+from crdtcache.core.wire.messages import MemberRow
 from crdtcache.followers.protocol.barrier import Barrier, Barriers
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.served_followers import FollowerState
@@ -27,6 +28,8 @@ Reach = Literal["one", "region", "majority", "regions", "all"] | int
 """How far a write is to get before a wait is over; a number: so many other nodes."""
 
 _ASK_S = 0.25  # the delay before the first repeated request for acks; each further one doubles it
+_REMIND_S = 0.02  # the least time between two reminders; later it is half of the time that the wait has taken
+_REMIND_SOON_S = 0.004  # the same while a member is known to be stalled
 
 
 class Replicated(NamedTuple):
@@ -116,8 +119,9 @@ class AckWait:
         self._versions: list[Version] | None = None
         self._began = now()
         self._ask_at, self._asks = self._began, 0
-        self._acked: list[Peer] = []
-        self._missing: list[Peer] = []
+        self._reminded_at = self._began
+        self._acked: list[MemberRow] = []
+        self._missing: list[MemberRow] = []
         self._lagging: list[Identity] = []  # followers of this replica that have not passed the barrier
         self._passed = True  # whether the clock has passed the barrier
         self._saved = True
@@ -129,28 +133,55 @@ class AckWait:
             self._update()
             if self.is_enough() or self._is_futile():
                 return True
-            at = now()
-            ask = at >= self._ask_at and self._versions is not None
-            if ask:
+            at, reading = now(), self._clock.reading()
+            if self._versions is None:
+                return False
+            origins = [version.origin for version in self._versions if self._asks_for]
+            region = self._replica.profile.region
+            if at >= self._ask_at:
                 self._ask_at = at + _ASK_S * 2**self._asks
                 self._asks += 1
-                for version in self._versions or () if self._asks_for else ():
-                    self._replica.acks.ask(self._clock.reading(), version.origin)
-        driver = self._driver()
-        if ask and driver is not None and driver.asleep:
-            driver.flush()
+                for origin in origins:
+                    self._replica.acks.ask(reading, origin, region=region if self._to == "region" else None)
+            elif self._is_reminder_due(at):
+                # Another region is not late before the first repeated request.
+                late = [peer for peer in self._awaited() if peer.region == region or self._asks > 1]
+                for origin in origins:
+                    self._replica.reminders.remind(origin, late, reading)
+            else:
+                return False
+        self._flush()
         return False
+
+    def _is_reminder_due(self, at: float) -> bool:
+        least_s = _REMIND_SOON_S if self._stalled else _REMIND_S
+        if at < self._reminded_at + max(least_s, (self._reminded_at - self._began) / 2):
+            return False
+        self._reminded_at = at
+        return True
+
+    def _flush(self) -> None:
+        driver = self._driver()
+        if driver is not None and driver.asleep:
+            driver.flush()
 
     def has_their_writes(self) -> bool:
         """After the last `step`: whether the writes that the members had made before their acks are here.
 
-        An ack overtakes them if they fill more than a frame, or travel through other members.
+        An ack overtakes them if they fill more than a frame, or travel through other members. One of those may be
+        stalled, so writes that are late are looked for at the members that have answered.
         """
         with self._lock:
+            report = self._replica.report
+            near = [peer for peer in self._acked if peer.region == self._replica.profile.region]
             if self._theirs is None:
-                near = [peer.origin for peer in self._acked if peer.region == self._replica.profile.region]
-                self._theirs = [Version(self._replica.report.expected(origin), origin) for origin in near]
-            return all(self._replica.report.has_seen(version) for version in self._theirs if version.stamp)
+                self._theirs = [report.last_write(peer.origin) for peer in near]
+            self._theirs = [each for each in self._theirs if each.stamp and not report.has_seen(each)]
+            if not self._theirs or not self._is_reminder_due(now()):
+                return not self._theirs
+            self._replica.reminders.compare_rows(near, self._clock.reading())
+        self._flush()
+        return False
 
     def result(self) -> Replicated:
         """End the wait, and return its result. The nodes that have not answered count as stalled."""
@@ -168,13 +199,13 @@ class AckWait:
             return result if self._writer is None else report_losses(result, self._writer)
 
     def _has(self, versions: list[Version]) -> set[int]:
-        return set.intersection(*({*self._replica.acks.acknowledged(each, shown=self._shown)} for each in versions))
+        acked = (self._replica.acks.acknowledged(each, shown=self._shown, asked=self._asks_for) for each in versions)
+        return set.intersection(*map(set, acked))
 
     def _update(self) -> None:
         self._versions = self._versions or self._find()
         has = self._has(self._versions) if self._versions is not None else set()
-        members = [p for p in self._replica.report.peers() if p.connected or p.standing in ("alive", "suspect")]
-        members = [peer for peer in members if self._shown or not peer.indirect]
+        members = [peer for peer in self._replica.report.up() if self._shown or not peer.partial]
         self._acked = [peer for peer in members if peer.origin in has]
         self._missing = [peer for peer in members if peer.origin not in has]
         if self._barriers is not None and self._versions is not None:
@@ -217,7 +248,8 @@ class AckWait:
             more = self._caller is not None  # this replica counts
             to, met = self._to + more, met + more
             return f"to={to}, and only {met} other {'node is' if met == 1 else 'nodes are'} known to be up"
-        silent = [f"{peer.name}{'' if peer.connected else ' (not connected)'}" for peer in self._awaited()]
+        connected = {peer.origin for peer in self._replica.report.connected()}
+        silent = [f"{peer.name}{'' if peer.origin in connected else ' (not connected)'}" for peer in self._awaited()]
         return f"not yet heard from {', '.join([*silent, *(follower.name for follower in self._lagging)])}"
 
     def is_enough(self) -> bool:
@@ -235,7 +267,7 @@ class AckWait:
             return 2 * (len(acked) + 1) > len(acked) + len(missing) + 1
         return not self._awaited()
 
-    def _awaited(self) -> list[Peer]:
+    def _awaited(self) -> list[MemberRow]:
         """Those of the missing nodes that have to answer."""
         own, reached = self._replica.profile.region, {peer.region for peer in self._acked}
         if self._to == "region":

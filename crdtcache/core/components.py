@@ -16,6 +16,7 @@ from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.acks import AckBook
 from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.core.spread.forwarding import Forwarding
+from crdtcache.core.spread.reminders import Reminders
 from crdtcache.core.value_transfer.pushes import Pushes
 
 
@@ -30,10 +31,11 @@ class Components:
         )
         self.forwarding = Forwarding(state, self.outbox.deferral)
         self.acks = AckBook(state, self.forwarding)
+        self.reminders = Reminders(state, self.forwarding, self.acks, self.outbox)
         self.sessions = Sessions(state, self.outbox)
         self.rounds = Rounds(state)
         self.memory = MemoryLimits(state, self.rounds, zone)
         self.sweeper = Sweeper(state, reading)
         self.relay = FollowerRelay(state, self.forwarding, self.sessions, self.memory)
         self.handover = Handover(state, self.sessions)
-        self.inbox = Inbox(state, self.outbox, self.forwarding, self.acks, self.sessions)
+        self.inbox = Inbox(state, self.outbox, self.forwarding, self.acks, self.reminders, self.sessions)

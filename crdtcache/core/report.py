@@ -13,6 +13,7 @@ from crdtcache.core.map.change_journal import Journal
 from crdtcache.core.members.member_list import Standing
 from crdtcache.core.replica_state import COUNTS, ReplicaState, recovering
 from crdtcache.core.spread import versions_ahead
+from crdtcache.core.wire.messages import MemberRow
 
 STATS = (
     *COUNTS,
@@ -110,6 +111,14 @@ class Report:
         """The entries that add up to the counter `key`."""
         return self._map.counters.tally(key).parts(wall_ms).values()
 
+    def up(self) -> list[MemberRow]:
+        """The members that are connected, alive or suspect. Unlike `peers`, it does not visit those that are gone."""
+        return [member.row for member in self._members.up()]
+
+    def connected(self) -> list[MemberRow]:
+        """The members to which this replica has a link."""
+        return [member.row for member in self._members.up() if member.link is not None]
+
     def peers(self, now_ns: int = 0) -> list[Peer]:
         """The members that this replica has met, connected or not. Their lag is measured by their own clocks.
 
@@ -186,6 +195,11 @@ class Report:
     def expected(self, origin: int) -> int:
         """The stamp of the last write of `origin` that this replica has heard of and not received; 0 for none."""
         return self._state.gaps.target(origin)
+
+    def last_write(self, member: int) -> Version:
+        """The last write of `member` that an ack or a gap has named. Its stamp is 0 if none was named."""
+        known = self._members.known.get(member)
+        return Version(max(self.expected(member), known.last_write if known is not None else 0), member)
 
     def has_seen(self, version: tuple[int, int]) -> bool:
         """Whether this replica has accounted for the version, and no value of its writer is on its way until then."""

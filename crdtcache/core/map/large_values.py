@@ -51,6 +51,7 @@ class LargeValues:
         self._coming = 0  # the sum of `_sizes`
         self.news: list[Key] = []  # awaited keys that were just announced, for `Fetches` to take
         self._announced: dict[Key, tuple[int, int]] = {}  # versions that were sent, and that no other node has yet
+        self.last_sent = 0  # the greatest stamp of a large value that was announced from here
         self._most = _REMEMBERED  # above this size, `_announced` is purged of replaced versions
         self._hashes: dict[tuple[int, int], tuple[int, int]] = {}  # version -> size and hash
 
@@ -58,6 +59,7 @@ class LargeValues:
         """`entry` as other nodes get it: a large value is only announced."""
         if entry[STATE] != LIVE or not self._is_large(entry[VALUE]):
             return entry
+        self.last_sent = max(self.last_sent, entry[STAMP])
         if entry[:2] not in self._hashes:  # it is sent for the first time
             self._announced[key] = entry[:2]
             if len(self._announced) > self._most:

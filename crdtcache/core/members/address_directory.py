@@ -73,7 +73,7 @@ class Directory:
         if member.link != link:
             member.up_ns = now_ns
         member.row, member.link, member.max_bytes = row, link, hello.max_bytes
-        member.claim = max(member.claim, Claim(row.generation, 0, Standing.ALIVE))
+        self.members.believe(member, max(member.claim, Claim(row.generation, 0, Standing.ALIVE)))
         self.members.note_generation(row)
         # A handshake is at most as old as the dial that it answers. A handshake from a node that dialled here may have
         # waited long in a busy process: when 44 processes began at once on one host, one clock was set back by 5 s.

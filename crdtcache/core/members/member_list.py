@@ -113,6 +113,7 @@ class Member:
     witness: bool = False  # this replica has asked others, and none of them hears it
     round_trip_ms: int = 0
     max_bytes: int | None = None  # its memory limit, from its handshake; None: it was never linked
+    last_write: int = 0  # the stamp of its last write, as its latest ack has named it
     complete_at: int = 0  # G3: all that it had accounted for at this stamp of its own is accounted for here
 
     def __post_init__(self) -> None:
@@ -130,12 +131,24 @@ class Members:
     latest: dict[str, int] = field(default_factory=dict)  # the greatest generation of each name
     mesh: dict[int, None] | None = None  # the origins with which a link is useful; None: all
     met: int = 0  # how many members were ever met
+    # The members that `up` visits: all that are up, and those that have gone since its last call.
+    _recent: dict[int, Member] = field(default_factory=dict)
 
     def meet(self, row: MemberRow) -> Member:
         """Add a member."""
         self.met += 1
-        member = self.known[row.origin] = Member(row, self.met)
+        member = self.known[row.origin] = self._recent[row.origin] = Member(row, self.met)
         return member
+
+    def believe(self, member: Member, claim: Claim) -> None:
+        """Replace the claim about a member."""
+        member.claim = claim
+        self._recent[member.row.origin] = member
+
+    def up(self) -> list[Member]:
+        """The members that are connected, alive or suspect. Those that are long gone cost nothing here."""
+        self._recent = {o: m for o, m in self._recent.items() if m.link is not None or not self.has_ended(o)}
+        return list(self._recent.values())
 
     def is_full(self) -> bool:
         """Whether some members must be forgotten before another one is added."""
@@ -230,6 +243,7 @@ class Members:
         for number, (down_ns, origin) in enumerate(gone):
             if number < most or down_ns < limit or origin in former:
                 del self.known[origin]
+                self._recent.pop(origin, None)
         names = {self.name: None} | {member.row.name: None for member in self.known.values()}
         self.latest = {name: generation for name, generation in self.latest.items() if name in names}
 

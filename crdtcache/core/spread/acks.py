@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from crdtcache.core.clock import STEP, Reading
-from crdtcache.core.link_state import Link
+from crdtcache.core.link_state import Link, Scope
 from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.spread.topology import Role
 from crdtcache.core.wire.frames import encode
-from crdtcache.core.wire.messages import Ack, HasFollowers, Slice
+from crdtcache.core.wire.messages import Ack, HasFollowers, Pull, Slice
 
 _MOST_ASKING = 256  # origins of followers whose acks are kept
+_PURGE_EVERY = 32  # after so many new members have acknowledged, the acks of ended ones are dropped
+_MOST_NOTES = 4_096  # of each kind, about the requests and acks of other members
+_K = TypeVar("_K")
+_V = TypeVar("_V")
 
 
 class Owed(NamedTuple):
@@ -23,6 +27,14 @@ class Owed(NamedTuple):
     origin: int  # the writer
     upto: int  # the ack covers its writes up to this stamp
     asker: int  # the link on which the request came
+
+
+class _Deferred(NamedTuple):
+    """A request that has come before its writes. It is answered again, and passed on, when they are here."""
+
+    last: int  # the last of those writes
+    asker: int  # the link on which the request came
+    scope: Scope
 
 
 class AckBook:
@@ -35,6 +47,7 @@ class AckBook:
         self._acks: dict[int, dict[int, int]] = {}
         # Origin -> the last slice that requested rows and was forwarded: its end, and the link on which it came.
         self._asked: dict[int, tuple[int, int]] = {}
+        self._deferred: dict[int, _Deferred] = {}  # by origin
         self._passed: dict[tuple[int, int], int] = {}  # the last acks for others: (member, origin) -> how far
         self._short: dict[int, tuple[int, int]] = {}  # acks that end before a large value: origin -> end, link
         self.followed = False
@@ -50,47 +63,51 @@ class AckBook:
     def ask(self, reading: Reading, origin: int = 0, *, region: str | None = None) -> None:
         """Request from all members at once how far they have accounted for the own writes, or for a follower's.
 
-        `region`: only its members are asked for the own writes.
+        `region`: only its members are asked.
         """
-        own = self._map.origin
-        if origin not in (0, own):
-            self._ask_for(origin)
-            return
-        # Each request has a greater stamp than the last one. Otherwise members that forward it would take it for the
-        # same.
-        self._map.context.advance(own, self._map.clock.announce(reading.wall_ms))
-        for number, link in self._links.items():
-            if own in link.feed.cursors and region in (None, link.hello.region):
-                link.feed.asks[own] = None
-                self._ready[number] = None
+        own, scope = self._map.origin, Scope.REGION if region == self._state.region else Scope.ALL
+        if origin in (0, own):
+            self.stamp_request(own, reading)
+            for number, link in self._links.items():
+                if own in link.feed.cursors and region in (None, link.hello.region):
+                    link.feed.ask(own, scope)
+                    self._ready[number] = None
+        elif (since := self._map.context.frontier.get(origin)) is not None:
+            self._acks[origin] = self._acks.pop(origin, {})
+            if len(self._acks) > _MOST_ASKING:
+                del self._acks[next(each for each in self._acks if each != own)]
+            self.stamp_request(origin, reading)
+            self._forwarding.took(origin, since, Role.WRITER, ask=scope)
 
-    def _ask_for(self, origin: int) -> None:
-        """Request acks for a follower's writes.
+    def stamp_request(self, origin: int, reading: Reading) -> None:
+        """Raise the own frontier, or a follower's. Members take two requests with one stamp for the same request.
 
-        Each request needs a greater stamp. The follower's next one is a multiple of `STEP`, so those before it are
-        free.
+        A follower's next stamp is a multiple of `STEP`, so those before it are free.
         """
         context = self._map.context
-        if origin not in context.frontier:
-            return
-        self._acks[origin] = self._acks.pop(origin, {})
-        if len(self._acks) > _MOST_ASKING:
-            del self._acks[next(each for each in self._acks if each != self._map.origin)]
-        since = context.frontier[origin]
-        context.advance(origin, min(since + 1, since | (STEP - 1)))
-        self._forwarding.took(origin, since, Role.WRITER, ask=True)
+        if origin == self._map.origin:
+            context.advance(origin, self._map.clock.announce(reading.wall_ms))
+        else:
+            context.advance(origin, min(context.frontier[origin] + 1, context.frontier[origin] | (STEP - 1)))
 
-    def acknowledged(self, version: tuple[int, int], *, shown: bool = False) -> list[int]:
+    def acknowledged(self, version: tuple[int, int], *, shown: bool = False, asked: bool = False) -> list[int]:
         """The members that are known to have accounted for this version, and for all earlier ones of its origin.
 
         A peer that is still fetching one of their values here is not among them: its readers see the value before.
-        `shown`: their followers must show it, too (N7).
+        `shown`: their followers must show it, too (N7). `asked`: the caller requests acks. Then a row does not count
+        for a large value, which the peer may be fetching from another member.
         """
         stamp, origin = version
-        acked = self._acks.get(origin, {}).items()
-        has = [k for k in self._links.values() if k.rows.get(origin, 0) >= stamp and not (shown and k.peer.followed)]
-        linked = [link.hello.origin for link in has if not link.values.is_taking(origin, stamp)]
-        return list(dict.fromkeys([*linked, *(member for member, upto in acked if upto >= stamp)]))
+        acked, large = self._acks.get(origin, {}), min(stamp, self._map.large.last_sent) if asked else 0
+        by_row = [
+            link.hello.origin
+            for link in self._links.values()
+            if link.rows.get(origin, 0) >= stamp > acked.get(link.hello.origin, -1)
+            and not (shown and link.peer.followed)
+            and not (link.hello.always_acks and acked.get(link.hello.origin, 0) < large)
+            and not link.values.is_taking(origin, stamp)
+        ]
+        return by_row + [member for member, upto in acked.items() if upto >= stamp]
 
     def known_of(self, origin: int) -> dict[int, int]:
         """The writes that a member has accounted for, as far as it has reported: origin -> stamp."""
@@ -99,28 +116,54 @@ class AckBook:
 
     # ---- the other members ----------------------------------------------------------------------------------------
 
-    def is_new_request(self, part: Slice, link: Link) -> bool:
-        """Whether a slice carries a request that was not passed on yet. If so, acks go back through `link`."""
+    def take_request(self, part: Slice, link: Link, reading: Reading) -> Scope:
+        """After a slice was applied: answer its request, or one that has waited for its writes.
+
+        Returns the members to which a request is to be passed on.
+        """
+        origin, frontier, onward = part.origin, self._map.context.reach(part.origin), Scope.NONE
+        deferred = self._deferred.get(origin)
+        if deferred is not None and deferred.last <= frontier:
+            onward = self._deferred.pop(origin).scope
+            self.answer(origin, self._links.get(deferred.asker, link))
         # A writer whose row was pruned has ended long ago. It waits for no answer.
-        waits = part.ack and part.origin in self._map.context.frontier
-        if not waits or part.hi <= self._asked.get(part.origin, (0, 0))[0]:
-            return False
-        self._asked[part.origin] = part.hi, link.number
-        if len(self._asked) > self._map.tuning.origins:
-            del self._asked[next(iter(self._asked))]
-        return True
+        if not part.ack or origin not in self._map.context.frontier:
+            return onward
+        scope = Scope.REGION if part.near else Scope.ALL
+        self.answer(origin, link)
+        if frontier < min(part.lo, part.last):
+            self._defer(origin, _Deferred(part.last, link.number, scope), reading)
+        if part.hi <= self._asked.get(origin, (0, 0))[0]:
+            return onward
+        self._remember(self._asked, origin, (part.hi, link.number))
+        return max(scope, onward)
+
+    def _defer(self, origin: int, request: _Deferred, reading: Reading) -> None:
+        """W7: pull the missing writes at once from an asker in this region. It has them, and it is not stalled."""
+        state, link, earlier = self._state, self._links[request.asker], self._deferred.get(origin)
+        self._remember(self._deferred, origin, request)
+        is_repeated = earlier is not None and earlier.asker == link.number
+        if is_repeated or link.hello.region != state.region or origin in link.too_old or state.bootstrapping:
+            return
+        if state.gaps.redirect(origin, link.number, reading.mono_ns):
+            state.send(link, Pull(origin, self._map.context.reach(origin)))
+            state.counts["pulls"] += 1
+
+    def _remember(self, notes: dict[_K, _V], key: _K, note: _V) -> None:
+        notes[key] = note
+        if len(notes) > _MOST_NOTES:
+            del notes[next(iter(notes))]
 
     def answer(self, origin: int, asker: Link) -> None:
-        """A caller at `origin` waits. Send it this member's row, and without a link an ack through `asker`.
+        """A caller at `origin` waits. Send it an ack and this member's row, or without a link an ack through `asker`.
 
-        N7: with followers, the ack goes in any case, and only when they show the writes (`confirm`).
+        N7: with followers, the ack goes only when they show the writes (`confirm`).
         """
-        link = self._forwarding.link_of.get(origin)
+        link = self._state.link_to(origin)
         if link is not None:
             link.feed.due_rows[origin] = None
             self._ready[link.number] = None
-        if self.followed or link is None:
-            self._send_or_owe(origin, asker)
+        self._send_or_owe(origin, link or asker)
 
     def _send_or_owe(self, origin: int, link: Link) -> None:
         if self.followed:
@@ -131,9 +174,9 @@ class AckBook:
 
     def confirm(self, owed: Owed) -> None:
         """The followers here show these writes."""
-        link = self._forwarding.link_of.get(owed.origin) or self._links.get(owed.asker)
+        link = self._state.link_to(owed.origin) or self._links.get(owed.asker)
         if link is not None:
-            self._state.send(link, Ack(self._map.origin, owed.origin, owed.upto))
+            self._state.send(link, self._ack(owed.origin, owed.upto))
 
     def set_followed(self, *, followed: bool) -> None:
         """Announce to the peers whether there are followers here. The message reaches each one before any later row."""
@@ -165,12 +208,13 @@ class AckBook:
 
     def _send_shown(self, origin: int, link: Link) -> None:
         upto = self._shown_upto(origin)
-        self._state.send(link, Ack(self._map.origin, origin, upto))
+        self._state.send(link, self._ack(origin, upto))
         self._short.pop(origin, None)
         if upto < self._map.context.frontier.get(origin, 0):
-            self._short[origin] = upto, link.number
-            if len(self._short) > self._map.tuning.origins:
-                del self._short[next(iter(self._short))]
+            self._remember(self._short, origin, (upto, link.number))
+
+    def _ack(self, origin: int, upto: int) -> Ack:
+        return Ack(self._map.origin, origin, upto, self._map.context.last.get(self._map.origin, 0))
 
     def _shown_upto(self, origin: int) -> int:
         """The frontier of `origin`, but before a large value that is still being fetched. The writer cannot know."""
@@ -183,20 +227,20 @@ class AckBook:
 
         It is forwarded once. Otherwise members that take each other for the asker would send it round for ever.
         """
-        member, origin, upto = ack
+        member, origin, upto, last = ack
         if origin == self._map.origin or origin in self._acks:
-            if member in self._members.known:
+            if (sender := self._members.known.get(member)) is not None:
+                sender.last_write = max(last, sender.last_write)
                 acked = self._acks.setdefault(origin, {})
+                is_new = member not in acked
                 acked[member] = max(upto, acked.get(member, 0))
-                if len(acked) > len(self._members.known):
-                    self._acks[origin] = {each: upto for each, upto in acked.items() if each in self._members.known}
+                if is_new and not len(acked) % _PURGE_EVERY:
+                    self._acks[origin] = {each: at for each, at in acked.items() if not self._members.has_ended(each)}
             return
-        link = self._forwarding.link_of.get(origin) or self._links.get(self._asked.get(origin, (0, 0))[1])
+        link = self._state.link_to(origin) or self._links.get(self._asked.get(origin, (0, 0))[1])
         news = upto > self._passed.get((member, origin), 0)
         if news and link is not None and link.hello.origin != member:
-            self._passed[member, origin] = upto
-            if len(self._passed) > self._map.tuning.origins:
-                del self._passed[next(iter(self._passed))]
+            self._remember(self._passed, (member, origin), upto)
             self._state.send(link, ack)
 
 

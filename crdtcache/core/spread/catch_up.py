@@ -136,6 +136,15 @@ class Gaps:
         if gap is not None and gap.asked == link:
             gap.asked, gap.due_ns = None, due_ns
 
+    def redirect(self, origin: int, link: int, now_ns: int) -> bool:
+        """The caller is about to pull `origin` on `link`. False if such a pull is under way."""
+        gap = self._wanted.get(origin)
+        if gap is not None:
+            if gap.source == link and (gap.asked == link or gap.fed):
+                return False
+            gap.asked, gap.asked_ns, gap.source, gap.fed = link, now_ns, link, False
+        return True
+
     def parked(self, origin: int, due_ns: int) -> None:
         """The next missing write is parked. Do not pull `origin` before it falls due."""
         gap = self._wanted.get(origin)

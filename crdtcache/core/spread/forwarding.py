@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
 from crdtcache.core.compat import TopologyWithPartial, full_members
-from crdtcache.core.link_state import Link
+from crdtcache.core.link_state import DIRECT, Link, Scope
 from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.detours import Detours
@@ -135,6 +135,10 @@ class Forwarding:
             targets = self._deliveries[origin, role] = self._spread.targets(origin, role, self.link_of)
         return targets
 
+    def sends_to(self, origin: int, member: int) -> bool:
+        """Whether this replica sends its own writes, or those of its follower `origin`, directly to `member`."""
+        return self._targets(origin, Role.WRITER).get(member) in DIRECT
+
     def wrote(self) -> None:
         """This replica has written."""
         last = self._map.context.last.get(self._map.origin, 0)
@@ -207,10 +211,10 @@ class Forwarding:
                 link.send(encode(ahead))
                 self._ready[link.number] = None
 
-    def took(self, origin: int, since: int, role: Role, *, ask: bool = False, source: Link | None = None) -> None:
+    def took(self, origin: int, since: int, role: Role, *, ask: Scope = Scope.NONE, source: Link | None = None) -> None:
         """Forward the writes of `origin` between `since` and its frontier.
 
-        `ask`: a caller at `origin` waits for the rows of all members, even of those that have received everything.
+        `ask`: a caller at `origin` waits for the acks of these members, even of those that have received everything.
         `source`: the link on which they came. Its peer may have asked for a detour.
         """
         targets = self._targets(origin, role)
@@ -221,13 +225,14 @@ class Forwarding:
         last = self._map.context.last.get(origin, 0)
         for member, delivery in targets.items():
             link = self.link_of[member]
-            if link.rows.get(origin, 0) >= last and not ask:
+            asks = ask and (ask is Scope.ALL or link.hello.region == self._spread.region)
+            if link.rows.get(origin, 0) >= last and not asks:
                 continue
-            if delivery is Delivery.ROW or (role is Role.JOINED and not ask):
+            if delivery is Delivery.ROW or (role is Role.JOINED and not asks):
                 link.feed.due_rows[origin] = None
             else:
-                if ask:
-                    link.feed.asks[origin] = None
+                if asks:
+                    link.feed.ask(origin, ask)
                 link.feed.cursors.setdefault(origin, since)
                 link.feed.gateway[origin] = delivery is Delivery.GATEWAY
             self._ready[link.number] = None

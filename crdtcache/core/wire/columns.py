@@ -30,7 +30,7 @@ def encode_slice(part: Slice) -> tuple[object, ...]:
     items = ItemColumns.of(part.items)
     # Most items were written once. Then `first`, `latest` and the version have the same stamp, and nothing is sent.
     odd = [(i, *span) for i, span in items.odd.items()] if items.odd else ()
-    flags = (part.gateway, part.ack) if part.ack else (True,) if part.gateway else ()
+    flags = part[7 : 9 + part.near] if part.ack else (True,) if part.gateway else ()
     return *part[:6], items.keys, encode_entries(items.entries), odd, *flags
 
 
@@ -181,5 +181,5 @@ def decode_slice(part: tuple[Any, ...], limits: Limits) -> Slice:
     if written and not (lo < min(written) and max(written) <= hi):
         raise FrameError("an item outside its slice")
     items = ItemColumns(names, entries, spans)
-    gateway, ack, *_ = *(flag is True for flag in more), False, False
-    return Slice(origin, lo, hi, as_number(last, hi), as_pair(mark), stamps, items, gateway, ack)
+    gateway, ack, near, *_ = *(flag is True for flag in more), False, False, False
+    return Slice(origin, lo, hi, as_number(last, hi), as_pair(mark), stamps, items, gateway, ack, near)

@@ -1,0 +1,81 @@
+"""W7: a writer that waits reaches the members that have not answered, past a stalled parent or a broken link.
+
+    writer -> member    SLICE(empty, ack)          the member pulls what it lacks from the sender, and acknowledges it
+    writer -> helper    SLICE(empty, ack) REMIND   for the members without a link to the writer
+    helper -> member    SLICE(empty, ack)          to those that it has a link to
+    helper -> helper    SLICE(empty, ack) REMIND   for the others
+
+A helper is a member that has answered, so it runs and has the writes. The slice before a REMIND shows it the way back
+for the acks.
+
+Decision: REMIND takes a random walk, which reminds each member once and needs no agreement on the tree. Refused: a
+flood, which costs a frame on every link, and dialling the members, which costs a handshake for each.
+
+Decision: a reminder has no entries. The sender does not know what the member lacks, and most late members lack nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.link_state import Link
+from crdtcache.core.outbox import Outbox
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread.acks import AckBook
+from crdtcache.core.spread.forwarding import Forwarding
+from crdtcache.core.wire.messages import MemberRow, Remind, Slice
+
+_MOST_NAMED = 2_048  # members in each list of a REMIND; a cluster has up to 1,000
+
+
+class Reminders:
+    """Sends the reminders of one replica, and passes on those of others. It has no state of its own."""
+
+    def __init__(self, state: ReplicaState, forwarding: Forwarding, acks: AckBook, outbox: Outbox) -> None:
+        self._state, self._forwarding, self._acks, self._outbox = state, forwarding, acks, outbox
+
+    def remind(self, origin: int, missing: Sequence[MemberRow], reading: Reading) -> None:
+        """After `AckBook.ask`: ask those `missing` members again whose request went through another member."""
+        by_region: dict[str, list[int]] = {}
+        for member in missing:
+            if not (member.partial or self._forwarding.sends_to(origin, member.origin)):
+                by_region.setdefault(member.region, []).append(member.origin)
+        if by_region and origin in self._state.map.context.frontier:
+            self._acks.stamp_request(origin, reading)
+            for members in by_region.values():
+                self.take(Remind(origin, tuple(members), tuple(member.origin for member in missing)))
+
+    def take(self, remind: Remind) -> None:
+        """Remind the named members that have a link here, and leave the others to the next helper."""
+        state, origin = self._state, remind.origin
+        if origin not in state.map.context.frontier or max(len(remind.members), len(remind.avoid)) > _MOST_NAMED:
+            return
+        others = []
+        for member in dict.fromkeys(remind.members):
+            if (link := state.link_to(member)) is not None:
+                self._request(origin, link)
+            elif not state.members.has_ended(member):
+                others.append(member)
+        if not others:
+            return
+        avoid, region = frozenset(remind.avoid), state.members.known[others[0]].row.region
+        able = [link for link in state.links.values() if link.hello.always_acks and link.hello.origin not in avoid]
+        there = [link for link in able if link.hello.region == region]
+        if helpers := there or [link for link in able if link.hello.region == state.region]:
+            helper = state.rng.choice(helpers)
+            self._request(origin, helper)
+            state.send(helper, Remind(origin, tuple(others), (*remind.avoid, state.map.origin)))
+
+    def _request(self, origin: int, link: Link) -> None:
+        context = self._state.map.context
+        last, now = context.last.get(origin, 0), context.frontier[origin]
+        self._state.send(link, Slice(origin, last, now, last, context.clear_mark, (), [], ack=True, near=True))
+
+    def compare_rows(self, members: Sequence[MemberRow], reading: Reading) -> None:
+        """Gossip with one of these members now. If it has writes that are missing here, they are pulled from it."""
+        links = [link for member in members if (link := self._state.link_to(member.origin)) is not None]
+        if links:
+            link = self._state.rng.choice(links)
+            self._outbox.send_context(link, reading)
+            self._state.ready[link.number] = None
