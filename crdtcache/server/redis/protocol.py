@@ -36,7 +36,9 @@ _LARGEST: Final = 1 << 26  # bytes of one command
 _MOST_OF_A_STRANGER: Final = 10  # parts of a command before the password
 _LARGEST_OF_A_STRANGER: Final = 16_384  # bytes, because there may be 10,000 strangers
 _LONGEST_LINE: Final = 65_536
-_LONG_ARRAY: Final = re.compile(rb"\*[0-9]{6}")  # `hiredis` would take the memory for all parts at once
+# `hiredis` reserves memory for all the parts that an array, a set, a map, a push or an attribute announces.
+_AS_ARRAYS: Final = bytes.maketrans(b"~%>|", b"****")
+_LONG_ARRAY: Final = re.compile(rb"\*([0-9]{3,20})\r")
 _END: Final = b":1\r\n"  # follows the data; `hiredis` returns it as 1 if no command is incomplete
 
 _ARRAY: Final = ord("*")
@@ -124,7 +126,8 @@ class Requests:
         """The commands in `data`; None if it holds anything else than whole commands."""
         reader = self._reader
         commands: list[list[bytes]] = []
-        if _LONG_ARRAY.search(data) is None:
+        announced = _LONG_ARRAY.findall(data.translate(_AS_ARRAYS))
+        if not announced or sum(map(int, announced)) < len(data):
             try:
                 reader.feed(data)
                 reader.feed(_END)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -82,3 +84,16 @@ def test_a_number_is_written_in_one_way_only():
     refused = (b"", b"-", b"+1", b"01", b" 1", b"1_0", b"-0", b"9223372036854775808", b"1" * 5000)
     assert {text: whole_number(text) for text in accepted} == accepted
     assert [whole_number(text) for text in refused] == [None] * len(refused)
+
+
+@pytest.mark.parametrize("kind", "*~%>|")
+@pytest.mark.parametrize(("count", "times"), [(5_000_000, 1), (99_999, 100), (999, 900)])
+def test_parts_that_are_only_announced_take_no_memory(kind, count, times):
+    data = f"{kind}{count}\r\n".encode() * times
+    tracemalloc.start()
+    try:
+        commands = Requests().feed(data)
+        assert tracemalloc.get_traced_memory()[1] < 1_000_000
+    finally:
+        tracemalloc.stop()
+    assert commands == Requests(exact=True).feed(data)
