@@ -307,7 +307,7 @@ class ReplicaView:
         earlier upstream.
         """
         check_reach(to)
-        check_numbers(*logged, *(version or ()), bits=64)
+        check_numbers(*logged, *(() if version is None else Version(*version)), bits=64)
         replica, earlier = self._replica, Version(*logged)
         own = version is None or version[1] in served.versions
 

@@ -188,7 +188,7 @@ class Server:
             self._tick_s = at_s + (_TICK_S if self.upstream.ready else _TICK_S / 10)
             self._host.update_upstream()
         for number in self.upstream.advance(reading):
-            self._drop(number, reading, "it is silent, or does not take its events")
+            self._drop(number, reading, "it is silent, does not take its events, or has made a malformed call")
 
     def _accept(self) -> None:
         assert self._listener is not None

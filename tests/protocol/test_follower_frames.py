@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from contextlib import suppress
 
 import pytest
@@ -10,6 +11,7 @@ from hypothesis import strategies as st
 
 from crdtcache.core.entry import COUNT, DEAD, GHOST, LIVE
 from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.calls import Until
 from crdtcache.followers.protocol.messages import Broken, pack
 from sim.engine.manual import WALL_MS
 from tests.protocol.following import cluster
@@ -92,6 +94,32 @@ def test_bytes_that_are_no_frame(frame):
         world.upstream("a").receive(process.link, frame, world.reading("a"))
     with pytest.raises(Broken):
         process.attachment.receive(frame, process.now)
+
+
+def test_nested_heads_of_arrays_reserve_no_memory():
+    world, process = attached()
+    frame = (b"\xdd" + (50_000).to_bytes(4)) * 200 + bytes(50_000)
+    tracemalloc.start()
+    try:
+        with pytest.raises(Broken):
+            world.upstream("a").receive(process.link, frame, world.reading("a"))
+        with pytest.raises(Broken):
+            process.attachment.receive(frame, process.now)
+        assert tracemalloc.get_traced_memory()[1] < 10 * len(frame)
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_call_that_fails_on_its_arguments_later_ends_only_its_own_connection():
+    world, process = attached()
+    other = world.follower("a")
+    world.run(10)
+    upstream, now = world.upstream("a"), world.reading("a")
+    upstream._services["late"] = lambda _, number: Until(lambda: number > 0)
+    for caller, argument in ((process, "text"), (other, 1)):
+        upstream.receive(caller.link, pack((0, 0, False, [(messages.CALL, 9, "late", 100, (argument,))])), now)
+    assert upstream.advance(now) == [process.link]
+    assert (messages.REPLY, 9, True, "") in upstream.followers[other.link].notices
 
 
 def test_a_stream_begins_with_one_attach():

@@ -20,6 +20,7 @@ import msgpack
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, STATE, VALUE, Entry, Key, Packed, is_key, key_bytes
 from crdtcache.core.entry import pack as pack_plain
 from crdtcache.core.map.internal_keys import REGISTER_BYTES
+from crdtcache.core.wire.array_heads import check_heads
 from crdtcache.core.wire.regional import exported
 from crdtcache.tuning import LONGEST_KEY
 
@@ -106,6 +107,7 @@ def _long_int(number: object) -> object:
 
 def unpack(frame: bytes) -> Any:
     """The fields of a frame, with tuples for arrays. Raises ValueError."""
+    check_heads(frame)
     return msgpack.unpackb(frame, use_list=False, ext_hook=_extension)
 
 

@@ -30,6 +30,7 @@ from crdtcache.followers.protocol.stream_and_lease import Attachment
 Service = Callable[..., Wait[object]]
 """Begins the work of a call. It gets the `FollowerState` that calls, and the arguments. It may raise ValueError."""
 
+_MALFORMED: Final = (ValueError, TypeError, LookupError, OverflowError, AttributeError, RecursionError, KeyTypeError)
 _MOST_NOTICES: Final = 200_000  # events that wait for one follower
 _SHORT: Final = 512  # bytes of a frame that may be a lone GET
 _MOST_CALLS: Final = 10_000
@@ -217,7 +218,7 @@ class Upstream:
             follower.echo_ms, follower.acknowledged, follower.heard_ns = echo_ms, acknowledged, reading.mono_ns
             for request in requests:
                 self._take(follower, request, reading)
-        except (ValueError, TypeError, IndexError, KeyError, KeyTypeError) as error:
+        except _MALFORMED as error:
             raise Broken(f"a malformed frame: {error}") from None
         finally:
             self._tracker.writing = None
@@ -234,6 +235,7 @@ class Upstream:
         self.changes += request[0] not in (messages.GET, messages.DROP, messages.USED)
         match request[0]:
             case messages.GET:
+                check_numbers(request[1])
                 self._tracker.track(follower, checked_key(request[2]))
                 self._replica.table.promote(request[2])
                 if follower.same_host:
@@ -365,7 +367,10 @@ class Upstream:
         )
 
     def advance(self, reading: Reading) -> list[int]:
-        """Do what is due. Returns the connections to close: silent ones, and those that do not take their events."""
+        """Do what is due. Returns the connections to close.
+
+        Their followers are silent, do not take their events, or have made a malformed call.
+        """
         now, self._now = reading.mono_ns, reading
         if self.applier.stranded:
             self.applier.rescue(reading, ready=self.ready)
@@ -373,16 +378,13 @@ class Upstream:
             self.applier.revert(reading)
         self.barriers.advance(reading)
         clock, ahead = self._replica.report.last_stamp, self.barriers.is_ahead(reading)
+        broken = [n for n, follower in self.followers.items() if follower.calls and not self._step_calls(follower, now)]
         for follower in self.followers.values():
-            for number, (wait, until_ns) in list(follower.calls.items()) if follower.calls else ():
-                if wait.step() or now >= until_ns:
-                    del follower.calls[number]
-                    self.notify(follower, (messages.REPLY, number, wait.result(), ""))
             is_outdated = (follower.reported.ready, follower.reported.authoritative) != (self.ready, self.authoritative)
             if follower.identity is not None and (is_outdated or (ahead and follower.reported.clock < clock)):
                 self.due[follower] = None
-        if now < self._review_ns:
-            return []
+        if broken or now < self._review_ns:
+            return broken
         tuning = self._replica.tuning
         self._review_ns = now + tuning.keepalive_ms * MS // 4
         self._notify_peers(reading)
@@ -393,6 +395,17 @@ class Upstream:
             for n, follower in self.followers.items()
             if follower.heard_ns < since_ns or len(follower.notices) > _MOST_NOTICES
         ]
+
+    def _step_calls(self, follower: FollowerState, now_ns: int) -> bool:
+        """Reply to the calls that have ended. Returns False if one fails on an argument that it uses only now."""
+        try:
+            for number, (wait, until_ns) in list(follower.calls.items()):
+                if wait.step() or now_ns >= until_ns:
+                    del follower.calls[number]
+                    self.notify(follower, (messages.REPLY, number, wait.result(), ""))
+        except _MALFORMED:
+            return False
+        return True
 
     def _notify_peers(self, reading: Reading) -> bool:
         """Send the peers to all followers, if more than their lag has changed. Returns whether it did."""
