@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 try:
-    from sqlalchemy import Engine, event
+    from sqlalchemy import event
+    from sqlalchemy.engine import Engine
     from sqlalchemy.orm import Session, mapperlib, object_session
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.sqlalchemy needs SQLAlchemy ({error}): pip install sqlalchemy") from error

@@ -258,7 +258,7 @@ class Failures:
         self.rolled_back: list[object] = []
         #: The connections among the arguments, each with its transaction at the beginning.
         self._given: list[tuple[Any, object]] = []
-        if hasattr(sys.modules.get("sqlalchemy"), "Engine"):
+        if hasattr(sys.modules.get("sqlalchemy.engine"), "Engine"):
             _listen_to_engines()
             self._given = [(each, each.get_transaction()) for each in arguments if _is_connection(each)]
         if hasattr(sys.modules.get("sqlalchemy.orm"), "Session"):
@@ -288,7 +288,7 @@ def _watching() -> list[Failures]:
 @functools.cache
 def _listen_to_engines() -> None:
     sqlalchemy = sys.modules["sqlalchemy"]
-    sqlalchemy.event.listen(sqlalchemy.Engine, "handle_error", _note_failure)
+    sqlalchemy.event.listen(sqlalchemy.engine.Engine, "handle_error", _note_failure)
 
 
 @functools.cache
