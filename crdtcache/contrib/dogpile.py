@@ -27,7 +27,7 @@ except ImportError as error:
 from crdtcache.config.settings import ARGUMENTS
 from crdtcache.config.times_and_sizes import seconds
 from crdtcache.contrib.adapter import Adapter, wait_of
-from crdtcache.contrib.first_use import FirstUse, shared
+from crdtcache.contrib.first_use import given, shared
 from crdtcache.contrib.lock import Lock, LockError
 from crdtcache.values.pickled import Pickles
 
@@ -49,7 +49,7 @@ class CrdtBackend(Adapter, CacheBackend):
         self._wait_s = wait_of(options.pop("wait", True), "wait")
         if keys := ARGUMENTS["pickle_key"].checked(options.pop("pickle_key", None), "pickle_key"):
             self._pickles = Pickles(keys)
-        self._first_use = FirstUse(node, _READY_S) if node is not None else shared(url, options, _READY_S)
+        self._first_use = given(node, url, options, _READY_S) if node is not None else shared(url, options, _READY_S)
 
     def get(self, key: str) -> Any:
         """The value with its time, the bytes of a region that has a serializer, or NO_VALUE."""

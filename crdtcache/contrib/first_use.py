@@ -27,7 +27,7 @@ from crdtcache.process.fork_hooks import noticed_pid, same_process
 from crdtcache.process.wait import await_until
 from crdtcache.values.pickled import sealed
 
-__all__ = ["FirstUse", "adapted_nodes", "shared"]
+__all__ = ["FirstUse", "adapted_nodes", "given", "shared"]
 
 _FETCH_S = 3.0  # the longest that a request waits for an evicted value, or for the next replica of the host
 _SESSION_S = 20.0  # the same for a session; below the 30 s after which gunicorn kills a worker
@@ -171,6 +171,15 @@ def adapted_nodes() -> list[Node[str, Any]]:
 
 
 _shared: dict[str, FirstUse] = {}  # by URL and options
+
+
+def given(node: Node[str, Any], url: str | None, options: Mapping[str, Any], timeout: float) -> FirstUse:
+    """A node that the application has made. Its settings are final, so a URL or options beside it get a warning."""
+    unused = ["the URL"] * bool(url) + [f"{name}=" for name in options]
+    if unused:
+        text = "a cache with node= ignores %s: give the settings to that Node"
+        logging.getLogger("crdtcache").warning(text, ", ".join(unused))
+    return FirstUse(node, timeout)
 
 
 def shared(url: str | None, options: Mapping[str, Any], timeout: float, beside: Sequence[Location] = ()) -> FirstUse:

@@ -29,7 +29,7 @@ except ImportError as error:
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.adapter import Adapter, pickles_of, time_to_live, wait_of
-from crdtcache.contrib.first_use import FirstUse, shared
+from crdtcache.contrib.first_use import FirstUse, given, shared
 from crdtcache.contrib.flask_responses import buffered, plain_response
 from crdtcache.core.entry import key_bytes
 from crdtcache.values.subclasses import plain_key
@@ -70,9 +70,11 @@ class CrdtCache(Adapter, BaseCache):
         settings = {name: kwargs.pop(name) for name in own if name in kwargs}
         timeout = float(config.get("CACHE_CRDTCACHE_READY_TIMEOUT", 10))
         options = {name: value for name, value in kwargs.items() if name not in ("node", "PICKLE", "WAIT")}
-        node = kwargs.get("node")
-        if node is None:
-            url, locations = config.get("CACHE_CRDTCACHE_URL"), app.extensions.setdefault("crdtcache locations", [])
+        node, url = kwargs.get("node"), config.get("CACHE_CRDTCACHE_URL")
+        if node is not None:
+            node = given(node, url, options, timeout)
+        else:
+            locations = app.extensions.setdefault("crdtcache locations", [])
             locations.append((url, options))
             node = shared(url, options, timeout, locations)
             node.renew()

@@ -24,7 +24,7 @@ except ImportError as error:
     raise ImportError(f"crdtcache.contrib.limits needs limits ({error}): pip install limits") from error
 
 from crdtcache import CrdtCacheError
-from crdtcache.contrib.first_use import FirstUse, shared
+from crdtcache.contrib.first_use import given, shared
 
 __all__ = ["AsyncCrdtStorage", "CrdtStorage"]
 
@@ -41,7 +41,7 @@ class CrdtStorage(storage.Storage, storage.SlidingWindowCounterSupport):
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
         node, url = options.pop("node", None), (uri or "").removeprefix("async+")
         url = "" if url == "crdtcache://" else url
-        self.first_use = FirstUse(node, _READY_S) if node is not None else shared(url, options, _READY_S)
+        self.first_use = given(node, url, options, _READY_S) if node is not None else shared(url, options, _READY_S)
 
     @property
     def base_exceptions(self) -> type[Exception]:
