@@ -4,7 +4,8 @@
     frankfurt,0.6,92               one row for each region, in any order
     virginia,,0.7                  an empty cell has the value of the opposite direction
 
-Cells are separated by commas, semicolons or tabs. An empty cell on the diagonal is `WITHIN_MS`.
+Cells are separated by commas, semicolons or tabs. An empty cell on the diagonal is `WITHIN_MS`. A column of notes
+may stand anywhere, and so may the column with the names.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ WITHIN_MS = 0.5
 
 _BLANK = ("", "-", "--", "\u2013", "\u2014", "n/a", "#n/a", "na", "x")
 _NUMBER = re.compile(r"(\d+(?:[.,]\d*)?|[.,]\d+)(e[+-]?\d{1,2})?\s*(?:ms)?", re.ASCII | re.IGNORECASE)
+_NOTES = re.compile(r"(note|comment|remark)s?", re.IGNORECASE)  # any other empty column is a region without figures
 _Rows = list[tuple[int, list[str]]]  # line and cells
 
 
@@ -44,7 +46,7 @@ def read_matrix(path: Path) -> tuple[list[str], list[list[float]]]:
     if "\0" in text:
         raise ValueError(f"{path}: not a text file; save the table as CSV in UTF-8")
     try:
-        tables = [_table(_rows(text, separator)) for separator in ",;\t|"]
+        tables = [_table(_rearranged(_rows(text, separator))) for separator in ",;\t|"]
     except csv.Error as error:
         raise ValueError(f"{path}: {error}") from None
     _, line, names, rows = max(tables, key=lambda table: (table[0], len(table[2])))
@@ -76,6 +78,40 @@ def _rows(text: str, separator: str) -> _Rows:
     rows = [(reader.line_num, [cell.strip() for cell in row]) for row in reader if "".join(row).strip()]
     margin = min((next(i for i, cell in enumerate(row) if cell) for _, row in rows if any(row[1:])), default=0)
     return [(line, row[margin:]) for line, row in rows if any(row[margin:])]
+
+
+def _rearranged(rows: _Rows) -> _Rows:
+    """The rows with their names first, and without the columns of notes.
+
+    The names are in the column that repeats the most cells of a header. A column of notes has a heading that names no
+    row, and no round trip below it. Any other column stays, so a misspelt region is reported.
+    """
+
+    def column(at: int, among: _Rows) -> set[str]:
+        return {row[at].casefold() for _, row in among if at < len(row)}
+
+    def regions(place: tuple[int, int]) -> set[str]:
+        top, at = place
+        shared = column(at, rows[top + 1 :]).intersection(map(str.casefold, rows[top][1]))
+        return {cell for cell in shared if cell not in _BLANK and not _NUMBER.fullmatch(cell)}
+
+    places = [(top, at) for top, (_, cells) in enumerate(rows[:50]) for at in range(len(cells))]
+    top, first = max(places, key=lambda place: len(regions(place)), default=(0, 0))
+    names = regions((top, first)) if places else set()
+    if len(names) < 2 or rows[top][1][first].casefold() in names:  # a header without a corner is not above its columns
+        return rows
+    named = [(line, row) for line, row in rows[top + 1 :] if "".join(row[first : first + 1]).casefold() in names]
+    labels = column(first, rows[top + 1 :]) - {""}
+    notes = {
+        at
+        for at, heading in enumerate(rows[top][1])
+        if heading and heading.casefold() not in labels and not any(map(_NUMBER.fullmatch, column(at, named)))
+        if column(at, named).difference(_BLANK) or _NOTES.fullmatch(heading)
+    }
+    return [
+        (line, ["".join(row[first : first + 1]), *(cell for at, cell in enumerate(row) if at not in {first, *notes})])
+        for line, row in rows[top:]
+    ]
 
 
 def _table(rows: _Rows) -> tuple[int, int, list[str], _Rows]:

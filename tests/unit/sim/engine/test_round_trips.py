@@ -31,6 +31,11 @@ SAME = {
     "capitals in rows": HEAD + "".join(ROWS).upper(),
     "units": re.sub(r"(\d)([,\n])", r"\1 ms\2", CLEAN),
     "Markdown": "".join(f"| {row.strip().replace(',', ' | ')} |\n" for row in [HEAD, "---,---,---,---", *ROWS]),
+    "notes last": HEAD.replace("\n", ",source\n") + ROWS[0].replace("\n", ',"ping, 3 May"\n') + "".join(ROWS[1:]),
+    "notes first": "about," + HEAD + "".join("new cable," + row for row in ROWS),
+    "notes between": HEAD.replace(",", ",about,", 1) + "".join(row.replace(",", ",old,", 1) for row in ROWS),
+    "no notes yet": HEAD.replace("\n", ",Notes\n") + "".join(ROWS),
+    "names last": re.sub(r"(?m)^(.*?),(.*)$", r"\2,\1", CLEAN),
     "CRLF": CLEAN.replace("\n", "\r\n"),
 }
 
