@@ -150,7 +150,7 @@ def _add_asking(commands: _Commands) -> None:
     put = with_key("set", "store a value on every node", partial(_run_for_one, _set), one)
     put.add_argument("value")
     put.add_argument("--json-value", action="store_true", help="VALUE is JSON, such as true, 42 or {}, not text")
-    put.add_argument("--ttl", help="how long it lives: seconds, or such as 1h30m")
+    put.add_argument("--ttl", help="how long it lives: seconds, such as 1h30m, or none for no expiry")
     with_key("del", "delete a key on every node", partial(_run_for_one, _del), one)
     clear = command("clear", "delete all keys of a namespace on every node", partial(_run_for_one, _clear), one)
     clear.add_argument("prefix", help="the namespace: page for page:1, page:2 and so on")
@@ -273,7 +273,7 @@ def _get(options: argparse.Namespace) -> int:
 
 def _set(options: argparse.Namespace, ask: _Ask) -> int:
     value = _json(options.value) if options.json_value else options.value
-    ttl = {"ttl": options.ttl} if options.ttl is not None else {}
+    ttl = {"ttl": None if options.ttl.lower() == "none" else options.ttl} if options.ttl is not None else {}
     answer = ask(do="set", key=_key(options), value=value, **ttl)
     _print(options, answer, answer["version"])
     if value in ("true", "false", "null"):

@@ -31,12 +31,22 @@ def serve(options: argparse.Namespace) -> int:
     handler = logging.StreamHandler()
     handler.setFormatter(HarmlessFormatter("%(asctime)s %(levelname)s %(message)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
-    given = {name: value for name, value in vars(options).items() if name in ARGUMENTS and value is not None}
+    given = {
+        name: _read(name, value) for name, value in vars(options).items() if name in ARGUMENTS and value is not None
+    }
     node: Node = Node.from_env(**given)
     if assembly_of(node).settings.one_copy_per_host == "process":  # this is that process
         node = Node.from_env(**{**given, "one_copy_per_host": True})
     trio.run(_serving, node, options.socket)
     return 0
+
+
+def _read(name: str, typed: object) -> Any:
+    """The argument that an option stands for. Its text means the same as in a variable."""
+    try:
+        return ARGUMENTS[name].from_text(typed) if isinstance(typed, str) else typed
+    except ValueError as error:
+        raise ConfigError(f"--{name.replace('_', '-')} {typed!r}: {error}") from None
 
 
 async def _serving(node: Node, socket: Path | None) -> None:

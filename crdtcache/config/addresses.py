@@ -67,6 +67,8 @@ def parse(text: object, what: str, *, lowest_port: int = 1) -> Address:
     if "://" in host:  # the rest may hold a password
         scheme = host.partition("://")[0][:20]
         raise ConfigError(f"{what}: a URL with {scheme}:// is not an address; write 'host' or 'host:port'")
+    if "=" in host:  # the rest may be a secret
+        raise ConfigError(f"{what}: text with a = is not an address; give each variable a line of its own")
     if host.startswith("["):
         host, bracket, port = host[1:].partition("]")
         if not bracket or (port and not port.startswith(":")) or ":" not in host:

@@ -151,7 +151,7 @@ def durability(value: object, name: str) -> str:
 
 def disk_bytes(value: object, name: str) -> int:
     """A size, or 0."""
-    return 0 if value in (0, "0") else byte_count(value, name)
+    return 0 if value == 0 else byte_count(value, name, may_be_zero=True)
 
 
 def tls(value: object, name: str) -> TLS:

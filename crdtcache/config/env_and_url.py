@@ -28,6 +28,7 @@ from crdtcache.native import SWITCH
 
 # NAME=TEXT, in small letters and without the prefix
 _KUBERNETES = re.compile(r"(\w+_)?(service_(host|port(_\w+)?)=.*|port=\w+://.*|port_\d+_\w+=.*)", re.DOTALL)
+_NEXT_LINE = re.compile(r"[\r\n][ \t]*(export )?\w+=")
 _UNEXPANDED = re.compile(r"\$[({A-Z]")
 
 _log = logging.getLogger("crdtcache")
@@ -54,6 +55,7 @@ def from_env(prefix: str, environ: Mapping[str, str], overridden: Collection[str
             if argument == "secret" and argument in arguments:
                 raise ConfigError(f"{prefix}SECRET and {prefix}SECRET_FILE are both set: give one of them")
             if argument not in overridden:
+                _check_one_assignment(name, text, variable, prefix)
                 arguments[argument] = _read_variable(name, text, variable)
         elif variable != SWITCH and not _KUBERNETES.fullmatch(f"{name}={text}"):
             known = ", ".join([*READABLE, "secret_file"]).upper()
@@ -67,6 +69,20 @@ def _warn_of_spelling(variable: str, prefix: str, environ: Mapping[str, str]) ->
     name = meant.removeprefix(prefix.upper())
     if name != meant and name.lower() in (*READABLE, "secret_file") and prefix + name not in environ:
         _log.warning("the variable %a is ignored: write its name as %s", variable, prefix + name)
+
+
+def _check_one_assignment(name: str, typed: str, where: str, prefix: str) -> None:
+    """Refuse a value that has swallowed the next variable of its file. That may be a secret, so no message shows it.
+
+    A secret or a key only gets a warning, because running nodes and stored pickles depend on it as it stands.
+    """
+    known = rf"{re.escape(prefix)}({'|'.join(READABLE).upper()}|SECRET_FILE)\s*="
+    if name == "secret" or not (re.search(known, bare(typed)) or _NEXT_LINE.search(typed)):  # `read_secrets` warns
+        return
+    text = f"{where} holds the assignment of another variable: give each a line of its own, which ends in LF or CRLF"
+    if name != "pickle_key":
+        raise ConfigError(text)
+    _log.warning("%s", text)
 
 
 def _read_variable(name: str, typed: str, variable: str) -> Any:
@@ -127,6 +143,7 @@ def from_url(url: str) -> dict[str, Any]:
         raise ConfigError(
             "a URL of a node with nothing after its @: name a host; crdtcache:///shop is a node on its own"
         )
+    _check_one_assignment("url", hosts + path + query, "the URL of a node", "CRDTCACHE_")
     cluster = path.strip("/")
     found = {"peers": hosts, "cluster": cluster, "name": name, "secret": secret}
     arguments = {key: unquote(text) for key, text in found.items() if text}

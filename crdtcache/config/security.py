@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import logging
 import os
 import re
 import secrets
@@ -27,6 +28,17 @@ _REFERENCES = {
 }
 _PATH = re.compile(r"(?P<root>[@<]?(~|\.\.?|[A-Za-z]:|\$\{?\w+\}?|%\w+%?)?[/\\])?[\w. -]*([/\\][\w. -]*)*")
 _SCRAMBLED = re.compile(r"(?=[a-z0-9][A-Z]|[A-Z][A-Z][a-z]|[A-Z][0-9])")  # at a third of the places in base64
+
+# Slips that make a secret another one than was meant. The = that pads base64 is followed by no other character.
+_SLIPS = {
+    "has several lines, which count as one secret: write an old and a new secret on one line, with a comma": re.compile(
+        r"[\r\n]"
+    ),
+    "holds an assignment such as CRDTCACHE_SECRET=..., which counts as a part of the secret: give only the value, and "
+    "each variable a line of its own": re.compile(r"(^|[\s;]|CRDTCACHE)[A-Z_]+ ?= ?[^=\s]|(?i:secret) ?[=:] ?[^=\s]"),
+}
+
+_log = logging.getLogger("crdtcache")
 
 _MOST_FILE_BYTES = 65_536  # of a file; a path such as /dev/urandom has no end
 
@@ -144,9 +156,18 @@ def read_secrets(value: object, name: str) -> tuple[bytes, ...]:
             f"{name}= must be text, bytes or the Path of a file, and not empty, or a list of them; "
             "leave it out for none"
         )
+    _warn_of_slips(clean, name)
     # The words after a comma in a comment are no secret.
     spellings = [each for each in typed if any(secret in each for secret in clean)]
     return tuple(dict.fromkeys(clean + spellings))
+
+
+def _warn_of_slips(clean: list[bytes], name: str) -> None:
+    """Log why a secret may differ from that of other nodes. It stays as it is, because running nodes may share it."""
+    texts = [secret.decode() for secret in clean if secret.isascii()]  # random bytes may hold a line break
+    for slip, pattern in _SLIPS.items():
+        if any(map(pattern.search, texts)):
+            _log.warning("%s= or its file %s", name, slip)
 
 
 def read_file(path: str | os.PathLike[str], where: str) -> str | bytes:

@@ -203,12 +203,13 @@ def moment(ms: int) -> datetime:
         return datetime.max.replace(tzinfo=UTC)
 
 
-def byte_count(size: object, name: str) -> int:
+def byte_count(size: object, name: str, *, may_be_zero: bool = False) -> int:
     """`size` in bytes: a whole number, or text such as "256MB" (10**6 each) or "256MiB" (2**20 each).
 
     The B may be left out, as Kubernetes does: "256M", "256Mi".
 
     Raises ValueError for text that is no size and for sizes that are not positive, and TypeError for another type.
+    `may_be_zero` allows 0, in any unit.
 
     >>> byte_count("256MB", "max_bytes")
     256000000
@@ -223,7 +224,7 @@ def byte_count(size: object, name: str) -> int:
         count = int(min(float(part[1]) * _SIZE_UNITS[unit], _MOST_BYTES))
     else:
         raise TypeError(f"{name}={size!r}: a whole number of bytes, or text such as '256MB'")
-    if count <= 0:
+    if count < 0 or not (count or may_be_zero):
         raise ValueError(f"{name}={size!r}: must be positive")
     return count
 

@@ -96,6 +96,12 @@ def test_a_node_is_asked_by_command(run):
         assert (status, "ttl='soon'" in wrong) == (2, True)
 
 
+def test_a_ttl_of_none_overrides_the_default(run):
+    with served("side", CRDTCACHE_TTL="1h"):
+        assert run("set", "k", "Ada", "--ttl", "none")[0] == 0
+        assert "never expires" in run("inspect", "k")[1]
+
+
 def test_what_is_no_request_is_answered_too():
     with served("a"):
         control = choose("a")
