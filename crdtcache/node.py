@@ -41,6 +41,7 @@ from crdtcache.cache import fast_path
 from crdtcache.cache.arguments import several
 from crdtcache.cache.counter import Counter
 from crdtcache.cache.events import Handler, Kind, Prefix, Scope
+from crdtcache.cache.presence import evicted_part
 from crdtcache.cache.reading import Items, Values
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.watch import Watch
@@ -448,7 +449,7 @@ class Node(MutableMapping[K, V]):
         None
         """
         reading = self._state.clock.reading()
-        entry = self._reader.visible(key)
+        entry = self._reader.present(key)
         if entry is None:
             raise KeyError(key)
         return max(0, entry[EXPIRES] - reading.wall_ms) / 1_000 if entry[EXPIRES] else None
@@ -459,7 +460,7 @@ class Node(MutableMapping[K, V]):
         >>> cache.set("a", 1, expires_at=4102444800) and cache.expires_at("a")
         datetime.datetime(2100, 1, 1, 0, 0, tzinfo=datetime.timezone.utc)
         """
-        entry = self._reader.visible(key)
+        entry = self._reader.present(key)
         if entry is None:
             raise KeyError(key)
         return moment(entry[EXPIRES]) if entry[EXPIRES] else None
@@ -473,7 +474,7 @@ class Node(MutableMapping[K, V]):
         >>> cache.set("a", 1) == cache.version("a")
         True
         """
-        entry = self._reader.visible(key)
+        entry = self._reader.present(key)
         return version_of(entry) if entry is not None else None
 
     # ---- writing ----------------------------------------------------------------------------------------------------
@@ -545,7 +546,7 @@ class Node(MutableMapping[K, V]):
     def delete(self, key: K) -> bool:
         """Delete `key` on every node, also if it is missing here. Returns whether it was visible here.
 
-        Tags are not checked: a value that only an invalidated tag hides counts as visible.
+        It does not wait for an evicted value, so that counts as visible even if one of its tags was invalidated.
 
         >>> cache["a"] = 1
         >>> cache.delete("a"), cache.delete("a")
@@ -642,9 +643,9 @@ class Node(MutableMapping[K, V]):
         if self._state.interrupts():
             self.set(key, default, ttl, if_absent=True)
         while value is MISSING and not (self._state.disabled or self._state.interrupts()):
-            as_of = self._loads.began(key)
+            as_of, is_present = self._loads.began(key), self._reader.present(key) is not None
             value = self.peek(key, MISSING)
-            if value is MISSING and self._loads.begin_fetch(key):
+            if value is MISSING and is_present and self._loads.begin_fetch(key):
                 return default
             if value is MISSING and self._loads.put_loaded(key, stored, ttl, as_of) is not None:
                 return default
@@ -905,6 +906,8 @@ class Node(MutableMapping[K, V]):
         conditions |= {"pin": True} if pin else {}  # a subclass may override `set` without it
         store = partial(self.set, key, value, ttl, expires_at=expires_at, tags=tags, **conditions)
         asks = self._state.remote.exists and bool(tags or any(conditions.values()))
+        if not asks and any(conditions.values()):
+            asks = evicted_part(self._state.table, self._assembly.forms.as_key(key)) is not None
         return await in_thread(store) if asks or self._state.saved is not None else store()
 
     def add(

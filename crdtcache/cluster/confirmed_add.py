@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from crdtcache.cache import presence
 from crdtcache.cache.backend import Backend
 from crdtcache.cluster.wait_replicated import AckWait
 from crdtcache.core.clock import Reading
@@ -42,7 +43,7 @@ class Bid(NamedTuple):
 
 def bid_value(backend: Backend, key: Key, value: Value, expires_at: int, reading: Reading, *, pin: bool) -> Bid | None:
     """Write `value` unless `key` is visible; with a `pin`, if there is room for one. Call it under the lock."""
-    if backend.entry(key, reading) is not None:
+    if presence.present(backend, key, reading) is not None:
         return None
     long_ago = reading._replace(wall_ms=reading.wall_ms - backend.tuning.load_ms())
     pin = pin and backend.admits_pin(key, weight(value), reading)
@@ -56,9 +57,9 @@ def add_here(
     """An `add` without an election. `counter`: the value is a first increment. Call it under the lock."""
     if not counter or value.__class__ is not int:
         return bid_value(backend, key, value, expires_at, reading, pin=pin) is not None
-    if backend.entry(key, reading) is not None:
+    if presence.present(backend, key, reading) is not None:
         return False
-    backend.add(key, value, expires_at, reading)
+    presence.add(backend, key, value, expires_at, reading)
     return True
 
 
@@ -72,11 +73,9 @@ def bid_count(
     replica: Replica, key: Key, number: int, expires_at: int, reading: Reading, *, as_value: bool
 ) -> Bid | None:
     """Begin a counter with `number` unless `key` is visible. Call it under the lock."""
-    if as_value:
+    if as_value or replica.operations.entry(key, reading) is not None:  # only a value replaces an invalid one
         bid = bid_value(replica.operations, key, number, expires_at, reading, pin=True)
         return bid and bid._replace(counted=number)
-    if replica.operations.entry(key, reading) is not None:
-        return None
     replica.operations.add(key, number, expires_at, reading)
     register = replica.report.own_register(key)
     return Bid(key, Version(register[AS_OF], register[ORIGIN]), reading.wall_ms, number, in_register=True)

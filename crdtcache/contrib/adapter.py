@@ -146,8 +146,9 @@ class Adapter:
                 if value.__class__ is str:
                     raise
         total = value + delta
-        with self._signing():
-            node.set(key, total, ttl, keep_ttl=True)
+        _, tags = assembly_of(node).loads.loaded_with(key)
+        with self._signing():  # the condition keeps an invalidation that has come since `value` was read
+            node.set(key, total, ttl, keep_ttl=True, if_present=bool(tags), tags=tags)
         return total
 
     def _wait(self) -> None:

@@ -20,12 +20,12 @@ from __future__ import annotations
 import reprlib
 from collections.abc import Callable
 from itertools import repeat
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, TypeGuard
 
 import msgpack
 import xxhash
 
-from crdtcache.core.clock import PIN, STEP
+from crdtcache.core.clock import MARKED, PIN, STEP
 from crdtcache.errors import EncodeError, KeyTypeError
 
 Key: TypeAlias = "str | bytes | int | tuple[Key, ...]"
@@ -145,6 +145,16 @@ def is_pinned(entry: Entry) -> bool:
     (False, True)
     """
     return entry[STAMP] % STEP == PIN
+
+
+def is_tagged(value: object) -> TypeGuard[Packed]:
+    """Whether a stored value is an envelope (`values.tag_envelope`)."""
+    return value.__class__ is Packed and value[:1] == b"\x03"
+
+
+def lacks_marks(entry: Entry | None) -> bool:
+    """Whether `entry` is the ghost of a value with tags. Its stamp says so, as that of a pin does."""
+    return entry is not None and entry[STATE] == GHOST and entry[STAMP] % STEP == MARKED
 
 
 def beats(a: Entry, b: Entry) -> bool:

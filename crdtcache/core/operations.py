@@ -12,6 +12,7 @@ from crdtcache.core.clock import MS, NEVER, STEP, Reading, stamp_ms
 from crdtcache.core.components import Components
 from crdtcache.core.entry import (
     EXPIRES,
+    GHOST,
     LOADING,
     STAMP,
     STATE,
@@ -27,7 +28,7 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.events import Event
 from crdtcache.core.map import counter_writes, expiry, forgetting
-from crdtcache.core.map.internal_keys import named, space_key
+from crdtcache.core.map.internal_keys import is_tag, named, space_key
 from crdtcache.core.members.member_list import Standing
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.table.budget import weight
@@ -178,7 +179,13 @@ class Operations:
 
         `within_ms`: how long the caller waits for another region (L7). With None, only members are asked.
         """
-        if self.entry(key, reading) is None:
+        entry = self.entry(key, reading)
+        if entry is None:
+            return False
+        is_small_ghost = entry[STATE] == GHOST and entry[VALUE].__class__ is not tuple
+        if is_small_ghost and is_tag(key) and key not in self._map.large.early:
+            self._map.fill(key, entry[VALUE], reading)  # a tag holds None or a number, which its ghost still has
+            self._memory.enforce(reading)
             return False
         if within_ms is not None and self.overflow is not None and self.overflow.fetch_value(key, within_ms):
             return True

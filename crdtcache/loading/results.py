@@ -14,8 +14,8 @@ from datetime import timedelta
 from typing import Any, NamedTuple, TypeAlias
 
 from crdtcache.cache.loader_api import Loads
-from crdtcache.cache.tags import is_tag
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds
+from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.core.wire.regional import home_of, regional_key
 from crdtcache.errors import ConfigError, EncodeError, NotSaved, ValueTooLarge

@@ -9,23 +9,20 @@ has a miss, and never shows a value that was invalidated.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, TypeAlias, TypeGuard
+from typing import Final, TypeAlias
 
 import msgpack
 
-from crdtcache.core.entry import VALUE, Entry, Key, Packed, Value, is_key, key_bytes
+from crdtcache.core.entry import VALUE, Entry, Key, Packed, Value, is_key, is_tagged, key_bytes
 from crdtcache.errors import EncodeError
 from crdtcache.values.format import cause_of
+
+__all__ = ["TAGGED", "Marks", "is_tagged", "marks_in", "overhead", "unwrap", "wrap"]
 
 TAGGED: Final = 3
 
 Marks: TypeAlias = tuple[tuple[Key, int, int], ...]
 """For each tag, the key and the version of its entry."""
-
-
-def is_tagged(value: object) -> TypeGuard[Packed]:
-    """Whether a stored value is an envelope."""
-    return value.__class__ is Packed and value[:1] == b"\x03"
 
 
 def overhead(keys: Iterable[Key]) -> int:

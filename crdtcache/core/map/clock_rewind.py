@@ -15,7 +15,7 @@ the other one crashes.
 
 from __future__ import annotations
 
-from crdtcache.core.clock import COUNTER_BITS, PIN, STEP, Reading, stamp_ms
+from crdtcache.core.clock import COUNTER_BITS, MARKED, PIN, STEP, Reading, stamp_ms
 from crdtcache.core.entry import (
     AS_OF,
     DEAD,
@@ -28,12 +28,13 @@ from crdtcache.core.entry import (
     VALUE,
     Entry,
     cleared,
-    is_pinned,
     order_of,
 )
 from crdtcache.core.events import Moved
 from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
+
+_KINDS = (PIN, MARKED)  # a new stamp is pinned or marked as the former one, or neither
 
 
 def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[Moved]:
@@ -70,7 +71,7 @@ def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[
         before = (entry[STAMP], removed, lwwmap.clears.space_mark(key)[0], whole[AS_OF] if whole is not None else 0)
         seen = max(mark[0], *(known if known <= limit else 0 for known in before))
         stamp = earlier(at, now, max(stamp, seen))
-        stamp += (PIN - stamp) % STEP if is_pinned(entry) else stamp % STEP == PIN  # pinned as before, or not
+        stamp += (entry[STAMP] - stamp) % STEP if entry[STAMP] % STEP in _KINDS else stamp % STEP in _KINDS
         expires = max(1, entry[EXPIRES] - back_ms) if entry[EXPIRES] else 0
         version = (entry[STAMP], entry[ORIGIN]) if entry[STAMP] <= limit else (stamp, origin)
         base = order_of(entry) if version[1] != origin else None

@@ -12,6 +12,9 @@ REGISTER_BYTES: Final = 20
 FOLDED: Final = 0
 """The number of the register that holds the sum of all idle registers."""
 
+TAG: Final = "__tag__:"
+"""The prefix of the key of a tag (`cache.tags`)."""
+
 _COUNT: Final = b"count"
 _CLEAR: Final = b"clear"
 
@@ -23,6 +26,11 @@ def begins_with(key: object, first: str | bytes) -> bool:
     (True, False, False)
     """
     return isinstance(key, tuple) and bool(key) and isinstance(key[0], type(first)) and key[0] == first
+
+
+def is_tag(key: Key) -> bool:
+    """Whether `key` is that of a named tag. The guard of a regional value has an ordinary key."""
+    return isinstance(key, str) and key.startswith(TAG)
 
 
 def register_key(key: Key, number: int) -> Key:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from crdtcache.core.clock import MS, NEVER, PIN, STEP, Reading, stamp_ms
+from crdtcache.core.clock import MS, NEVER, STEP, Reading, stamp_ms
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, LIVE, ORIGIN, STATE, VALUE, Entry, Key, Version
 from crdtcache.core.events import Change, PeerDown, PeerGone, PeerUp
 from crdtcache.core.follower_relay import ceiling
@@ -334,7 +334,7 @@ class Attachment:
         for write in writes[len(kept) :]:
             above = write.removed if write.removed <= limit else 0
             stamp = clock.issue(min(stamp_ms(write.stamp) + moved_ms, reading.wall_ms), above)
-            stamp = clock.pin() if write.stamp % STEP == PIN else stamp
+            stamp = clock.last = stamp | write.stamp % STEP  # pinned or marked as before
             entry = write.moved(follower.origin, stamp, moved_ms)
             if entry is not None and write.code == messages.TOUCH:
                 entry = (*versions.get(entry[:2], entry[:2]), *entry[2:])

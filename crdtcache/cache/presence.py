@@ -1,0 +1,73 @@
+"""Decides whether a key is present, for every call that does not return its value, from Python and from the ports.
+
+A key is present if its entry is visible and its tags accept its marks. The marks are part of the value, so the ghost
+of a value with tags cannot be checked. `State.decide` first fetches that value. If it does not come, the key counts as
+absent, because an invalidated value must never return. All other ghosts are present.
+
+These functions run inside a decision that names the key as `tagged`.
+
+Decision: a bit of the stamp says that a ghost had tags (`clock.MARKED`). Unlike marks in the ghost, it survives
+bootstraps, disks and peers of earlier releases.
+"""
+
+from __future__ import annotations
+
+from crdtcache.cache import tags as tagging
+from crdtcache.cache.backend import Backend
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import VALUE, Entry, Key, is_tagged, lacks_marks
+from crdtcache.core.table.table import Table
+from crdtcache.core.wire.regional import home_of
+from crdtcache.errors import CounterError
+from crdtcache.values.tag_envelope import marks_in
+
+
+def present(backend: Backend, key: Key, reading: Reading) -> Entry | None:
+    """The entry of `key` if the key is present, else None."""
+    entry = backend.entry(key, reading)
+    return entry if entry is not None and is_valid(backend, key, entry, reading) else None
+
+
+def is_valid(backend: Backend, key: Key, entry: Entry, reading: Reading) -> bool:
+    """Whether it is certain that no tag hides `entry`, the visible entry of `key`."""
+    if lacks_marks(entry):
+        former = backend.table.former.get(key)  # lookups show it while a large value is on its way
+        return former is not None and is_valid(backend, key, former, reading)
+    for tag_key, stamp, origin in marks_in(entry):
+        tag = backend.entry(tag_key, reading)
+        if tag is None or not tagging.accepts(tag, stamp, origin, backend.tuning.max_drift_ms, key):
+            return False
+    return True
+
+
+def evicted_part(table: Table, key: Key) -> Key | None:
+    """The key of an evicted value that a decision on `key` needs: `key` itself, or its guard. None if it needs none."""
+    entry = table.entries.get(key)
+    if lacks_marks(entry):
+        return key
+    if home_of(key) is None:
+        return None
+    return next((guard for guard, _, _ in marks_in(entry) if lacks_marks(table.entries.get(guard))), None)
+
+
+def touch(backend: Backend, key: Key, expires_at: int, reading: Reading) -> bool:
+    """Give a present key a new expiry, and let its tags last as long. Returns whether it was present."""
+    entry = present(backend, key, reading)
+    if entry is None or not backend.touch(key, expires_at, reading):
+        return False
+    tagging.keep_alive(backend, marks_in(backend.table.former.get(key, entry)), expires_at, reading)
+    return True
+
+
+def add(backend: Backend, key: Key, delta: int, expires_at: int, reading: Reading) -> int:
+    """Add to a counter, which begins at 0 if the key is absent. Raises `CounterError`, the caller's fault.
+
+    An invalid value is replaced by a 0 that is ordered as a load. A delete would remove the increments of other nodes.
+    """
+    entry = backend.entry(key, reading)
+    if entry is not None and (is_tagged(entry[VALUE]) or lacks_marks(entry)):
+        if is_valid(backend, key, entry, reading):
+            raise CounterError(f"{key!r} has tags, and a counter cannot have any; store the number without tags=")
+        long_ago = reading._replace(wall_ms=reading.wall_ms - backend.tuning.load_ms())
+        backend.put_loaded(key, 0, expires_at, backend.began(key, long_ago), reading)
+    return backend.add(key, delta, expires_at, reading)
