@@ -171,7 +171,11 @@ class Operations:
     def evict(self, key: Key, reading: Reading) -> bool:
         """Drop a value from the memory of this node only. False if there is none, or if it is pinned."""
         entry = self.table.entries.get(key)
-        return entry is not None and not is_pinned(entry) and self._map.evict(key, reading)
+        if entry is None or is_pinned(entry):
+            return False
+        if (spill := self._map.journal.spill) is not None and key not in self.table.sums:
+            spill(key, entry)  # the disk keeps it, as it keeps a value that a limit has evicted
+        return self._map.evict(key, reading)
 
     @recovering
     def fetch_value(self, key: Key, reading: Reading, within_ms: int | None = NEVER) -> bool:

@@ -46,6 +46,14 @@ def test_an_evicted_value_is_read_from_the_disk(tmp_path):
         assert node.status()["conditions"] == []
 
 
+@pytest.mark.parametrize("drop", [lambda node: node.evict("session"), lambda node: node.clear(local=True)])
+def test_a_value_that_the_caller_drops_from_memory_stays_on_disk(tmp_path, drop):
+    with Node(path=tmp_path, **_SMALL) as node:
+        node["session"] = "Ada"
+        drop(node)
+        assert (node.get("session"), node.fetch("session")) == (None, "Ada")
+
+
 def test_evicted_values_are_there_after_a_restart(tmp_path):
     filled(tmp_path).close()
     with Node(path=tmp_path, **_SMALL) as node:
