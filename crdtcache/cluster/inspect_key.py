@@ -8,6 +8,7 @@ from crdtcache.cluster.replica_conditions import unreachable_regions
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VALUE, Entry, Version, version_of
 from crdtcache.core.report import Peer
+from crdtcache.followers.protocol.lent_origins import is_lent_by
 
 _DELETED_SOON_MS = 1_000  # an adapter deletes the key after a value was refused
 
@@ -40,9 +41,7 @@ def sentence(
     """
 
     def written(version: tuple[int, int]) -> str:
-        known = {own: "this node"} | {peer.origin: f"{peer.name} in {peer.region}" for peer in peers}
-        by = known.get(version[1], f"a follower, or a node that is gone ({version[1]:016x})")
-        return f"{time_text(now_ms - stamp_ms(version[0]))} ago by {by}"
+        return f"{time_text(now_ms - stamp_ms(version[0]))} ago by {_writer(version[1], own, peers)}"
 
     up = sum(peer.connected for peer in peers)
     away = sum(peer.standing in ("alive", "suspect") for peer in peers if not peer.connected and not peer.indirect)
@@ -80,6 +79,17 @@ def sentence(
         elif here is not None:
             where = f"is on its way ({here} of {size or 'its'} bytes are here)"
     return f"{key!r} {where}: written {written(version)}, {expires}, {others}, version {version}"
+
+
+def _writer(origin: int, own: int, peers: list[Peer]) -> str:
+    """The name of the node that writes as `origin`. Of a follower, other nodes know only the replica."""
+    known = {own: "this node"} | {peer.origin: f"{peer.name} in {peer.region}" for peer in peers}
+    if origin in known:
+        return known[origin]
+    for lender in [*(peer.origin for peer in peers if not peer.indirect), own]:
+        if is_lent_by(origin, lender):
+            return f"a follower of {known[lender]}"
+    return f"a follower, or a node that is gone ({origin:016x})"
 
 
 def _cut_off(own: str, peers: list[Peer]) -> str:

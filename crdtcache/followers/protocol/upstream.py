@@ -17,12 +17,12 @@ from crdtcache.core.entry import EXPIRES, Key, Version, is_key
 from crdtcache.core.events import Change, Event, PeerDown, PeerGone, PeerUp
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer, row_of
-from crdtcache.core.spread.topology import GROUPS
 from crdtcache.errors import KeyTypeError
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.apply_writes import WriteApplier
 from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.calls import Done, Until, Wait
+from crdtcache.followers.protocol.lent_origins import LentOrigins
 from crdtcache.followers.protocol.messages import Broken, Identity, check_numbers, checked_key, pack, portable
 from crdtcache.followers.protocol.served_followers import Batch, FollowerState, KeyTracker, LastReport, Pending
 from crdtcache.followers.protocol.stream_and_lease import Attachment
@@ -57,7 +57,8 @@ class Upstream:
         self.followers: dict[int, FollowerState] = {}
         self.due: dict[FollowerState, None] = {}  # the followers that are due a report
         self.barriers = Barriers(replica, self.followers, self._make_due)
-        self._replica, self._relay, self._rng, self._wake = replica, replica.relay, rng, wake
+        self._replica, self._relay, self._wake = replica, replica.relay, wake
+        self._origins = LentOrigins(rng)
         self._services: dict[str, Service] = {
             "announce": self._announce,
             "fetch": self._fetch,
@@ -266,11 +267,9 @@ class Upstream:
         check_numbers(identity.number, identity.generation, bits=64)
         if not all(text.__class__ is str and text.isprintable() for text in identity[1:4]):
             raise Broken("a name is malformed")
-        # Writes of an origin in the replica's own group take the routes that the replica's links were chosen for.
-        fresh = (self._rng.getrandbits(59) + 1) * GROUPS + self._replica.origin % GROUPS
         origin, lender = self._lent.pop() if self._lent else (0, 0)
         follower.identity, follower.upstream = identity, self._replica.origin
-        follower.origin = origin if lender == follower.upstream else fresh
+        follower.origin = origin if lender == follower.upstream else self._origins.new(follower.upstream)
         last = self._replica.report.frontier.get(follower.origin, 0)
         self._loans.append((follower.origin, last, identity))
         profile = self._replica.profile
