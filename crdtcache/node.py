@@ -47,6 +47,7 @@ from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.watch import Watch
 from crdtcache.cluster.inspect_key import sentence
 from crdtcache.cluster.repair_on_request import RepairReport
+from crdtcache.cluster.similar_keys import DJANGO_DEFAULT, is_djangos, similar_keys
 from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, regions_of, status_json, summary
 from crdtcache.cluster.view import Readiness
 from crdtcache.cluster.wait_replicated import Reach, Replicated
@@ -1515,6 +1516,20 @@ class Node(MutableMapping[K, V]):
         >>> cache.inspect("user:42")
         "'user:42' is here: written ... ago by this node, expires in ... s, no peer is connected, version ..."
         """
+        own = self._explain(key)
+        if not isinstance(key, str) or self._reader.visible(key) is not None:
+            return own
+        if self._assembly.roles.cluster.readiness() is Readiness.SILENT:
+            return own
+        for stored in similar_keys(self._reader, key):
+            if is_djangos(stored, key):
+                return f"{own}; but Django's cache has it under another key: {self._explain(stored)}"
+        usual = self._assembly.forms.as_key(DJANGO_DEFAULT + key)
+        if self._assembly.roles.cluster.trace(usual).entry is not None:  # it was deleted, or has expired
+            return f"{own}; Django's cache had it under another key: {self._explain(cast('K', usual))}"
+        return own
+
+    def _explain(self, key: K) -> str:
         own_key = self._assembly.forms.as_key(key)
         self._state.fetch_entry(own_key)
         reading = self._state.clock.reading()
@@ -1534,10 +1549,6 @@ class Node(MutableMapping[K, V]):
         if (tag := self._reader.invalid_tag(self._reader.visible(key))) is not None:
             why = f"its tag {tag!r} was invalidated or lost" if tag else "it was invalidated"
             return f"{key!r} is not here: {why} after the value was made"
-        if entry is None and isinstance(key, str) and (stored := self._reader.with_django_prefix(key)):
-            return (
-                f"{key!r} is not here, but Django's cache has it under another key: {self.inspect(cast('K', stored))}"
-            )
         refused = [each for each in list(self._loads.refused) if each[0] == key]
         return sentence(
             key,

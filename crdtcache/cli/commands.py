@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from crdtcache import __version__
-from crdtcache.cli.output import node_line, prepare_output, status_lines, text_of, top_lines, write_lines
+from crdtcache.cli.output import node_line, prepare_output, similar_line, status_lines, text_of, top_lines, write_lines
 from crdtcache.errors import ConfigError
 
 _Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"  # noqa: SLF001 - it has no public name
@@ -202,6 +202,17 @@ def _print(options: argparse.Namespace, answer: object, *lines: str) -> None:
     write_lines(sys.stdout, [json.dumps(answer)] if options.json else lines)
 
 
+def _name_similar(ask: _Ask, name: Any, *, is_prefix: bool = False) -> bool:
+    """Name on stderr the stored keys that the user may have meant by `name`. Returns whether there are any."""
+    try:
+        answer = ask(do="similar", name=name, is_prefix=is_prefix)
+    except (ConfigError, OSError):  # releases up to 0.4 do not know this request, and the command works without it
+        return False
+    if answer["keys"]:
+        write_lines(sys.stderr, [similar_line(name, answer["keys"], django=answer["django"])])
+    return bool(answer["keys"])
+
+
 def _nodes(options: argparse.Namespace) -> int:
     from crdtcache.network.control_client import NotRunning, running
 
@@ -226,6 +237,7 @@ def _keys(options: argparse.Namespace, ask: _Ask) -> int:
     more = answer["count"] - len(answer["keys"])
     if more:
         sys.stderr.write(f"and {more} more: give a longer prefix or a larger --limit\n")
+    _name_similar(ask, options.prefix, is_prefix=True)
     return 0
 
 
@@ -252,6 +264,7 @@ def _get(options: argparse.Namespace) -> int:
     from crdtcache.network.control_client import connected
 
     key, found = _key(options), connected(options.node, options.cluster)
+    _name_similar(_asker(found[0][0]), key)
     for path, _ in found:
         ask = _asker(path)
         answer, end = ask(do="get", key=key, fetch=True), time.monotonic() + _FETCH_S
@@ -276,6 +289,7 @@ def _set(options: argparse.Namespace, ask: _Ask) -> int:
     ttl = {"ttl": None if options.ttl.lower() == "none" else options.ttl} if options.ttl is not None else {}
     answer = ask(do="set", key=_key(options), value=value, **ttl)
     _print(options, answer, answer["version"])
+    _name_similar(ask, _key(options))
     if value in ("true", "false", "null"):
         # Python counts every such text as true, so a flag that is "false" would be on.
         hint = f"stored the text {value!r}, which Python counts as true; for the value {value}, add --json-value\n"
@@ -285,7 +299,12 @@ def _set(options: argparse.Namespace, ask: _Ask) -> int:
 
 def _del(options: argparse.Namespace, ask: _Ask) -> int:
     answer = ask(do="del", key=_key(options))
-    _print(options, answer, "deleted" if answer["was_visible"] else "not visible here; deleted everywhere all the same")
+    if _name_similar(ask, _key(options)):
+        _print(options, answer, f"deleted only {options.key!r}" if answer["was_visible"] else "no such key is here")
+    else:
+        _print(
+            options, answer, "deleted" if answer["was_visible"] else "not visible here; deleted everywhere all the same"
+        )
     return 0
 
 
@@ -297,6 +316,7 @@ def _clear(options: argparse.Namespace, ask: _Ask) -> int:
         )
     answer = ask(do="clear", namespace=name)
     _print(options, answer, f"deleted on every node: all keys of {name!r}, of which {answer['cleared']} were here")
+    _name_similar(ask, f"{name}:", is_prefix=True)
     return 0
 
 
@@ -307,6 +327,8 @@ def _inspect(options: argparse.Namespace) -> int:
     def ask_node(options: argparse.Namespace, ask: _Ask) -> int:
         status = ask(do="status")
         why = "" if status["ready"] else status["why"]  # a node that is alone knows nothing of the keys of the others
+        if not answers:
+            _name_similar(ask, _key(options))
         answers.append({**options.asked, **ask(do="inspect", key=_key(options)), "not_ready": why})
         return 0
 
@@ -323,7 +345,9 @@ def _inspect(options: argparse.Namespace) -> int:
 def _watch(options: argparse.Namespace) -> int:
     from crdtcache.network.control_client import choose, follow
 
-    for change in follow(choose(options.node, options.cluster), {"do": "watch", "prefix": options.prefix}):
+    path = choose(options.node, options.cluster)
+    _name_similar(_asker(path), options.prefix, is_prefix=True)
+    for change in follow(path, {"do": "watch", "prefix": options.prefix}):
         value = f" = {text_of(change['value'])}" if change["kind"] == "set" else ""
         where = "on another node" if change["remote"] else "here"
         _print(

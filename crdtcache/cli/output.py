@@ -44,6 +44,13 @@ def text_of(value: object) -> str:
     return harmless(json.dumps(value, ensure_ascii=False)) if harmless(value) != value else value
 
 
+def similar_line(name: str, keys: list[Any], *, django: bool) -> str:
+    """The line that names the stored `keys` which a user may have meant by `name`."""
+    shown = ", ".join(repr(key) if isinstance(key, str) else f"--json-key '{json.dumps(key)}'" for key in keys)
+    why = " Django puts its KEY_PREFIX and version before each key." if django else ""
+    return f"did you mean {shown}? {name!r} does not cover {'it' if len(keys) == 1 else 'them'}.{why}"
+
+
 def node_line(node: dict[str, Any]) -> str:
     """A line of `crdtcache nodes`."""
     known = node.get("error") or f"{node['cluster']}/{node['region']:<16} {_count(node['keys'], 'key')}"

@@ -9,6 +9,7 @@
     {"do": "del", "key": "user:42"}                            {"was_visible": true}
     {"do": "clear", "namespace": "user"}                       {"cleared": 17}
     {"do": "inspect", "key": "user:42"}                        {"sentence": "'user:42' is here: ...", "found": true}
+    {"do": "similar", "name": "price", "is_prefix": false}     {"keys": [":1:price"], "django": true}
     {"do": "watch", "prefix": "user:"}                         {"kind": "set", "key": ...} again and again
 
 The key ["user", 42] is the tuple. "get" with `"fetch": true` also asks other nodes for a value that was evicted. Ask
@@ -24,6 +25,7 @@ from functools import partial
 from typing import Any
 
 from crdtcache.cache.loader_api import Loads
+from crdtcache.cluster.similar_keys import is_djangos, similar_keys
 from crdtcache.config.host_defaults import program_name
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING
 from crdtcache.core.map.internal_keys import begins_with
@@ -36,7 +38,7 @@ def answer(node: Any, loads: Loads, request: object) -> dict[str, Any]:
     try:
         if not isinstance(request, dict):
             return {"error": 'a request is an object such as {"do": "status"}'}
-        known = _REQUESTS | {"get": partial(_get, loads)}
+        known = _REQUESTS | {"get": partial(_get, loads), "similar": partial(_similar, loads)}
         run = known.get(str(request.get("do")))
         if run is None:
             return {"error": f"do={request.get('do')!r}: one of {', '.join(known)}"}
@@ -97,6 +99,12 @@ def _get(loads: Loads, node: Any, request: dict[str, Any]) -> dict[str, Any]:
         return {"found": True, "value": _shown(value)}
     may_come = loads.begin_fetch(key) if request.get("fetch") else loads.is_fetching(key)
     return {"found": False, "value": None, **({"fetching": True} if may_come else {})}
+
+
+def _similar(loads: Loads, _node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    name = request.get("name")
+    keys = similar_keys(loads.reader, name, is_prefix=bool(request.get("is_prefix")))
+    return {"keys": [*map(_shown, keys)], "django": any(is_djangos(key, str(name)) for key in keys)}
 
 
 def _set(node: Any, request: dict[str, Any]) -> dict[str, Any]:

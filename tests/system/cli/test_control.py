@@ -154,6 +154,51 @@ def test_keys_are_listed_and_a_namespace_is_cleared(run):
         assert list(node) == ["pager"]
 
 
+@pytest.mark.parametrize("stored", [":1:price", ":7:price", "shop:1:price", "shop:price"])
+def test_all_commands_name_the_key_of_a_framework_until_it_is_deleted(run, stored):
+    with Node(listen=None) as node:
+        node.set_many({stored: -1, "oldprice": 1})
+        for words in (["del"], ["inspect"], ["get"], ["keys"], ["clear"], ["set", "3"], ["get"], ["inspect"], ["del"]):
+            _, said, hint = run(words[0], "price", *words[1:])
+            assert hint.startswith(f"did you mean {stored!r}?"), words
+            assert "deleted everywhere" not in said
+        assert node[stored] == -1
+        assert run("del", stored) == (0, "deleted", "")
+        assert run("del", "price")[2] == ""
+
+
+def test_commands_name_tuples_numbers_counters_and_prefixes(run):
+    with Node(listen=None) as node:
+        node.set_many({("user", 42): "Ada", 7: "seven", ":1:page:1": "home"})
+        node.incr("shop:1:visits")
+        assert """--json-key '["user", 42]'""" in run("del", "user:42")[2]
+        assert "--json-key '7'" in run("del", "7")[2]
+        assert "'shop:1:visits'" in run("del", "visits")[2]
+        assert "':1:page:1'" in run("clear", "page")[2]
+        assert run("clear", ":1:page")[0] == 0
+        assert ":1:page:1" not in node
+
+
+def test_a_tombstone_does_not_hide_djangos_key_from_inspect():
+    node = Node()
+    node[":1:price"] = -1
+    node.delete("price")
+    assert "':1:price' is here" in node.inspect("price")
+    node.delete(":1:price")
+    assert "':1:price' is not here: deleted" in node.inspect("price")
+
+
+def test_another_host_names_the_replica_of_a_worker_that_has_ended():
+    with Node(listen="127.0.0.1:0", name="host-a") as other:
+        shared = {"peers": [other.status()["address"]], "listen": "127.0.0.1:0", "one_copy_per_host": True}
+        with Node(name="host-b", **shared) as replica:
+            assert replica.wait_ready(30)
+            with Node(name="worker", **shared) as worker:
+                worker.delete("price")
+            eventually(lambda: "by a follower of host-b in default" in other.inspect("price"))
+            assert "by worker in default" in replica.inspect("price")
+
+
 def test_a_node_without_a_socket_works_and_says_so(run):
     directory().mkdir(mode=0o700)
     directory().chmod(0o777)

@@ -1,0 +1,58 @@
+"""Finds the stored keys that an operator may mean by a name, for all commands and for `Node.inspect`.
+
+Django stores "price" as ":1:price" or "shop:1:price", and Flask-Caching as "shop:price". A namespace stores what people
+write as "user:42" under the tuple ("user", 42).
+
+Decision: a command names such keys, and acts only on the key that it was given. "shop:1:price" may as well be the price
+in shop 1, and the node that answers often knows nothing of the framework's settings.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import chain
+from typing import Any, Final
+
+from crdtcache.cache.reading import Reader
+from crdtcache.core.map.internal_keys import named
+
+DJANGO_DEFAULT: Final = ":1:"
+"""What Django puts before a key, unless KEY_PREFIX or VERSION is set."""
+
+_DJANGO: Final = r"(?s:.*):\d+:"
+_MOST: Final = 3
+
+
+def similar_keys(reader: Reader, name: object, *, is_prefix: bool = False) -> list[Any]:
+    """A few visible keys that `name` may stand for, except those that a command finds by `name` itself.
+
+    It reads all keys, but does not hold the node's lock meanwhile.
+    """
+    if not isinstance(name, str) or not name:
+        return []
+    stem = name.removesuffix(":") if is_prefix else name
+    end = f"(?:{re.escape(name)}|{re.escape(stem)}\\Z)" if is_prefix else f"{re.escape(name)}\\Z"
+    has_head = re.compile(f"(?:{_DJANGO}|(?!__tag__)[^:]+::?){end}").match
+    found: list[Any] = []
+    for stored in chain([DJANGO_DEFAULT + stem], reader.entry_keys()):
+        key = stored if stored.__class__ is str else named(stored)
+        if key.__class__ is str:
+            fits = stem in key and has_head(key) is not None and not (is_prefix and key.startswith(name))
+        else:
+            fits = not is_prefix and _is_written_as(key, name)
+        if fits and key not in found and reader.visible(key) is not None:
+            found.append(key)
+            if len(found) == _MOST:
+                break
+    return found
+
+
+def is_djangos(key: object, name: str) -> bool:
+    """Whether `key` has the form that Django gives to keys that begin with `name`."""
+    return isinstance(key, str) and re.match(_DJANGO + re.escape(name.removesuffix(":")), key) is not None
+
+
+def _is_written_as(key: object, name: str) -> bool:
+    if isinstance(key, tuple):
+        return ":".join([part if part.__class__ is str else repr(part) for part in key]) == name
+    return repr(key) == name
