@@ -34,6 +34,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.gc.memory_limits import MemoryLimits
 from crdtcache.core.map.internal_keys import counter_of
 from crdtcache.core.map.lwwmap import Verdict
+from crdtcache.core.map.tag_lifetime import ends_before, is_shared
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.spread.forwarding import Forwarding
@@ -215,7 +216,10 @@ class FollowerRelay:
         # The entry may have expired while the touch was on its way. For `max_drift`, no peer lets it die (D2).
         seen_ms = min(reading.wall_ms, max(stamp_ms(stamp), reading.wall_ms - lwwmap.tuning.max_drift_ms))
         entry = lwwmap.visible(key, Reading(seen_ms, reading.mono_ns))
-        if entry is not None and entry[:2] == version:
+        if entry is None:
+            return
+        # D3: the follower may not know yet that another process has created a tag too, or has extended it further.
+        if ends_before(entry[EXPIRES], expires_at) if is_shared(key, entry) else entry[:2] == version:
             self._renew(key, entry, expires_at, stamp, reading)
 
     def is_touch_outdated(self, key: Key, stamp: int) -> bool:
@@ -223,7 +227,9 @@ class FollowerRelay:
         if key in self._map.table.sums:
             return self._map.counters.tally(key).last_removal()[0] > stamp
         entry = self._map.table.entries.get(key)
-        return entry is not None and entry[TOUCH] > entry[STAMP] and self._made_at(entry) > stamp
+        if entry is None or is_shared(key, entry):
+            return False
+        return entry[TOUCH] > entry[STAMP] and self._made_at(entry) > stamp
 
     def _renew(self, key: Key, entry: Entry, expires_at: int, made_at: int, reading: Reading) -> None:
         self._map.renew(key, entry, expires_at, reading)

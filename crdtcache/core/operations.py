@@ -66,6 +66,7 @@ class Operations:
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
         self._memory, self._awaited, self._sessions = components.memory, components.awaited, components.sessions
         self._loaders, self._acks, self._sweeper = components.relay.loaders, components.acks, components.sweeper
+        self._rounds = components.rounds
 
     @property
     def listening(self) -> bool:
@@ -189,6 +190,8 @@ class Operations:
         is_small_ghost = entry[STATE] == GHOST and entry[VALUE].__class__ is not tuple
         if is_small_ghost and is_tag(key) and key not in self._map.large.early:
             self._map.fill(key, entry[VALUE], reading)  # a tag holds None or a number, which its ghost still has
+            if self._rounds.is_running:  # it is too late to name the tag, but a touch moves it out of the round's span
+                self._map.touch(key, entry[EXPIRES], reading)
             self._memory.enforce(reading)
             return False
         if within_ms is not None and self.overflow is not None and self.overflow.fetch_value(key, within_ms):
@@ -214,8 +217,12 @@ class Operations:
     # ---- loads ----------------------------------------------------------------------------------------------------
 
     def latest(self, key: Key) -> int:
-        """The stamp of the latest change of `key` that is known here. A load is no change, nor is its announcement."""
-        return self._map.loads.changed(key) & -STEP
+        """The stamp of the latest change of `key` that is known here.
+
+        An increment is a change. A load is none, nor is its announcement.
+        """
+        total = self.table.sums.get(key)
+        return max(self._map.loads.changed(key), total[STAMP] if total is not None else 0) & -STEP
 
     def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
         """The `as_of` of a load of `key` that begins now, for `put_loaded`."""

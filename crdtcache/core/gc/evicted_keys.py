@@ -115,6 +115,11 @@ class Rounds:
         self._odd = False
         self.may_begin = True  # False beside a much larger member (F8)
 
+    @property
+    def is_running(self) -> bool:
+        """Whether a round has begun here, and has not forgotten its keys yet."""
+        return self._round is not None
+
     def due_ns(self) -> int:
         """When `step` is due."""
         if self._map.journal.notes or self._map.horizon.forgetting:

@@ -65,3 +65,16 @@ def test_a_decision_on_a_key_that_it_has_not_named_is_reported(named):
         follower["row"] = "cached"
         state.decide(lambda reading: state.backend.entry("row", reading), named)
         assert reported == ([] if "row" in named else ["row"])
+
+
+def test_a_follower_does_not_shorten_a_tag_that_was_extended_meanwhile():
+    with led() as (replica, follower):
+        follower.set("first", 0, ttl=60, tags=["team"])
+        assert follower.wait_replicated(to="region", timeout=20)
+        state = assembly_of(follower).state
+        replica.set("month", 1, ttl=30 * DAY, tags=["team"])
+        state.change(
+            lambda now: state.backend.touch("__tag__:team", now.wall_ms + 1_000 * DAY, now), False, ["__tag__:team"]
+        )
+        assert follower.wait_replicated(to="region", timeout=20)
+        assert replica.ttl("__tag__:team") > 30 * DAY

@@ -280,3 +280,45 @@ def test_inspect_of_the_plain_key_explains_the_value_of_this_region(cache):
     cache.namespace("cart", regional=True).set("42", "book")
     assert "in each region" in cache.inspect("cart:42")
     assert " is here: written" in cache.inspect("cart:42")
+
+
+def test_the_former_value_is_shown_in_its_region_until_a_large_one_has_arrived(world):
+    cluster = world(6)
+    near = [node for node in cluster if node.region == "eu"]
+    mine, theirs = (node.namespace("cart", regional=True) for node in near)
+    cluster.latency("20ms", *(node.name for node in near))
+    mine["7"] = [0]
+    cluster.advance("1s")
+    seen = []
+    for step in range(30):
+        if step in (1, 2, 12):
+            mine["7"] = [step, os.urandom(40_000)]
+        cluster.advance("10ms")
+        seen.append(theirs["7"][0])
+    assert (seen[0], seen[-1]) == (0, 12)
+    assert seen == sorted(seen)
+
+
+def test_a_save_does_not_bring_an_invalidated_value_back(world):
+    cluster = world(6)
+    near = [node for node in cluster if node.region == "eu"]
+    mine, theirs = (node.namespace("cart", regional=True) for node in near)
+    far = next(node for node in cluster if node.region == "us").namespace("cart", regional=True)
+    cluster.latency("20ms", *(node.name for node in near))
+    for carts in mine, mine, far:
+        carts["7"] = "old"
+        cluster.advance("1s")
+    mine["7"] = os.urandom(40_000)
+    for _ in range(40):
+        cluster.advance("10ms")
+        assert theirs.get("7") != "old"
+    assert far.get("7") is None
+
+
+def test_a_save_invalidates_the_results_that_were_built_from_the_former_value():
+    node = Node(region="eu")
+    carts, profile = node.namespace("user", regional=True), profile_of(node, [])
+    page = node.cached(key="page", regional=True)(lambda: [profile(1)])
+    for value in "abc":
+        carts["1"] = value
+        assert page() == [value]

@@ -100,3 +100,17 @@ def test_a_bad_lag_names_its_cause(cache):
         Node(source_lag=61)
     with pytest.raises(ValueError, match="source_lag=-1: must not be negative"):
         cache.cached(source_lag=-1)(len)
+
+
+@pytest.mark.parametrize("lag", [0, "5s"])
+def test_a_count_that_is_loaded_again_replaces_its_increments(lag):
+    clock, rows = FakeClock(), [100]
+    node = Node(clock=clock)
+    likes = node.cached(key="likes", ttl="1h", source_lag=lag)(lambda: rows[0])
+    likes()
+    clock.tick(60)
+    rows[0] = node.incr("likes", 20)
+    clock.tick(2)
+    assert (likes.refresh(), likes()) == (120, 120)
+    clock.tick("10m")
+    assert likes() == 120

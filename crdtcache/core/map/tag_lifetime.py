@@ -1,0 +1,45 @@
+"""The exception to D3: of two concurrent expiries of a tag, the longer one holds.
+
+A tag must outlive its values, so each node extends it for the values that it writes (`cache.tags`). The guard of
+regional values is a tag in this sense. A merge keeps the later of two touches, which may be the shorter one. A replica
+that sees this happen touches the tag once more.
+
+Decision: another touch, not another merge rule. Peers of earlier releases must come to the same entry.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, STAMP, STATE, Entry, Key
+from crdtcache.core.map.internal_keys import is_tag
+from crdtcache.core.wire.regional import is_guard
+
+SLACK_MS: Final = 60_000
+"""A tag outlives its values by at least so long. So two expiries that differ by less need no further touch."""
+
+
+def is_shared(key: Key, entry: Entry) -> bool:
+    """Whether `entry` is a tag or guard, on whose expiry the values of several nodes may depend."""
+    return is_tag(key) or is_guard(entry)
+
+
+def ends_before(expires_at: int, other: int, by_ms: int = 0) -> bool:
+    """Whether the first expiry is more than `by_ms` before the other one. 0 means never.
+
+    >>> ends_before(5, 9), ends_before(5, 9, by_ms=4), ends_before(5, 0), ends_before(0, 9)
+    (True, False, True, False)
+    """
+    return bool(expires_at) and (not other or expires_at + by_ms < other)
+
+
+def is_cut_short(key: Key, kept: Entry, lost: Entry) -> bool:
+    """Whether a merge has `kept` an entry of a tag that ends before values which rely on the entry that has `lost`.
+
+    They are the same version, or concurrent creations of the tag: the values of both stay valid (`tags.accepts`).
+    """
+    if not ends_before(kept[EXPIRES], lost[EXPIRES], SLACK_MS) or not {kept[STATE], lost[STATE]} <= {LIVE, GHOST}:
+        return False
+    if kept[:2] == lost[:2]:
+        return is_shared(key, kept)
+    return is_shared(key, kept) and is_shared(key, lost) and kept[AS_OF] < min(kept[STAMP], lost[STAMP])

@@ -1,0 +1,64 @@
+"""A tag lasts as long as the values of all nodes need it."""
+
+import pytest
+
+from crdtcache.node import assembly_of
+from tests.memory import MemoryCluster
+
+DAY = 86_400
+
+
+@pytest.mark.parametrize("exists", [True, False])
+@pytest.mark.parametrize("ttls", [("30d", "2h"), ("2h", "30d"), (None, "2h")])
+def test_of_two_concurrent_extensions_the_longer_one_holds(ttls, exists):
+    with MemoryCluster(2) as cluster:
+        if exists:
+            cluster[0].set("first", 0, ttl=60, tags=["team"])
+            assert cluster.converged()
+        cluster.latency("200ms")
+        for node, ttl in zip(cluster, ttls, strict=True):
+            node.set(str(ttl), 1, ttl=ttl, tags=["team"])
+            cluster.advance("5ms")
+        cluster.advance("1s")
+        for node in cluster:
+            left = node.ttl("__tag__:team")
+            assert left is None if None in ttls else left > 30 * DAY
+            assert [node.get(str(ttl)) for ttl in ttls] == [1, 1]
+
+
+def test_the_later_touch_of_an_ordinary_key_still_shortens_it():
+    with MemoryCluster(2) as cluster:
+        cluster[0].set("page", 1, ttl="30d")
+        assert cluster.converged()
+        cluster[1].touch("page", 600)
+        cluster.advance("1s")
+        assert all(node.ttl("page") <= 600 for node in cluster)
+
+
+def test_a_guard_lasts_for_the_value_of_each_region():
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+        cluster.latency("200ms")
+        for node, ttl in zip(cluster, ["30d", "2h"], strict=True):
+            node.namespace("cart", ttl=ttl, regional=True).get_or_set("7", "tea")
+            cluster.advance("5ms")
+        cluster.advance("5s")
+        assert all(
+            assembly_of(node).reader.visible("cart:7")[4] > assembly_of(node).loads.now_ms() + 30_000 * DAY
+            for node in cluster
+        )
+
+
+def test_a_tag_that_returns_during_a_key_gc_round_is_not_forgotten():
+    with MemoryCluster(2, maxsize=50, max_bytes=300_000) as cluster:
+        node = cluster[0]
+        node.set("earlier visit", 1, tags=["user"])
+        cluster.latency("200ms")
+        rounds, pages = assembly_of(node).state.replica._components.rounds, iter(range(20_000))
+        while not (rounds.is_running and rounds._round.done):
+            node.set_many({next(pages): "page" for _ in range(10)})
+            cluster.advance("20ms")
+        assert "__tag__:user" not in node
+        node.set("session", "Ada", tags=["user"])
+        cluster.advance("5s")
+        assert node.stats()["rounds"]
+        assert node.get("session") == "Ada"
