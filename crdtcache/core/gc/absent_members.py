@@ -102,6 +102,8 @@ class Absences:
         for origin in self.missing(now):
             if self._gaps.target(origin):
                 present.append(reach(origin))
+                if not present[-1]:
+                    break  # nothing may die, whatever the thousands of other gaps of a joiner are
             else:  # no connected peer has its writes
                 absent.append(reach(origin))
                 departed_ms = max(departed_ms, stamp_ms(reach(origin)))

@@ -28,22 +28,23 @@ def to_prune(
     full = full_links(links)
     if not (full or only) or any(mark < link.prune_mark <= least for link in full):
         return []
+    excess, old = len(frontier) - tuning.origins, max((wall_ms - tuning.forget_ms) << COUNTER_BITS, mark + 1)
+    least = least if excess > 0 else min(least, old)
     compared = {link.hello.region for link in full if link.repairs.compared}
     if not mark and any(link.hello.region not in compared for link in full):
         return []
     gone = sorted(
         (ends(origin), origin)
         for origin, now in frontier.items()
-        if ends(origin) < least
+        if now < least
+        and ends(origin) < least
         and origin not in used
         and origin != lwwmap.origin
         and all(
             _agrees(link, origin, now if origin in lwwmap.context.last else 0, ends(origin) <= mark) for link in full
         )
     )
-    excess = len(frontier) - tuning.origins
     most = excess + tuning.origins // 16 if excess > 0 else 0  # not one by one
-    old = max((wall_ms - tuning.forget_ms) << COUNTER_BITS, mark + 1)
     return [origin for number, (end, origin) in enumerate(gone) if number < most or end < old]
 
 

@@ -11,11 +11,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Collection, Iterable, Mapping
+from itertools import compress, repeat
+from operator import ne
 from types import MappingProxyType
 
 from xxhash import xxh3_64_intdigest
 
-from crdtcache.core.wire.messages import Row
+from crdtcache.core.wire.messages import Row, new_row
 
 MOST_SENT = 16_384
 """With this many origins known, only a write adds another one.
@@ -151,8 +153,10 @@ class Context:
 
     def rows(self, sent: Mapping[int, int] = MappingProxyType({})) -> list[Row]:
         """One row per known origin, omitting each frontier that equals the one in `sent`, which the peer has."""
-        last, before = self.last, sent.get
-        return [Row(origin, last.get(origin, 0), now) for origin, now in self.frontier.items() if before(origin) != now]
+        frontier = self.frontier
+        origins = list(compress(frontier, map(ne, frontier.values(), map(sent.get, frontier))))
+        lasts = map(self.last.get, origins, repeat(0))
+        return list(map(new_row, zip(origins, lasts, map(frontier.__getitem__, origins), strict=True)))
 
     def lasts(self, after: int) -> int:
         """A hash over the last write of each origin, if it is above `after`.

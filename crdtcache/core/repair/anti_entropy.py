@@ -299,10 +299,10 @@ class Sessions:
         if message.adopts:
             session.horizon = self._horizon(reading)
         reach, limit = self._map.context.reach, self._map.clock.limit(reading.wall_ms)
-        for row in message.rows:
-            link.heard(row._replace(now=max(row.now, link.rows.get(row.origin, 0))))
+        link.heard([row for row in message.rows if row.now >= link.rows.get(row.origin, 0)])
+        for row in self._gaps.unknown(message.rows, self._map.context.frontier):
             if row.origin != self._map.origin and reach(row.origin) < row.last <= limit:
-                self._gaps.want(row.origin, row.last, reading.mono_ns)
+                self._gaps.want(row.origin, row.last, reading.mono_ns, None if reach(row.origin) else 0)
 
     def _horizon(self, reading: Reading) -> Iterator[Piece]:
         """F5: the times for a peer that adopts the rows; none unless a write that is older may still be on its way."""

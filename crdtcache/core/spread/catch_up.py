@@ -11,15 +11,19 @@ Decision: a gap is one number, not a list of missing writes. Only a node that ha
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
+from itertools import islice
 
 from crdtcache.core import compat
 from crdtcache.core.clock import MS, NEVER, Reading, stamp_ms
 from crdtcache.core.link_state import Link
 from crdtcache.core.spread.topology import Role
-from crdtcache.core.wire.messages import Pull
+from crdtcache.core.wire.messages import Pull, Row
 from crdtcache.tuning import Tuning
+
+MOST_FILLS = 64
+"""C8: of so many origins at a time, all writes are pulled. A session is cheaper than more such pulls."""
 
 _TURN_DELAYS = 10
 
@@ -70,6 +74,18 @@ class Gaps:
         if gap is None:
             gap = self._wanted[origin] = _Gap(target, due_ns, due_ns, lo=frontier, is_fill=frontier == 0)
         gap.target, gap.is_gateway = max(gap.target, target), gap.is_gateway or is_gateway
+
+    def unknown(self, rows: list[Row], frontier: Mapping[int, int]) -> list[Row]:
+        """`rows` without those that only name a known gap again. Each peer of a joiner sends thousands of them."""
+        wanted = self._wanted
+        if not wanted:
+            return rows
+        return [
+            row
+            for row in rows
+            if (gap := wanted.get(row.origin)) is None
+            or not frontier.get(row.origin, row.last) < row.last <= gap.target
+        ]
 
     def overtaken(self, origin: int, upto: int, link: Link, now_ns: int) -> None:
         """Versions up to `upto` have come on `link`. Their slices are on their way.
@@ -183,7 +199,8 @@ class Gaps:
         """
         now = reading.mono_ns
         asked = []
-        for origin, gap in list(self._wanted.items()):
+        adopting = [link for link in links if link.too_old and link.session is not None and not self._is_far(link)]
+        for origin, gap in self._active():
             lo = reach(origin)
             if lo >= gap.target:
                 del self._wanted[origin]
@@ -194,6 +211,8 @@ class Gaps:
                 continue
             moved = gap.lo is not None and lo > gap.lo
             gap.due_ns = now + self._tuning.context_ms * MS
+            if not lo and any(link.rows.get(origin, 0) >= gap.target for link in adopting):
+                continue  # C8: that session delivers these writes
             if moved or not gap.quiet_ns:
                 gap.lo, gap.quiet_ns = lo, now
             if moved and gap.fed and any(link.number == gap.source and _has(link, origin, lo) for link in links):
@@ -214,12 +233,23 @@ class Gaps:
                     link.feed.pulled[origin] = None
                 asked.append((link, Pull(origin, max(lo, compat.offered(link, origin)))))
             elif not any(link.rows.get(origin, 0) > lo and compat.closes_gaps(link, origin) for link in links):
-                # No connected peer has these writes, and perhaps none ever will. A peer that gets them sends a row.
-                del self._wanted[origin]
-                if len(self._open) < self._tuning.origins:
-                    self._open[origin] = gap.target, now
-                self._unfilled([(gap.target, origin)])
+                self._give_up(origin, now)
         return asked
+
+    def _give_up(self, origin: int, now_ns: int) -> None:
+        """No connected peer has these writes, and perhaps none ever will. A peer that gets them sends a row."""
+        gap = self._wanted.pop(origin)
+        if len(self._open) < self._tuning.origins:
+            self._open[origin] = gap.target, now_ns
+        self._unfilled([(gap.target, origin)])
+
+    def _active(self) -> list[tuple[int, _Gap]]:
+        """C8: the gaps that may be pulled now. Of origins of which nothing has come yet, only the first ones are."""
+        gaps = self._wanted.items()
+        if len(gaps) <= MOST_FILLS:
+            return list(gaps)
+        first = islice((pair for pair in gaps if pair[1].lo == 0), MOST_FILLS)
+        return [pair for pair in gaps if pair[1].lo != 0] + list(first)
 
     def _wait_ms(
         self,
@@ -252,7 +282,7 @@ class Gaps:
 
     def due_ns(self) -> int:
         """When the next gap without a pull under way is due."""
-        return min([gap.due_ns for gap in self._wanted.values() if gap.asked is None], default=NEVER)
+        return min([gap.due_ns for _, gap in self._active() if gap.asked is None], default=NEVER)
 
     def _who_has(self, origin: int, beyond: int, links: Iterable[Link]) -> Link | None:
         able = [link for link in links if _has(link, origin, beyond)]

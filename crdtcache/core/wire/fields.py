@@ -4,11 +4,12 @@
 from __future__ import annotations
 
 from functools import lru_cache
+from operator import gt
 from typing import Any, NamedTuple
 
 from crdtcache.core.entry import Key, key_bytes
 from crdtcache.core.table.merkle_digest import apart
-from crdtcache.core.wire.messages import MemberRow, Row
+from crdtcache.core.wire.messages import MemberRow, Row, new_row
 from crdtcache.errors import CrdtCacheError
 
 _MAX64 = (1 << 64) - 1
@@ -57,11 +58,18 @@ def as_pair(value: object) -> tuple[int, int]:
 
 
 def as_rows(value: object) -> list[Row]:
-    rows = [Row(as_origin(o), as_number(last), as_number(now)) for o, last, now, *_ in as_list(value)]
-    for row in rows:
-        if row.last > row.now:
-            raise FrameError("a row with a last write after its now")
-    return rows
+    # Checked by columns, because the first message on a link has a row for each of thousands of former processes.
+    if not (rows := as_list(value)):
+        return []
+    if {*map(type, rows)} != {tuple} or min(map(len, rows)) < len(Row._fields):
+        raise FrameError("a row is a list of three numbers")
+    origins, lasts, nows, *_ = zip(*rows, strict=False)
+    if {*map(type, origins + lasts + nows)} != {int} or min(origins + lasts) < 0:
+        as_numbers(origins + lasts + nows)  # it names the fault
+    as_origin(min(origins))
+    if any(map(gt, lasts, nows)):
+        raise FrameError("a row with a last write after its now")
+    return list(map(new_row, zip(origins, lasts, nows, strict=True)))
 
 
 def as_key(key: object, limits: Limits) -> Key:

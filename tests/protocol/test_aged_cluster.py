@@ -1,0 +1,51 @@
+"""C8: a start costs what its entries cost, however many processes have written before."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from crdtcache.core.entry import live_entry
+from crdtcache.core.follower_relay import Record
+from crdtcache.core.spread.catch_up import MOST_FILLS
+from sim.engine.manual import FAST, World
+
+FORMER = 400
+
+
+def aged(log_records: int, *, released: bool = False) -> World:
+    """Three members with 20 keys, which `FORMER` processes have written."""
+    world = World("a", tuning=replace(FAST, log_records=log_records))
+    for name in "bc":
+        world.add(name, released=released)
+    world.calm()
+    replica, reading = world["a"], world.reading("a")
+    for origin in range(1, FORMER + 1):
+        stamp, key = replica.map.clock.issue(reading.wall_ms), f"k{origin % 20}"
+        replica.relay.write(Record(origin, 0, stamp, key, live_entry(stamp, origin, 0, origin)), reading)
+        replica.relay.finish(reading)
+        world.carry()
+    world.calm()
+    return world
+
+
+@pytest.mark.parametrize("region", ["default", "far"])
+@pytest.mark.parametrize("log_records", [16, 10_000], ids=["the logs have turned over", "the logs are whole"])
+def test_a_joiner_does_not_ask_for_each_former_process(log_records: int, region: str) -> None:
+    world = aged(log_records)
+    joiner = world.add("new", region=region)
+    world.calm()
+    assert world.get("new", "k0") == FORMER
+    assert all(joiner.map.context.reach(origin) for origin in range(1, FORMER + 1))
+    assert joiner.report.stats()["pulls"] <= MOST_FILLS
+    assert joiner.report.stats()["entries_received"] <= 2 * 20
+
+
+def test_a_joiner_gets_all_logs_from_a_release_that_answers_each_pull() -> None:
+    world = aged(10_000, released=True)
+    world.cut_off("a")
+    del world.nodes["a"]
+    joiner = world.add("new")
+    assert world.calm() <= 200
+    assert all(joiner.map.context.reach(origin) for origin in range(1, FORMER + 1))
