@@ -336,7 +336,11 @@ class Node(MutableMapping[K, V]):
         countdown = state.countdown
         countdown.until_sample = left = countdown.until_sample - 1
         if left <= 0:
-            self._reader.sample(key)
+            # A sample needs the outcome. So the lookup begins again, with a countdown that lets it pass.
+            countdown.until_sample = self._reader.hot_keys.mean_gap + 1
+            found = Node.get(cast("Node[K, object]", self), key, MISSING)
+            self._reader.sample(key, hit=found is not MISSING)
+            return default if found is MISSING else found
         try:
             entry: Entry | None = state.young[key]  # half the time of its `get`
         except KeyError:

@@ -15,6 +15,7 @@ from operator import itemgetter
 from typing import Any, Final, Protocol
 
 from crdtcache.process.fork_hooks import rng
+from crdtcache.usage.counts import Counts
 
 NEVER_SAMPLED: Final = 1 << 62
 _PERIOD_S: Final = 0.1
@@ -32,34 +33,39 @@ class Countdown(Protocol):
 
 
 class HotKeys:
-    """How often each key was looked up lately, estimated. Any thread may call it without a lock."""
+    """How often each key was looked up lately, estimated. Any thread may call it without a lock.
 
-    def __init__(self) -> None:
+    `usage` gets the same samples, for the hits and misses of each prefix.
+    """
+
+    def __init__(self, usage: Counts) -> None:
+        self._hits, self._misses = usage.hits, usage.misses
         self._counts: dict[Any, float] = {}
         self._total = 0.0  # of all counts, also of those that were dropped
-        self._mean_gap = 1
+        self.mean_gap = 1
         self._samples = self._lately = 0
         self._period_s = self._halved_s = time.monotonic()
 
-    def note(self, key: object) -> int:
+    def note(self, key: object, *, hit: bool) -> int:
         """A lookup of `key` is in the sample. Returns the number of lookups until the next one."""
-        self._counts[key] = self._counts.get(key, 0) + self._mean_gap  # two threads may count one sample less
-        self._total += self._mean_gap
+        self._counts[key] = self._counts.get(key, 0) + self.mean_gap  # two threads may count one sample less
+        (self._hits if hit else self._misses).pending[key] += self.mean_gap
+        self._total += self.mean_gap
         self._samples += 1
         self._lately += 1
         if self._lately > _PER_PERIOD:
-            self._mean_gap, self._lately, self._period_s = 2 * self._mean_gap, 0, time.monotonic()
+            self.mean_gap, self._lately, self._period_s = 2 * self.mean_gap, 0, time.monotonic()
         return self.gap()
 
     def gap(self) -> int:
         """A random number of lookups until the next sample."""
-        return 1 if self._mean_gap == 1 else 1 + int(rng.expovariate(1 / (self._mean_gap - 0.5)))
+        return 1 if self.mean_gap == 1 else 1 + int(rng.expovariate(1 / (self.mean_gap - 0.5)))
 
     def adapt(self, now_s: float) -> None:
         """Shorten the gaps if few samples come, and let old counts fade. Call it several times a second."""
         if now_s - self._period_s >= _PERIOD_S:
             least = _LEAST_GAP if self._samples > _FIRST else 1
-            self._mean_gap = max(least, self._mean_gap // 2 if 4 * self._lately < _PER_PERIOD else self._mean_gap)
+            self.mean_gap = max(least, self.mean_gap // 2 if 4 * self._lately < _PER_PERIOD else self.mean_gap)
             self._lately, self._period_s = 0, now_s
         if now_s - self._halved_s >= _HALVED_S:
             self._halved_s, self._total = now_s, self._total / 2

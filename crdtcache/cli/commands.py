@@ -157,7 +157,9 @@ def _add_asking(commands: _Commands) -> None:
     with_key("inspect", "say for each node why a key is there, or is not", _inspect, all_here)
     watch = command("watch", "print changes as they happen, until Ctrl-C", _watch, one)
     watch.add_argument("prefix", nargs="?", default="", help="only of keys that begin so, such as user:")
-    top = command("top", "show hit ratio, lag by region and the most used keys, again and again", _top, all_here)
+    top = command(
+        "top", "show hit ratio, lag, hot keys, and the functions and prefixes that fill the cache", _top, all_here
+    )
     top.add_argument("--count", type=int, help="so many times, at least once (default: until Ctrl-C)")
     top.add_argument("--every", type=_pause, default=1.0, help="seconds (default: %(default)g)")
 

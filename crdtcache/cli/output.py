@@ -16,6 +16,7 @@ from typing import Any, TextIO
 
 from crdtcache.network.control_client import hot_keys_of
 from crdtcache.process.log import harmless
+from crdtcache.usage.host_table import host_table, size_text
 
 
 def prepare_output() -> None:
@@ -66,7 +67,8 @@ def _size(status: dict[str, Any]) -> str:
     keys, more = _count(status["keys"], "key"), status["stats"]["visible"] - status["keys"]
     if more > 0:
         keys += f" (and {more} evicted, expired or parts of counters)"
-    return f"{keys}, {status['bytes'] / 1e6:.1f} MB"
+    limit = None if status["partial"] else status["settings"]["max_bytes"]
+    return f"{keys}, {status['bytes'] / 1e6:.1f} MB" + (f" of {size_text(limit)}" if limit else "")
 
 
 def status_lines(status: dict[str, Any], *, several: bool = False) -> Iterator[str]:
@@ -95,7 +97,7 @@ def status_lines(status: dict[str, Any], *, several: bool = False) -> Iterator[s
 
 
 def top_lines(nodes: Sequence[dict[str, Any]], before: Sequence[dict[str, Any]]) -> Iterator[str]:
-    """The lookups of each node since its answer in `before`, the regions, and the most used keys of all."""
+    """The lookups of each node since its answer in `before`, the regions, the most used keys, and the prefixes."""
     for status in nodes:
         yield next(status_lines(status))
         if status["why"]:
@@ -111,6 +113,30 @@ def top_lines(nodes: Sequence[dict[str, Any]], before: Sequence[dict[str, Any]])
         yield f"  {region}: {connected} of {_count(peers, 'peer')} connected{lag}"
     for key, share in hot_keys_of(nodes):
         yield f"  {100 * share:5.1f} % of lookups: {text_of(key)}"
+    clusters = sorted({status["cluster"] for status in nodes})
+    for cluster in clusters:
+        title = "function or prefix" + (f" in {cluster}" if len(clusters) > 1 else "")
+        yield from _usage_lines(title, [status for status in nodes if status["cluster"] == cluster])
+
+
+def _usage_lines(title: str, nodes: Sequence[dict[str, Any]]) -> Iterator[str]:
+    if not (rows := host_table(nodes)):
+        return
+    counted = ("hits", "misses", "fetched", "writes", "evictions")
+    table = [[title, "keys", "memory", *counted, "loading"]]
+    for row in rows:
+        counts = [f"{row[name]:,.0f}" for name in counted]
+        table.append(
+            [row["name"], f"{row['keys']:,.0f}", size_text(row["bytes"]), *counts, f"{row['load_seconds']:.2f} s"]
+        )
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    yield ""
+    for name, *cells in table:
+        yield "  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
+    yield "(estimates; all but keys and memory cover the last one to two minutes)"
+    if all(status["partial"] for status in nodes):
+        yield "(only followers were asked: their replica has the keys, memory, writes and evictions)"
+    yield from (f"! {row['name']}: {finding}" for row in rows for finding in row["findings"])
 
 
 def _lookups(nodes: Sequence[dict[str, Any]], before: Sequence[dict[str, Any]]) -> str:

@@ -2,7 +2,8 @@
 
     {"do": "node"}                                             name, service, pid, cluster, region, keys, full_node
     {"do": "status"}                                           `Node.status()`, and `why` it is not ready or well
-    {"do": "top"}                                              the same, with `hot_keys` and `conflicts`
+    {"do": "top"}                                              the same, with `hot_keys`, `conflicts`, recent `usage`
+    {"do": "status", "usage": true}                            the status, with the `usage` since the start
     {"do": "keys", "prefix": "user:", "limit": 1000}           {"keys": ["user:42"], "count": 1}
     {"do": "get", "key": "user:42"}                            {"found": true, "value": "Ada"}
     {"do": "set", "key": "user:42", "value": "Ada", "ttl": "30m"}    {"version": "0123...-4567..."}
@@ -43,7 +44,10 @@ def answer(node: Any, loads: Loads, request: object) -> dict[str, Any]:
         if run is None:
             return {"error": f"do={request.get('do')!r}: one of {', '.join(known)}"}
         with sealed():
-            return run(node, request)
+            answered = run(node, request)
+        if run is _top or request.get("usage"):
+            answered["usage"] = loads.usage.report(_shown, recent=run is _top)
+        return answered
     except (CrdtCacheError, ValueError, TypeError, RecursionError) as error:
         return {"error": f"{type(error).__name__}: {error}"}
 

@@ -193,7 +193,7 @@ class Batches:
             changed = batch.keys + batch.evicted_keys
             journal.unsaved.update(zip(changed, map(lwwmap.table.entries.get, changed), strict=True))
         journal.replaced += len(batch.keys) + len(batch.evicted)
-        journal.evicted += len(batch.evicted)
+        journal.note_evicted(batch.evicted_keys)
         self._is_interrupted = False
 
     def _settle_evictions(self, batch: Batch) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from crdtcache.core.clock import MS, stamp_ms
@@ -97,6 +97,10 @@ class Report:
     def is_clearing(self) -> bool:
         """Whether entries that a clear has hidden are still to be removed."""
         return bool(self._map.clears.pending)
+
+    def observe(self, logged: Callable[[Sequence[Key | None]], None], evicted: Callable[[Sequence[Key]], None]) -> None:
+        """Pass on the keys of all logged writes and of all evictions from now on. A clear has the key None."""
+        self._map.log.on_logged, self._map.journal.on_evicted = logged, evicted
 
     def is_latest(self, key: Key, version: Version) -> bool:
         """Whether nothing has replaced or cleared this version. A touch, an eviction and an expiry keep it."""

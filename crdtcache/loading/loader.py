@@ -83,7 +83,7 @@ class Loader(Source):
     def _end_uncontended(self, load: Load, produce: Callable[[], Any], run: Run) -> Execution | None:
         """Store the result of `run`. If it has failed, or has met a tag or a transaction, an `Execution` takes over."""
         try:
-            self.pace.note(now() - run.began_s)
+            self.note_run(load.key, now() - run.began_s)
             if run.has_returned and not (run.learned or unseen.blocks or current()):
                 load.value, run.result = run.result, None
                 self.pace.outages.succeeded(load.key)

@@ -180,6 +180,21 @@ static PyObject *keys_by_use(Table *table, PyObject *arguments)
     return keys;
 }
 
+/* _sample(skipped, count, base, certain): one step of `Table.sample`, over `count` records. */
+static PyObject *sample(Table *table, PyObject *arguments)
+{
+    unsigned int skipped, count;
+    double base, certain;
+    PyObject *keys = PyArg_ParseTuple(arguments, "IIdd", &skipped, &count, &base, &certain) ? PyList_New(0) : NULL;
+    for (uint64_t i = skipped; keys != NULL && i < (uint64_t)skipped + count && i < table->count; i++) {
+        const Record *record = record_at(table, (Number)(i + 1));
+        double draw = (uint32_t)(i * 0x9E3779B9u) / 4294967296.0;
+        if (base + (double)weight(record_value(record)) > draw * certain && PyList_Append(keys, record->key) < 0)
+            Py_CLEAR(keys);
+    }
+    return keys;
+}
+
 static PyObject *share(Table *table, PyObject *key)
 {
     Record *record;
@@ -291,6 +306,7 @@ static PyMethodDef table_methods[] = {
     {"hide_all", METHOD(hide_all), METH_NOARGS},
     {"is_used", METHOD(is_used), METH_O},
     {"_keys_by_use", METHOD(keys_by_use), METH_VARARGS},
+    {"_sample", METHOD(sample), METH_VARARGS},
     {"share", METHOD(share), METH_O},
     {"shared", METHOD(shared), METH_VARARGS},
     {"has_stamp_above", METHOD(has_stamp_above), METH_O},

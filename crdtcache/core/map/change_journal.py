@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from crdtcache.core.entry import Entry, Key, Version
@@ -21,6 +21,7 @@ class Journal:
         self.replaced = 0  # how many changes of entries there were
         self.unsaved: dict[Key, Entry | None] | None = None  # changed since the last checkpoint; None: without a disk
         self.on_change: Callable[[Key | None], None] | None = None  # with followers: `FollowerRelay.watch`
+        self.on_evicted: Callable[[Sequence[Key]], None] | None = None  # for statistics
         self.watched: dict[Key, int] = {}  # `on_change` ignores plain writes and evictions of other keys
         self.spill: Callable[[Key, Entry], bool] | None = None  # keeps an evicted value for the disk, if it has room
         self.notes: dict[Key, None] = {}  # key GC rounds and their answers that `gc.evicted_keys` has not read yet
@@ -43,6 +44,12 @@ class Journal:
         if self.on_change is not None:
             for key, _ in entries:
                 self.on_change(key)
+
+    def note_evicted(self, keys: Sequence[Key]) -> None:
+        """Count that the values of `keys` were evicted."""
+        self.evicted += len(keys)
+        if self.on_evicted is not None:
+            self.on_evicted(keys)
 
     def note_missing_value(self, key: Key, most: int = 0) -> None:
         """The latest write of `key` came without its value. `most` raises the limit of such keys."""

@@ -91,9 +91,9 @@ def drop(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
         lwwmap.log.cut(lwwmap.origin, max(own))
     lwwmap.loads.forgot(key, entry[AS_OF])  # a load that began before it must not be stored
     shown = lwwmap.table.shown(key) is not None
-    lwwmap.journal.evicted += shown
     lwwmap.replace(key, None, entry, reading, remote=False, silent=True)
     if shown:
+        lwwmap.journal.note_evicted((key,))
         lwwmap.journal.emit("evicted", key, entry)
 
 

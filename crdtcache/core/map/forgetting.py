@@ -83,8 +83,8 @@ def forget_unnamed(
         entry, shown = entries[key], lwwmap.table.shown(key)
         if forget_early(lwwmap, key, entry, reading):
             lwwmap.journal.shed += 1
-            lwwmap.journal.evicted += shown is not None
             if shown is not None:
+                lwwmap.journal.note_evicted((key,))
                 lwwmap.journal.emit("evicted", key, shown)
     return 0 if len(ghosts) == len(old) else _ghost_bytes(lwwmap.table, old)
 

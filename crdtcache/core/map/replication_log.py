@@ -60,12 +60,14 @@ class Column:
 class Log:
     """The logs of all origins, with at most `cap` records in total, besides a `backlog`."""
 
-    __slots__ = ("_columns", "_trim_at", "backlog", "cap", "count", "least")
+    __slots__ = ("_columns", "_trim_at", "backlog", "cap", "count", "least", "on_logged")
 
     def __init__(self, cap: int) -> None:
         self.cap = self._trim_at = cap
         # Returns pairs of origin and stamp. Another region lacks the records after these.
         self.backlog: Callable[[], Iterable[tuple[int, int]]] = tuple
+        #: Gets the keys of all new records, for statistics.
+        self.on_logged: Callable[[Sequence[Key | None]], None] | None = None
         self._columns: dict[int, Column] = {}
         self.count = 0
         self.least = 0  # the prune mark: the log of an origin that is new here begins at it
@@ -93,6 +95,8 @@ class Log:
         self.count += 1
         if self.count > self._trim_at:
             self.trim()
+        if self.on_logged is not None:
+            self.on_logged((key,))
 
     def extend(self, origin: int, records: Iterable[Record]) -> None:
         """Log the records of a slice. They are sorted by stamp, and above all logged stamps of `origin`."""
@@ -109,6 +113,8 @@ class Log:
         self.count += len(stamps)
         if self.count > self._trim_at:
             self.trim()
+        if self.on_logged is not None:
+            self.on_logged(keys)
 
     def records(
         self, origin: int

@@ -7,7 +7,7 @@ This module can be imported only where the extension is built.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from crdtcache.core.entry import LIVE, STATE, Entry, Key
@@ -25,6 +25,7 @@ NATIVE_INDEX_BYTES: Final = 110
 """The memory of one entry besides its key and value: 96 bytes of record, 5 of index, and what `malloc` rounds up."""
 
 _MOST_AT_ONCE: Final = 16_384  # keys that the clear of a namespace checks in one critical section
+_SAMPLE_STEP: Final = 4_096  # records
 _YOUNG, _OLD, _ENTRIES, _FORMER = 1, 2, 5, 6  # the parts of a `View`, as in views.c
 IS_SIEVE: Final = {"lru": False, "sieve": True}  # the policies that exist in C
 
@@ -122,6 +123,10 @@ class NativeTable(compiled.Table, Table):
         for key, entry in self.entries.items():
             if entry[STATE] == LIVE and shows is not None and shows(key, entry):
                 self.show(key, entry)
+
+    def sample(self, base: int, certain: int) -> Iterator[list[Key]]:
+        for first in range(0, len(self.entries), _SAMPLE_STEP):
+            yield self._sample(first, _SAMPLE_STEP, base, certain)
 
     def keys(self) -> list[Key]:
         keys = self._keys_by_use(sys.maxsize, False)

@@ -31,10 +31,13 @@ from crdtcache.core.entry import (
 )
 from crdtcache.core.table.budget import Budget, weight
 from crdtcache.core.table.expiry_wheel import Expiring
-from crdtcache.core.table.merkle_digest import Tree
+from crdtcache.core.table.merkle_digest import GROUPS, Tree
 from crdtcache.core.table.prefixes import Prefixes
 
 __all__ = ["NewTable", "Table", "no_text"]
+
+_SAMPLE_STEP = 1_024  # entries
+_GOLDEN = 0x9E37_79B9  # 2**32 divided by the golden ratio; its multiples spread more evenly than random numbers
 
 
 def no_text(_key: Key) -> str:
@@ -157,6 +160,22 @@ class Table(ABC):
         """
         keys = self.recent() if by_use else list(self.entries)
         return iter(keys) if by_use == latest_first else reversed(keys)
+
+    def sample(self, base: int, certain: int) -> Iterator[list[Key]]:
+        """A sample of the keys, in short steps. The chance of each is `(base + weight of its value) / certain`.
+
+        The table may change between two steps. The two implementations draw different samples.
+        """
+        entries, draw = self.entries, 0
+        groups = GROUPS if len(entries) < _SAMPLE_STEP else max(1, GROUPS * _SAMPLE_STEP // len(entries))
+        for first in range(0, GROUPS, groups):
+            drawn = []
+            for group in range(first, min(GROUPS, first + groups)):
+                for key in self.digest.keys_of_group(group):
+                    draw = (draw + _GOLDEN) & 0xFFFF_FFFF
+                    if base + weight(entries[key][VALUE]) > draw * certain >> 32:
+                        drawn.append(key)
+            yield drawn
 
     def hide_cleared(
         self, name: str, mark: tuple[int, int], belongs: Callable[[Key], bool], _urgent: Iterable[Key] = (), /

@@ -364,7 +364,7 @@ def test_top_adds_up_all_workers(run, monkeypatch):
         assert {line.split(" (pid ")[0] for line in said[0:4:2]} == {*hot}
         assert said[4] == "all 2 on this host: 4 lookups, 25.0 % of them hits"
         assert " 1 of 1 peer connected" in said[5]
-        assert said[6:] == ["   75.0 % of lookups: user:43", "   25.0 % of lookups: user:42"]
+        assert said[6:8] == ["   75.0 % of lookups: user:43", "   25.0 % of lookups: user:42"]
 
 
 def test_top_shows_hit_ratio_regions_and_the_most_used_keys(run, monkeypatch):
@@ -378,6 +378,24 @@ def test_top_shows_hit_ratio_regions_and_the_most_used_keys(run, monkeypatch):
         assert said[1].endswith("4 lookups, 75.0 % of them hits")
         assert said[2] == "  eu: 0 of 0 peers connected"
         assert said[3] == "   75.0 % of lookups: user:42"
+
+
+def test_top_names_the_function_of_a_job_that_has_ended(run):
+    with Node(listen="127.0.0.1:0", max_bytes="1MB") as service:
+        with Node(peers=[service.status()["address"]], follow=True) as job:
+            assert job.wait_ready(30)
+
+            @job.cached()
+            def export(number):
+                return "x" * 20_000
+
+            for number in range(60):
+                export(number)
+        eventually(lambda: service.stats()["evicted"] + len(service) == 60)
+        first_row = run("top", "--count", "1")[1].split("function or prefix")[1].splitlines()[1]
+        name, keys, *_, evictions, _, _ = first_row.split()
+        assert name.endswith(".export()")
+        assert (int(keys), int(evictions)) == (len(service), 60 - len(service))
 
 
 def test_top_shows_the_others_while_one_node_hangs_or_ends(run, monkeypatch):

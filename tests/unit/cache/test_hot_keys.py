@@ -9,6 +9,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.cache.hot_keys import HotKeys
 from crdtcache.process.fork_hooks import rng
+from crdtcache.usage.counts import Counts
 
 
 @pytest.fixture
@@ -61,9 +62,9 @@ def test_a_long_key_does_not_stay_in_memory(cache):
 
 
 def test_old_counts_fade():
-    hot, now = HotKeys(), time.monotonic()
+    hot, now = HotKeys(Counts()), time.monotonic()
     for key in "aaaab":
-        hot.note(key)
+        hot.note(key, hit=True)
     hot.adapt(now + 31)
     assert hot.top(10) == [("a", 0.8)]
     hot.adapt(now + 62)

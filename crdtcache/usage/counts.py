@@ -1,0 +1,155 @@
+"""Counts the lookups, loads, writes and evictions of one process by group of keys, from random samples.
+
+A sample is first added up under its key, which takes one dict operation. Keys are assigned to their groups later, in
+`tick` or for a report, so callers do not pay for that. There is no lock: two threads at once may lose a sample.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
+
+from crdtcache.process.fork_hooks import rng
+from crdtcache.usage.key_groups import OTHER, Group, group_of
+
+Figures: TypeAlias = defaultdict[str, float]
+"""The numbers of one group by name, such as "hits"."""
+
+_PER_GAP: Final = 64  # samples after which the gap doubles; a steady load has about half as many in a second
+_MOST_PENDING: Final = 512  # keys of one figure that `tick` leaves unassigned
+_MOST_GROUPS: Final = 1_024
+_MOST_WRITTEN: Final = 64  # keys whose own number of writes is kept
+_FEW: Final = 3  # up to so many samples of one key are not extrapolated
+_PERIOD_S: Final = 60.0
+_SLOW_S: Final = 0.001  # each load that takes longer is counted, because a sample would miss a rare, slow one
+
+
+class Tally:
+    """The samples of one figure. `pending` has their sums by key, until the keys are assigned to groups."""
+
+    __slots__ = ("_gap", "_seen", "_skip", "_taken", "pending", "times")
+
+    def __init__(self) -> None:
+        self.pending: defaultdict[Any, float] = defaultdict(float)
+        #: How many samples each pending key has. One sample of a burst counts for many events, but not of that key.
+        self.times: defaultdict[Any, int] = defaultdict(int)
+        self._gap = 1  # each event is a sample with the chance 1 / gap, and then counts for `gap` events
+        self._skip = self._taken = self._seen = 0
+
+    def sample(self, keys: Sequence[Any], amount: float = 1) -> None:
+        """An event has happened for each of `keys`. The work grows with the logarithm of their number."""
+        at, count = self._skip, len(keys)
+        while at < count:
+            self.pending[keys[at]] += self._gap * amount
+            self.times[keys[at]] += 1
+            self._seen += self._gap
+            self._taken += 1
+            if self._taken % _PER_GAP == 0:
+                self._gap *= 2
+            at += 1 + int(rng.random() * (2 * self._gap - 1))
+        self._skip = at - count
+
+    def adapt(self, seconds: float) -> None:
+        """Fit the gap to the events of the last `seconds`."""
+        gap = max(1, int(2 * self._seen / seconds / _PER_GAP))
+        self._skip, self._gap = self._skip * gap // self._gap, gap
+        self._taken = self._seen = 0
+
+
+class Period:
+    """The figures of a span of time."""
+
+    def __init__(self) -> None:
+        self.groups: defaultdict[Group, Figures] = defaultdict(lambda: defaultdict(float))
+        #: A key of each group that was missed, as an example.
+        self.missed: dict[Group, Any] = {}
+        #: The keys that were written most, each with its number of writes.
+        self.written: Counter[Any] = Counter()
+
+    def trim(self) -> None:
+        """Bound the memory: the least used groups lose their detail, and if need be are merged into `OTHER`."""
+        self.written = Counter(dict(self.written.copy().most_common(_MOST_WRITTEN)))
+        if len(self.groups) <= _MOST_GROUPS:
+            return
+        for keeps_prefix in True, False:
+            by_use = sorted(self.groups.copy().items(), key=lambda each: -sum(each[1].values()))
+            for group, figures in by_use[_MOST_GROUPS // 2 :]:
+                into = Group(group.prefix) if keeps_prefix else OTHER
+                if into != group and self.groups.pop(group, None) is not None:
+                    self.missed.pop(group, None)
+                    for name, number in figures.copy().items():
+                        self.groups[into][name] += number
+
+
+class Counts:
+    """The figures of one node: `total` since its start, and `recent` for this minute and the one before."""
+
+    def __init__(self) -> None:
+        self.hits, self.misses, self.fetched, self.writes, self.evictions, self._loads = (Tally() for _ in range(6))
+        self._tallies = {
+            "hits": self.hits,
+            "misses": self.misses,
+            "fetched": self.fetched,
+            "writes": self.writes,
+            "evictions": self.evictions,
+            "load_seconds": self._loads,
+        }
+        #: The exact number of misses whose value then came from a disk or another node.
+        self.fetches = 0
+        self._begin()
+
+    def _begin(self) -> None:
+        self.total, self.recent = Period(), (Period(), Period())
+        self._pid = os.getpid()
+        self._adapted_s = self._period_s = time.monotonic()
+
+    def note_load(self, key: Any, seconds: float) -> None:
+        """A function has run for `key`."""
+        loads = self._loads
+        if seconds < _SLOW_S:
+            loads.sample((key,), seconds)
+        else:
+            loads.pending[key] += seconds
+            if len(loads.pending) > 2 * _MOST_PENDING:  # a node that was never started has no `tick`
+                self.assign()
+
+    def note_fetch(self, key: Any) -> None:
+        """A lookup has missed `key`, and then got its value from a disk or another node."""
+        self.fetches += 1
+        self.fetched.sample((key,))
+
+    def tick(self, now_s: float) -> None:
+        """Adapt the sampling, and begin a new period when it is due. Call it often, without the node's lock."""
+        if self._pid != os.getpid():  # the parent of this fork reports what was counted so far
+            self.assign()
+            self._begin()
+        if (seconds := now_s - self._adapted_s) < 1:
+            return
+        self._adapted_s = now_s
+        for tally in self._tallies.values():
+            tally.adapt(seconds)
+            if len(tally.pending) > _MOST_PENDING:
+                self.assign()
+        if now_s - self._period_s >= _PERIOD_S:
+            self.assign()
+            self._period_s, self.recent = now_s, (Period(), self.recent[0])
+
+    def assign(self) -> None:
+        """Add the pending samples to their groups."""
+        total, current = self.total, self.recent[0]
+        for name, tally in self._tallies.items():
+            pending, tally.pending = tally.pending, defaultdict(float)
+            times, tally.times = tally.times, defaultdict(int)
+            for key, amount in pending.copy().items():
+                group = group_of(key)
+                total.groups[group][name] += amount
+                current.groups[group][name] += amount
+                if tally is self.misses:
+                    current.missed[group] = key
+                elif tally is self.writes:
+                    current.written[key] += int(amount) if times[key] > _FEW else times[key]
+        total.trim()
+        current.trim()

@@ -1,0 +1,121 @@
+"""Combines the reports of a host's nodes into the table of `crdtcache top` and the dashboard, and finds its faults."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, TypeAlias, TypeVar
+
+from crdtcache.usage.key_groups import CLEARS, INTERNAL, OTHER, TAGS, Group
+
+Row: TypeAlias = dict[str, Any]
+Name = TypeVar("Name")
+
+#: Each process has its own lookups and loads, so these figures add up.
+OF_PROCESS: Final = ("hits", "misses", "fetched", "load_seconds")
+#: Each replica gets every write, so a sum would count it once for each worker.
+OF_REPLICA: Final = ("keys", "bytes", "writes", "evictions")
+FIGURES: Final = (*OF_REPLICA, *OF_PROCESS)
+
+_MOST_ROWS: Final = 12
+_MOST_DETAILS: Final = 24  # if a prefix has more different words after it, they are ids
+_OFTEN: Final = 50  # fewer events than these are no finding
+_LARGE_BYTES: Final = 250_000
+
+
+def combined(reports: Sequence[Sequence[Row]]) -> Iterator[Row]:
+    """The rows of all `reports`, ready to be added up. Each figure of replicas comes from the one with the most."""
+    sources = {name: max(reports, key=lambda rows: _sum(rows, name), default=None) for name in OF_REPLICA}
+    for rows in reports:
+        repeated = {name: 0 for name, source in sources.items() if source is not rows}
+        yield from (row | repeated for row in rows)
+
+
+def empty_row() -> Row:
+    """A row to which others are added."""
+    return dict.fromkeys(FIGURES, 0)
+
+
+def add_row(total: Row, row: Row) -> None:
+    """Add the figures of `row` to `total`, which keeps the most notable keys of both."""
+    for name in FIGURES:
+        total[name] += row.get(name, 0)
+    for name in "largest", "most_written":
+        if name in row and row[name][0] > total.get(name, [0])[0]:
+            total[name] = row[name]
+    if "missed" in row:
+        total["missed"] = row["missed"]
+
+
+def shares(rows: Mapping[Name, Row]) -> dict[Name, float]:
+    """The greatest share that each row has of any figure. So a group that only misses ranks with one that is large."""
+    totals = {name: _sum(rows.values(), name) or 1 for name in FIGURES}
+    return {group: max([row[name] / total for name, total in totals.items()]) for group, row in rows.items()}
+
+
+def host_table(answers: Iterable[Mapping[str, Any]]) -> list[Row]:
+    """The most notable groups in these answers to "top", the largest first. Each row has `name` and `findings`."""
+    parts = list(combined([answer.get("usage", ()) for answer in answers]))  # releases up to 0.4 report none
+    details = Counter(prefix for prefix, _ in {(part["prefix"], part["detail"]) for part in parts})
+    rows: defaultdict[Group, Row] = defaultdict(empty_row)
+    for part in parts:
+        add_row(rows[Group(part["prefix"], part["detail"] if details[part["prefix"]] <= _MOST_DETAILS else "")], part)
+    share = shares(rows)
+    ranked = sorted(rows.keys() - {OTHER}, key=lambda group: (-share[group], group))
+    for group in ranked[_MOST_ROWS:]:
+        add_row(rows[OTHER], rows.pop(group))
+    return [
+        {"name": group.name, **{name: row[name] for name in FIGURES}, "findings": list(_findings(group, row))}
+        for group, row in sorted(rows.items(), key=lambda each: (each[0] == OTHER, -each[1]["bytes"], each[0]))
+    ]
+
+
+def size_text(size: float) -> str:
+    """A number of bytes as people write it.
+
+    >>> size_text(950), size_text(2_500_000)
+    ('950 B', '2.5 MB')
+    """
+    for unit, factor in ("GB", 1e9), ("MB", 1e6), ("kB", 1e3):
+        if size >= factor:
+            return f"{size / factor:.1f} {unit}"
+    return f"{size:.0f} B"
+
+
+def _findings(group: Group, row: Row) -> Iterator[str]:
+    size, largest = row.get("largest", (0, None))
+    if size >= _LARGE_BYTES:
+        yield f"one value takes {size_text(size)}: {_quoted(largest)}"
+    times, key = row.get("most_written", (0, None))
+    reads, unserved = row["hits"] + row["misses"], row["misses"] - row["fetched"]
+    if group.prefix == TAGS:  # the lookups of tags are not counted
+        if times >= _OFTEN:
+            tag = _quoted(str(key).removeprefix("__tag__:"))
+            yield f"the tag {tag} was invalidated about {times:,} times, and each time all its values became misses"
+    elif group.prefix == CLEARS:
+        if times >= _OFTEN:
+            yield f"{'a namespace' if key is not None else 'the whole cache'} was cleared about {times:,} times"
+    elif group in (OTHER, INTERNAL):
+        return
+    elif unserved >= _OFTEN and unserved > 0.8 * reads:
+        yield f"{100 * unserved / reads:.0f} % of its lookups miss, {_cause_of_misses(row, unserved)}"
+    elif row["writes"] >= _OFTEN and row["writes"] > 1.25 * reads:  # the margin is for the error of the samples
+        one = f"; {_quoted(key)} about {times:,} times" if times >= _OFTEN else ""
+        yield f"written more often than read on this host, and each write costs every replica CPU{one}"
+
+
+def _cause_of_misses(row: Row, misses: float) -> str:
+    example = f", such as {_quoted(row['missed'])}" if "missed" in row else ""
+    if 2 * (row["keys"] + row["evictions"]) >= misses and 2 * row["writes"] >= misses:
+        return f"under many different keys{example}. Does the key contain a time or a random part?"
+    return f"and few values stay: they are invalidated, expire early or are not stored{example}"
+
+
+def _quoted(key: object) -> str:
+    text = json.dumps(key, ensure_ascii=False)
+    return text if len(text) <= 120 else f"{text[:120]}..."
+
+
+def _sum(rows: Iterable[Row], name: str) -> float:
+    return float(sum(row.get(name, 0) for row in rows))

@@ -1,0 +1,100 @@
+"""Assigns each key to a group: its cached function, or its prefix without ids.
+
+>>> group_of("user:42:cart").name, group_of(":1:report_2026-01-05").name, group_of("shop:1:price:7").name
+('user', 'report', 'shop:*:price')
+>>> group_of(("shop.views.export#0123456789abcdef", 7)).name, group_of("__tag__:product:7").name
+('shop.views.export()', '(tags):product')
+
+Decision: the group follows from the key alone. So a replica can attribute results of functions that it has never seen,
+such as those of a job that has ended.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final, NamedTuple
+
+from crdtcache.core.gc.evicted_keys import is_note
+from crdtcache.core.map.internal_keys import named, space_of
+from crdtcache.core.wire.regional import home_of, plain_key_of
+
+
+class Group(NamedTuple):
+    """Keys that are counted together.
+
+    `detail` is the word after the `prefix`, or "". It may be a kind, as in "shop:price:7", or a user's name, as in
+    "cart:ada:7". So it never becomes a label of a metric.
+    """
+
+    prefix: str
+    detail: str = ""
+
+    @property
+    def name(self) -> str:
+        """The group as people see it."""
+        return f"{self.prefix}:{self.detail}" if self.detail else self.prefix
+
+
+OTHER: Final = Group("(other)")
+"""All groups that have no row of their own."""
+NO_PREFIX: Final = Group("(no prefix)")
+INTERNAL: Final = Group("(internal)")
+TAGS: Final = "(tags)"
+CLEARS: Final = "(clears)"
+
+_EXAMINED: Final = 120  # characters of a key
+_WORD: Final = r"(?![0-9a-fA-F]{8})(?:[A-Z]?[a-z]{1,19}(?:[A-Z][a-z]{2,12}){0,3}|[A-Z]{1,12}|v\d)"
+# Words with their separators. The last part of a key has no separator after it, and is usually the id.
+_WORDS: Final = re.compile(rf"[_/]{{0,2}}(?:{_WORD}[-_./ |=?]{{1,2}}){{0,5}}(?:{_WORD}\d*:)?")
+_NUMBERED: Final = re.compile(r"(?<=[a-zA-Z])(?<!\bv)\d+$")
+_FUNCTION: Final = re.compile(r"([\w.<>-]{1,200})#[0-9a-f]{16}(?:@|$)")
+_DJANGO: Final = re.compile(r":\d+:")
+_ID: Final = re.compile(r"[^:]*\d[^:]*:")
+
+
+def group_of(key: Any) -> Group:
+    """The group of a stored key. None stands for a clear of the whole cache, as in the replication log."""
+    if key is None:
+        return Group(CLEARS)
+    if key.__class__ is tuple:
+        if is_note(key):
+            return INTERNAL
+        if (space := space_of(key)) is not None:
+            return Group(CLEARS, group_of((space,)).prefix)
+        if (inner := plain_key_of(key) if home_of(key) is not None else named(key)) is not key:
+            return group_of(inner)
+        if key and key[0].__class__ is str and (function := _FUNCTION.match(key[0])):
+            return Group(f"{function[1]}()")
+        key = f"{key[0]}:" if key and key[0].__class__ is str else ""
+    elif key.__class__ is bytes:
+        key = key[:_EXAMINED].decode("latin-1")
+    return _group_of_text(key[:_EXAMINED]) if key.__class__ is str else NO_PREFIX
+
+
+def is_from_code(prefix: str) -> bool:
+    """Whether `prefix` names a function or one of the fixed groups, so that it cannot be an id."""
+    return prefix.endswith(")")
+
+
+def _group_of_text(text: str) -> Group:
+    if text.startswith("__tag__:"):
+        return Group(TAGS, _split(f"{text.removeprefix('__tag__:')}:")[0])
+    if version := _DJANGO.match(text):
+        text = text[version.end() :]
+    prefix, rest = _split(text)
+    if not prefix:
+        after_id = _split(text.partition(":")[2] + ":")[0]
+        return Group(NO_PREFIX.prefix, after_id)
+    detail = _split(rest)[0]
+    if not detail and (number := _ID.match(rest)) and (kind := _split(rest[number.end() :])[0]):
+        return Group(f"{prefix}:*:{kind}")  # as with Django's KEY_PREFIX, which alone would cover all keys
+    return Group(prefix, detail)
+
+
+def _split(text: str) -> tuple[str, str]:
+    """The leading words of `text`, and the text after their colon. The latter is "" if they end before a colon."""
+    found = _WORDS.match(text)
+    if found is None or "@" in text.partition(":")[0]:  # the words of an e-mail address are an id
+        return "", ""
+    words = found[0]
+    return _NUMBERED.sub("*", words.rstrip("-_./ |=?:")), text[len(words) :] if words.endswith(":") else ""

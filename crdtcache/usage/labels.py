@@ -1,0 +1,74 @@
+"""Chooses the prefixes that become labels in Prometheus, and keeps their counters for a whole host.
+
+Decision: one set of series for the host. A set for each worker would multiply the series. But a sum over workers falls
+when one of them ends, which Prometheus would take for a reset. So each scrape adds only what each worker has counted
+since the one before.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from crdtcache.usage.host_table import FIGURES, Row, add_row, combined, empty_row, shares
+from crdtcache.usage.key_groups import OTHER, is_from_code
+
+MOST_LABELS: Final = 60
+GAUGES: Final = ("keys", "bytes")
+_COUNTERS: Final = tuple(name for name in FIGURES if name not in GAUGES)
+#: A word that fewer keys share may be a user's name or a token, and is no label.
+_LEAST_KEYS: Final = 10
+#: A prefix takes the label of another only if its share is so many times as large. Each change starts new series.
+_ADVANTAGE: Final = 4
+
+
+class Labels:
+    """The labelled figures of one host. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self._rows: dict[str, Row] = {}
+        self._last: dict[str, dict[str, Row]] = {}  # the last report of each node, by prefix
+
+    def update(self, reports: Mapping[str, Sequence[Row]], missing: Collection[str] = ()) -> dict[str, Row]:
+        """The figures by label, after these `reports` by node. The `missing` nodes still run, but did not answer."""
+        seen: Counter[str] = Counter()
+        latest = {node: self._last[node] for node in missing if node in self._last}
+        for node, rows in reports.items():
+            latest[node], keys = defaultdict(empty_row), Counter[str]()
+            for row in rows:
+                add_row(latest[node][row["prefix"]], row)
+                keys[row["prefix"]] += row.get("seen", 0)
+            seen |= keys
+        growth: defaultdict[str, Row] = defaultdict(empty_row, {label: empty_row() for label in self._rows})
+        for row in combined([_growth(rows, self._last.get(node, {})) for node, rows in latest.items()]):
+            add_row(growth[row["prefix"]], row)
+        self._last = latest
+        self._rows = {
+            label: self._rows.get(label, empty_row()) | dict.fromkeys(GAUGES, 0) for label in self._choose(growth, seen)
+        }
+        for prefix, row in growth.items():
+            add_row(self._rows.get(prefix) or self._rows[OTHER.prefix], row)
+        return self._rows
+
+    def _choose(self, growth: Mapping[str, Row], seen: Counter[str]) -> list[str]:
+        share, labelled = shares(growth), self._rows
+        allowed = {each for each in growth if each in labelled or is_from_code(each) or seen[each] >= _LEAST_KEYS}
+        ranked = sorted(
+            allowed - {OTHER.prefix},
+            key=lambda each: (-share[each] * (_ADVANTAGE if each in labelled else 1), each not in labelled, each),
+        )
+        return [*ranked[: MOST_LABELS - 1], OTHER.prefix]
+
+
+def _growth(rows: Mapping[str, Row], before: Mapping[str, Row]) -> list[Row]:
+    """The gauges in the `rows` of one node, and by how much its counters have grown since `before`."""
+    grown = {
+        prefix: row | {name: max(0, row[name] - before.get(prefix, {}).get(name, 0)) for name in _COUNTERS}
+        for prefix, row in rows.items()
+    }
+    if (other := grown.get(OTHER.prefix)) is not None:
+        for name in _COUNTERS:  # the node may have merged groups into it, whose counts were added before
+            merged = sum(max(0, row[name] - rows.get(prefix, {}).get(name, 0)) for prefix, row in before.items())
+            other[name] = max(0, other[name] - merged)
+    return [{"prefix": prefix, **row} for prefix, row in grown.items()]
