@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 import msgpack
 
 from crdtcache.core.entry import VALUE, Entry, Key, Packed, Value, is_key, is_tagged, key_bytes
+from crdtcache.core.wire.array_heads import check_heads
 from crdtcache.errors import EncodeError
 from crdtcache.values.format import cause_of
 
@@ -41,7 +42,9 @@ def wrap(stored: Value, marks: Marks) -> Value:
 def unwrap(envelope: Packed) -> tuple[Value, Marks]:
     """The stored value in an envelope, and its marks. Raises `EncodeError` if the bytes are no envelope."""
     try:
-        stored, is_packed, marks = msgpack.unpackb(envelope[1:], use_list=False)
+        body = envelope[1:]
+        check_heads(body)
+        stored, is_packed, marks = msgpack.unpackb(body, use_list=False)
         is_valid = stored.__class__ is bytes if is_packed else stored.__class__ in _SCALARS
         for key, stamp, origin in marks:
             is_valid = is_valid and is_key(key) and stamp.__class__ is origin.__class__ is int

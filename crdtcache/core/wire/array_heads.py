@@ -10,9 +10,9 @@ from typing import Final
 
 import msgpack
 
-_SHORT: Final = 300
+_SHORT: Final = 256  # so few bytes cannot reserve more than some 200 kB
 _COUNTED: Final = 4_096
-_MOST_RESERVED: Final = 100_000  # items
+_MOST_RESERVED: Final = 16_384  # items
 
 
 def check_heads(data: bytes) -> None:
