@@ -1,8 +1,8 @@
 """From a call to a key: the arguments that tell one result from another, written the same in every process.
 
 Calls that mean the same have the same key: arguments are bound to parameters and defaults applied, so `f(1)` and
-`f(x=1)` share one, and dicts with the same items are one argument in any order, even an `OrderedDict`. Other calls have
-different keys, whatever text a visitor sends.
+`f(x=1)` share one, and dicts with the same items are one argument in any order, except an `OrderedDict`. Other calls
+have different keys, whatever text a visitor sends.
 
 Without `key=` the key is a tuple: the function's name (`function_names`), then each argument. Text, bytes and
 whole numbers stand as they are. An object with a `__cache_key__` (a value, or a method that returns one) stands
@@ -37,6 +37,7 @@ from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.function_names import Names, class_name, has_identity, identity, outer_names, plain_name
 from crdtcache.values.format import HALVES, encode_tree
+from crdtcache.values.subclasses import scalar_of
 from crdtcache.values.type_hints import signature
 
 _PLAIN: Final = (str, int, float, bool, type(None), date, time, timedelta, Decimal, UUID, Enum)
@@ -222,7 +223,7 @@ class _ByArguments(KeyOf):
         """A tuple, so that no text, bytes or number looks like it, unless it is stored as one of these."""
         if isinstance(argument, type):
             return (class_name(argument),)
-        if isinstance(argument, Enum) and not isinstance(argument, str | int):
+        if isinstance(argument, Enum) and not (isinstance(argument, str | int) and scalar_of(type(argument))):
             return (class_name(argument.__class__), argument.name or str(argument.value))  # some flags have no name
         try:
             if has_identity(argument):
@@ -280,13 +281,33 @@ def _in_order(stored: object) -> Key:
     if not isinstance(stored, Packed):
         return f"{stored.__class__.__name__} {stored!r}"  # tells 1, 1.0 and True apart
     found = msgpack.unpackb(
-        stored[1:], strict_map_key=False, use_list=False, object_pairs_hook=_sorted, unicode_errors=HALVES
+        stored[1:],
+        strict_map_key=False,
+        use_list=False,
+        object_pairs_hook=_Sorted,
+        list_hook=_keep_order,
+        unicode_errors=HALVES,
     )
     return stored[:1] + _packed(found)
 
 
-def _sorted(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
-    return dict(sorted(pairs, key=lambda pair: _packed(pair[0])))
+class _Sorted(dict[Any, Any]):
+    """A map of MessagePack in the order of its keys. `pairs` has them as they were written."""
+
+    __slots__ = ("pairs",)
+    __hash__ = object.__hash__  # type: ignore[assignment] # the fields of a frozen object may be in the key of a map
+
+    def __init__(self, pairs: list[tuple[Any, Any]]) -> None:
+        super().__init__(sorted(pairs, key=lambda pair: _packed(pair[0])))
+        self.pairs = pairs
+
+
+def _keep_order(array: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Undo the sorting of an `OrderedDict`, whose order is a part of its value."""
+    match array:
+        case (str("collections.OrderedDict") as name, _Sorted(pairs=pairs), msgpack.ExtType() as mark):
+            return name, dict(pairs), mark
+    return array
 
 
 def _packed(part: object) -> bytes:

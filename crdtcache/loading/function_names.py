@@ -36,6 +36,7 @@ from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
+from crdtcache.values.class_names import own_name
 from crdtcache.values.format import encode_tree
 
 _LARGEST: Final = 32_768  # bytes of a value from outside that still becomes part of a name
@@ -63,7 +64,7 @@ def _module(name: str) -> str:
 def class_name(kind: type) -> str:
     """Module and name of a class, the same in every process."""
     module = "pathlib" if kind.__module__ == "pathlib._local" else _module(kind.__module__)  # of Python 3.13 only
-    return f"{module}.{kind.__qualname__}"
+    return f"{module}.{own_name(kind, class_name)}"
 
 
 def has_identity(value: object) -> bool:

@@ -94,6 +94,8 @@ static PyObject *read_uuid(Format *format, const uint8_t *payload)
 
 PyObject *atom_read(Format *format, Zone *zone, int code, const uint8_t *payload, Py_ssize_t size)
 {
+    if (!format->has_atoms)
+        return read_in_python(format, code, payload, size);
     if (code == DATETIME_ATOM && size >= DATE_BYTES + TIME_BYTES)
         return read_datetime(format, zone, payload, size);
     if (code == UUID_ATOM && size == UUID_BYTES)
@@ -176,6 +178,8 @@ int atom_write(Format *format, Zone *zone, PyObject *value, uint8_t payload[LONG
 {
     uint8_t *end = NULL;
     int code = 0;
+    if (!format->has_atoms)
+        return 0;
     if (PyDateTime_CheckExact(value)) {
         code = DATETIME_ATOM;
         end = put_time(put_date(payload, value), PyDateTime_DATE_GET_HOUR(value), PyDateTime_DATE_GET_MINUTE(value),

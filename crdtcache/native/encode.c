@@ -141,7 +141,7 @@ static PyObject *sorted_items(PyObject *set)
 static bool write_substitute(Output *output, PyObject *value, int depth)
 {
     Format *format = output->format;
-    PyObject *answer = PyObject_CallFunction(format->substitute, "On", value, output->limit), *other;
+    PyObject *answer = PyObject_CallOneArg(format->substitute, value), *other;
     int is_rich, keeps_class;
     bool fits = answer != NULL && PyArg_ParseTuple(answer, "Opp", &other, &is_rich, &keeps_class);
     if (fits && is_rich)

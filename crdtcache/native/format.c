@@ -5,18 +5,21 @@ static PyObject *format_new(PyTypeObject *type, PyObject *arguments, PyObject *k
 {
     static char *names[] = {"packed", "extension", "decimal", "uuid", "error", "substitute", "zone_bytes", "readers",
                             "writers", "classes", "layouts", "data_only", "uuid_int", "uuid_is_safe",
-                            "unknown_safety", NULL};
+                            "unknown_safety", "has_atoms", NULL};
     if (PyTuple_GET_SIZE(arguments) > 0)
         return PyErr_Format(PyExc_TypeError, "Format() takes keyword arguments only");
     Format *format = atoms_load() == 0 ? (Format *)type->tp_alloc(type, 0) : NULL;
     if (format == NULL)
         return NULL;
     bool is_made = PyArg_ParseTupleAndKeywords(
-        arguments, keywords, "O!O!O!O!OOOO!O!O!O!O!O!O!O:Format", names, &PyType_Type, &format->packed, &PyType_Type,
+        arguments, keywords, "O!O!O!O!OOOO!O!O!O!O!OOOp:Format", names, &PyType_Type, &format->packed, &PyType_Type,
         &format->extension, &PyType_Type, &format->decimal, &PyType_Type, &format->uuid, &format->error,
         &format->substitute, &format->zone_bytes, &PyDict_Type, &format->readers, &PyDict_Type, &format->writers,
         &PyDict_Type, &format->classes, &PyDict_Type, &format->layouts, &PyContextVar_Type, &format->data_only,
-        &PyMemberDescr_Type, &format->uuid_int, &PyMemberDescr_Type, &format->uuid_is_safe, &format->unknown_safety);
+        &format->uuid_int, &format->uuid_is_safe, &format->unknown_safety, &format->has_atoms);
+    if (is_made && format->has_atoms
+        && !(Py_IS_TYPE(format->uuid_int, &PyMemberDescr_Type) && Py_IS_TYPE(format->uuid_is_safe, &PyMemberDescr_Type)))
+        is_made = PyErr_BadArgument();
     if (is_made && !(PyType_IsSubtype(format->packed, &PyBytes_Type) && PyType_IsSubtype(format->extension, &PyTuple_Type)))
         is_made = PyErr_BadArgument();
     if (!is_made || (format->arguments = PyDict_Copy(keywords)) == NULL)

@@ -28,6 +28,7 @@ typedef struct {
     PyTypeObject *packed, *extension, *decimal, *uuid;
     PyObject *error, *substitute, *zone_bytes, *readers, *writers, *classes, *layouts, *data_only;
     PyObject *uuid_int, *uuid_is_safe, *unknown_safety;
+    int has_atoms; /* false if atoms.c has failed its self-check, and leaves all atoms to Python */
     PyObject *names[NAMES]; /* recent keys of dicts; their copies share them, and need not hash them again */
 } Format;
 
@@ -58,7 +59,7 @@ PyObject *atom_read(Format *format, Zone *zone, int code, const uint8_t *payload
 /* Returns the code; 0 if `value` is no atom that is known here; -1 with an exception. */
 int atom_write(Format *format, Zone *zone, PyObject *value, uint8_t payload[LONGEST_ATOM], Py_ssize_t *size);
 
-/* objects.c: objects of registered classes, by their `crdtcache.values.records.Layout`. Both may decline. */
+/* objects.c: objects of registered classes, by their `crdtcache.values.attributes.Layout`. Both may decline. */
 PyObject *object_build(Format *format, PyObject *name, PyObject *state);
 PyObject *object_state(Format *format, PyObject *object, PyObject **name, int *mark); /* `*name` is a new reference */
 

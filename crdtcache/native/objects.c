@@ -4,9 +4,9 @@
  */
 #include "format.h"
 
-enum { SHAPE, CLASS, FIELDS, SLOTS, DERIVED, BLANK, MEMBERS, STATES }; /* the fields of `Layout` */
-enum { ATTRIBUTES, MODEL, NAMED_TUPLE, ENUMERATION };                  /* its shapes */
-enum { GIVEN, EXTRA, PRIVATE, MODEL_SLOTS };                           /* the slots of a model */
+enum { SHAPE, CLASS, FIELDS, SLOTS, DERIVED, BLANK, MEMBERS, STATES, COMPUTED, HAS_EXTRA }; /* the fields of `Layout` */
+enum { ATTRIBUTES, MODEL, NAMED_TUPLE, ENUMERATION }; /* its shapes */
+enum { GIVEN, EXTRA, PRIVATE, MODEL_SLOTS };          /* the slots of a model */
 
 #define PART(layout, field) PyTuple_GET_ITEM(layout, field)
 #define CLASS_OF(layout) ((PyTypeObject *)PART(layout, CLASS))
@@ -15,14 +15,19 @@ enum { GIVEN, EXTRA, PRIVATE, MODEL_SLOTS };                           /* the sl
 
 static bool has_dict(PyObject *layout) { return CLASS_OF(layout)->tp_dictoffset != 0; }
 
+static bool has_names(PyObject *names, PyObject *state)
+{
+    EACH(name, names)
+        if (!PyDict_CheckExact(state) || PyDict_Contains(state, *name) != 1)
+            return false;
+    return true;
+}
+
 /* -- reading ------------------------------------------------------------------------------------------------------ */
 
 static bool has_fields(PyObject *layout, PyObject *state)
 {
-    bool has_all = PyDict_CheckExact(state);
-    EACH(name, PART(layout, FIELDS))
-        has_all = has_all && PyDict_Contains(state, *name) == 1;
-    return has_all;
+    return PyDict_CheckExact(state) && has_names(PART(layout, FIELDS), state);
 }
 
 /* `object.__setattr__(object, "__dict__", dict)`. `PyObject_GenericSetDict` would not do: on Python 3.13 it leaves the
@@ -62,6 +67,10 @@ static PyObject *build_model(PyObject *layout, PyObject *state)
     bool has_slots = PyTuple_CheckExact(state) && PyTuple_GET_SIZE(state) == 1 + MODEL_SLOTS;
     PyObject *fields = has_slots ? PyTuple_GET_ITEM(state, 0) : state;
     if (!has_fields(layout, fields) || PyDict_GET_SIZE(fields) != PyTuple_GET_SIZE(PART(layout, FIELDS)))
+        return NULL;
+    PyObject *extra = has_slots ? PyTuple_GET_ITEM(state, 1 + EXTRA) : Py_None;
+    PyObject *private = has_slots ? PyTuple_GET_ITEM(state, 1 + PRIVATE) : Py_None;
+    if ((extra == Py_None && PART(layout, HAS_EXTRA) == Py_True) || !has_names(PART(layout, COMPUTED), private))
         return NULL;
     PyObject *model = CLASS_OF(layout)->tp_alloc(CLASS_OF(layout), 0);
     bool is_built = model != NULL && set_dict(model, fields);
@@ -158,6 +167,8 @@ static PyObject *attributes_of(PyObject *layout, PyObject *object)
             Py_CLEAR(state);
         Py_XDECREF(value);
     }
+    if (state != NULL && !has_names(PART(layout, COMPUTED), state))
+        Py_CLEAR(state);
     return state;
 }
 
@@ -176,7 +187,7 @@ static PyObject *state_of_model(PyObject *layout, PyObject *model)
     bool is_read = fields != NULL;
     for (int i = 0; is_read && i < MODEL_SLOTS; i++)
         is_read = (slots[i] = get_slot(PyTuple_GET_ITEM(PART(layout, SLOTS), i), model)) != NULL;
-    if (is_read && PySet_CheckExact(slots[GIVEN])) {
+    if (is_read && PySet_CheckExact(slots[GIVEN]) && has_names(PART(layout, COMPUTED), slots[PRIVATE])) {
         PyObject *given = are_all_given(slots[GIVEN], fields) ? Py_None : slots[GIVEN];
         if (given == Py_None && slots[EXTRA] == Py_None && slots[PRIVATE] == Py_None)
             state = Py_NewRef(fields);

@@ -22,24 +22,29 @@ from __future__ import annotations
 
 import functools
 import inspect
-import uuid
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from decimal import Decimal
+from contextvars import ContextVar
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, TypeAlias, TypeVar
 
 import msgpack
 
 from crdtcache.core.entry import Packed, Value
+from crdtcache.core.wire.array_heads import check_heads, walk
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.native import compiled, extension
+from crdtcache.values.class_names import home
+from crdtcache.values.native_format import new_format
 from crdtcache.values.object_graphs import Graph, NeedsGraph, Table, reading, writing
-from crdtcache.values.registry import BUILT_IN, WRITERS, for_extension, home, read_like, read_named, register, writer_of
+from crdtcache.values.pydantic_models import TOO_OLD, is_old_model
+from crdtcache.values.registry import BUILT_IN, WRITERS, for_extension, read_like, read_named, register, writer_of
 from crdtcache.values.size_precheck import CONTAINERS, least_size, room_after
 from crdtcache.values.subclasses import plain_writer
-from crdtcache.values.value_types import ATOM_READERS, zone_bytes
+from crdtcache.values.value_types import ATOM_READERS, has_foreign_zone
+
+T = TypeVar("T")
 
 PLAIN, RICH = 1, 2
 
@@ -119,8 +124,7 @@ def decode(value: Packed) -> object:
     body = value[1:]
     form = value[0]
     try:
-        if len(body) > _SMALL and (0xDC in body or 0xDD in body):  # the heads of long arrays, or what looks like one
-            _check_claims(body)
+        check_heads(body)
         if form == PLAIN:
             return msgpack.unpackb(body, strict_map_key=False, unicode_errors=HALVES)
         if form == RICH:
@@ -162,17 +166,16 @@ class _NoRoom(Exception):
     """The estimated size of the value that is being packed has passed its limit."""
 
 
-def _substitute(part: Any, limit: int | None = None) -> tuple[object, bool, bool]:
+def _substitute(part: Any) -> tuple[object, bool, bool]:
     """The object to pack in place of `part`, of which MessagePack does not know the type.
 
     Also whether that needs the rich format, and whether `part` comes back as an object of its own class.
     """
     kind = type(part)
-    if limit is not None and kind in CONTAINERS and room_after(part, limit) < 0:
-        raise _NoRoom  # to sort the items of a set, all of them are packed
     write = writer_of(kind)
     if write is not None:
-        return write(part), True, kind in WRITERS or not isinstance(part, tuple)  # other named tuples are imitated
+        # A named tuple that is not registered is imitated.
+        return write(part), True, not (has_foreign_zone(part) if kind in WRITERS else isinstance(part, tuple))
     if kind is msgpack.Timestamp:  # only the extension asks for it. It declines the answer.
         return part, False, True
     if kind is bytearray or kind is memoryview:  # the msgpack package writes them as bytes without asking
@@ -203,8 +206,11 @@ class _Packer:
         part, is_rich, keeps_class = _substitute(part)
         self.rich |= is_rich
         self.keeps_classes &= keeps_class
-        if type(part) is not msgpack.ExtType and kind not in CONTAINERS and self.room is not None:
-            self.room = room_after(part if type(part) is list else (part,), self.room)  # the first estimate missed it
+        if self.room is not None and kind not in CONTAINERS:  # the first estimate missed its content
+            if type(part) is msgpack.ExtType:
+                self.room -= len(part.data)
+            else:
+                self.room = room_after(part if type(part) is list else (part,), self.room)
             if self.room < 0:
                 raise _NoRoom
         return part
@@ -224,7 +230,12 @@ def _packed(value: object) -> Packed:
 
 
 def _pack_container(value: object, limit: int | None) -> tuple[Packed, bool]:
-    """As `pack`, for a value that becomes a `Packed`. One that needs a second look goes to `_packed_with_care`."""
+    """As `pack`, for a value that becomes a `Packed`."""
+    return _within((limit, {}), _pack_or_retry, value, limit)
+
+
+def _pack_or_retry(value: object, limit: int | None) -> tuple[Packed, bool]:
+    """A value that needs a second look goes to `_packed_with_care`."""
     try:
         packed = native.encode(value, limit) if native is not None else NotImplemented
         return _pack_in_python(value, limit) if packed is NotImplemented else packed
@@ -292,7 +303,7 @@ def _packed_with_care(value: object, limit: int | None) -> tuple[Packed, bool]:
     try:
         least = 0 if limit is None else least_size(value, limit, packer.instead)
         body = b"" if limit is not None and least > limit else packer.pack(value)
-    except NeedsGraph:
+    except (NeedsGraph, ValueTooLarge):
         raise
     except Exception as error:
         if _failure(value, _Packer(HALVES)) is None:  # a signal handler has raised it
@@ -301,7 +312,7 @@ def _packed_with_care(value: object, limit: int | None) -> tuple[Packed, bool]:
     if limit is not None and max(least, len(body)) >= limit:
         raise ValueTooLarge.of_value(max(least, len(body)) + 1, limit, at_least=not body)
     try:
-        _check_claims(body)
+        walk(body)
     except msgpack.StackError:
         raise EncodeError("value nests too deep for MessagePack, or contains itself") from None
     return Packed(bytes((RICH if packer.rich else PLAIN,)) + body), packer.keeps_classes
@@ -318,10 +329,61 @@ def _plain(obj: object) -> object:
     return write(obj)
 
 
+#: The limit of the value that is being packed, and the frozensets sorted so far: by `id`, each with its items.
+_Packing: TypeAlias = tuple[int | None, dict[int, tuple[object, list[Any]]]]
+_packing: Final[ContextVar[_Packing]] = ContextVar("crdtcache_packing")
+
+
+def _within(packing: _Packing, function: Callable[..., T], *arguments: object) -> T:
+    outer = _packing.set(packing)
+    try:
+        return function(*arguments)
+    finally:
+        _packing.reset(outer)
+
+
 def _write_set(items: set[Any] | frozenset[Any]) -> list[Any]:
-    """In an order that does not depend on the hash seed: the same value has the same bytes in every process."""
-    kinds = {type(item) for item in items}
-    return sorted(items, key=None if len(items) < 2 or kinds in ({str}, {int}, {bytes}) else _packed)
+    """In an order that does not depend on the hash seed: the same value has the same bytes in every process.
+
+    Most items are packed twice, first to be sorted. So the order of a frozenset is remembered, or each level of nested
+    sets would double the time.
+    """
+    if len(items) < 2 or {type(item) for item in items} in ({str}, {int}, {bytes}):
+        return sorted(items)
+    _, known = packing = _packing.get((None, {}))
+    if id(items) in known:
+        return known[id(items)][1]
+    ordered = _within(packing, _sorted_by_bytes, items)
+    if type(items) is frozenset:
+        known[id(items)] = items, ordered
+    return ordered
+
+
+def _sorted_by_bytes(items: set[Any] | frozenset[Any]) -> list[Any]:
+    """Sort `items` by their encoding. A failure is not retried here, because each nested set would repeat that."""
+    limit, known = _packing.get()
+    total = 0
+    packer: _Packer | None = None
+
+    def refuse_above(size: int) -> None:
+        if limit is not None and size > limit:
+            raise ValueTooLarge.of_value(size, limit, at_least=True)
+
+    def bytes_of(item: object) -> bytes:
+        nonlocal total, packer
+        if native is not None and (found := native.encode(item, limit)) is not NotImplemented:
+            packed: bytes = found[0]
+        else:
+            packer = packer or _Packer(HALVES)
+            packer.rich = False
+            refuse_above(least_size(item, limit, packer.instead) if limit is not None else 0)
+            body = _within((None, known), packer.pack, item)  # the sets inside it are counted already
+            packed = bytes((RICH if packer.rich else PLAIN,)) + body
+        total += len(packed) - 1
+        refuse_above(total)
+        return packed
+
+    return sorted(items, key=bytes_of)
 
 
 # -- errors of writing -----------------------------------------------------------------------------------------------
@@ -352,6 +414,8 @@ def explained(value: object, error: Exception) -> EncodeError:
         return EncodeError(
             f"{place} is a coroutine: `await` it first, and write decorators of a node next to `async def`"
         )
+    if is_old_model(kind) and kind not in WRITERS:
+        return EncodeError(f"{place} is {TOO_OLD}")
     if kind not in BUILT_IN and writer_of(kind) is None and _plain_writer(kind) is None:
         return EncodeError(f"{place} is a {home(kind)}, which has no encoding: convert it, or register() its class")
     return EncodeError(f"{place} cannot be encoded: {error}")
@@ -379,8 +443,6 @@ def _parts(value: Any) -> Iterator[tuple[object, object]]:
 
 
 # -- reading ---------------------------------------------------------------------------------------------------------
-
-_SMALL: Final = 256  # so few bytes cannot claim more than some 200 kB
 
 
 class _Mark:
@@ -427,22 +489,11 @@ class _Reader:
 
 def _is_readable(body: bytes) -> bool:
     try:
-        _check_claims(body)
+        walk(body)
         _Reader().read(body)
     except Exception:  # noqa: BLE001 - as in `decode`
         return False
     return True
-
-
-def _check_claims(body: bytes) -> None:
-    """Raises if an array claims elements that do not follow; called if a long array may begin in `body`.
-
-    The decoder reserves 8 bytes for each claimed element, at up to 1,024 levels at once, before it sees that
-    nothing follows: 5 kB of nested heads took 65 MB. Skipping reserves nothing and costs a sixth of decoding.
-    """
-    scanner = msgpack.Unpacker(max_buffer_size=len(body))
-    scanner.feed(body)
-    scanner.skip()
 
 
 _MARKS: Final = {
@@ -472,17 +523,8 @@ register(Graph, name="crdtcache.Graph", encode=list, decode=_read_graph)
 
 
 def _in_c() -> compiled.Format:
-    return compiled.Format(
-        packed=Packed,
-        extension=msgpack.ExtType,
-        decimal=Decimal,
-        uuid=uuid.UUID,
-        uuid_int=vars(uuid.UUID)["int"],
-        uuid_is_safe=vars(uuid.UUID)["is_safe"],
-        unknown_safety=uuid.SafeUUID.unknown,
-        error=EncodeError,
+    return new_format(
         substitute=_substitute,  # for each part that it cannot write by itself
-        zone_bytes=zone_bytes,
         readers=ATOM_READERS | {code: mark.build for code, mark in _MARKS.items()},  # for those that it cannot read
         **for_extension(),
     )

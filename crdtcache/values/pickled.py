@@ -22,8 +22,8 @@ from typing import Final
 
 from crdtcache.core.entry import Key, Packed, Value, key_bytes
 from crdtcache.errors import EncodeError, ValueTooLarge
+from crdtcache.values.class_names import home
 from crdtcache.values.format import HALVES, NoEncoding, explained, pack
-from crdtcache.values.registry import home
 
 PICKLED: Final = 4
 

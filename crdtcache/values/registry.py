@@ -5,26 +5,34 @@ a name and a state, and no more: nothing is imported, and no constructor runs.
 
 A named tuple, and an enum member that is text or a number, can also be read without the class: as a similar tuple, and
 as the plain value. Any other object of a class that is not registered here cannot be read.
+
+No two classes write under one name. Classes may have the same module and name all the same: a factory makes them, or a
+notebook's cell runs twice. The name then belongs to the one that was last given to `register`, or that its module has
+under that name. The others get a suffix. A name that several classes may have written, and that none owns, is a miss.
 """
 
 from __future__ import annotations
 
 import enum
 import functools
+import itertools
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
 from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
-from crdtcache.values.libraries import is_mapped, reader_named, writer_for
-from crdtcache.values.records import Layout, codec_of, is_record, named_fields, similar_tuple
-from crdtcache.values.subclasses import adds, plain_writer, scalar_of
+from crdtcache.values.attributes import Codec, Layout
+from crdtcache.values.class_names import fingerprint, home, own_name
+from crdtcache.values.libraries import class_named, is_mapped, name_of, reader_named, writer_for
+from crdtcache.values.native_format import handles
+from crdtcache.values.records import codec_of, is_record, named_fields, similar_tuple
+from crdtcache.values.subclasses import adds, plain_writer
 from crdtcache.values.type_hints import Hints
 from crdtcache.values.value_types import ATOM_WRITERS, write_path
 
@@ -38,7 +46,26 @@ BUILT_IN: Final[set[type]] = {
     *ATOM_WRITERS,
 }
 
-_named: Final[dict[str, tuple[type, Callable[[Any], Any]]]] = {}  # the class, and what makes an object of it
+
+class _Known(NamedTuple):
+    """What a stored name stands for. The extension reads the first two fields."""
+
+    kind: type
+    #: Makes an object of its state.
+    rebuild: Callable[[Any], Any]
+    #: The codec of the class, and its function that writes this name. None for a name that is only read.
+    writing: tuple[Codec, Callable[[Any], object]] | None = None
+    #: Whether the application has given the class to `register`.
+    is_explicit: bool = False
+
+
+def _refuse(_state: object) -> object:
+    raise LookupError("several classes have this name")
+
+
+_AMBIGUOUS: Final = _Known(object, _refuse)
+
+_named: Final[dict[str, _Known]] = {}
 _layouts: Final[dict[object, tuple[str, int, Layout]]] = {}  # a class's name, mark and layout, by each of its functions
 
 # Text that templates do not escape. It must come back as such, and as plain text where its library is not in use.
@@ -80,30 +107,65 @@ def register(
     """
     if not isinstance(kind, type):
         raise ConfigError(f"register({kind!r}): not a class")
-    name = name or kind.__qualname__
+    if (encode is None) != (decode is None):
+        raise ConfigError(f"register({kind.__name__}): give both encode= and decode=, or none")
+    codec = None if encode is None or decode is None else Codec(encode, decode, None)
+    _register(kind, name or own_name(kind), codec, is_explicit=True)
+    return kind
+
+
+def _register(kind: type, name: str, codec: Codec | None, *, is_explicit: bool) -> None:
     if kind in BUILT_IN:
         raise ConfigError(f"{kind.__name__} is built in and needs no register()")
-    end, layout = _NAMED_END, None
-    if encode is None or decode is None:
-        if encode is not decode:
-            raise ConfigError(f"register({kind.__name__}): give both encode= and decode=, or none")
-        if is_mapped(kind):  # it has an encoding, but the classes of its JSON columns may need one
-            _register_found(each for each in _hints.of_fields(kind) if not is_mapped(each))
-            return kind
-        encode, decode, layout = codec_of(kind)
-        if scalar_of(kind) is not None or named_fields(kind) is not None:
-            end = _LIKE_END
-    # A class defined again (a notebook cell run twice, a reloaded module) takes the place of its former self.
-    holder = _named.get(name)
-    if holder is not None and home(holder[0]) != home(kind):
-        raise ConfigError(f"register({home(kind)}): the name {name!r} is taken by {home(holder[0])}; give name=")
-    _named[name] = (kind, decode)
-    WRITERS[kind] = write = _named_writer(name, encode, end)
-    if layout is not None:
-        _layouts[write] = _layouts[decode] = name, end.code, layout
+    if codec is None and is_mapped(kind):  # it has an encoding, but the classes of its JSON columns may need one
+        _register_found(each for each in _hints.of_fields(kind) if not is_mapped(each))
+        return
+    codec = codec or codec_of(kind)
+    _enter(kind, _claim(kind, name, is_explicit=is_explicit), codec, is_explicit=is_explicit)
+    short = name.replace(own_name(kind), kind.__qualname__)  # "Page[Item]", as release 0.4.0 stored it
+    if short != name:
+        holder = _named.setdefault(short, _Known(kind, codec.rebuild))
+        if holder.kind is not kind and holder.writing is None:
+            _named[short] = _AMBIGUOUS
     if is_record(kind) and not issubclass(kind, enum.Enum):
         _register_found(_hints.of_fields(kind))
-    return kind
+
+
+def _claim(kind: type, name: str, *, is_explicit: bool) -> str:
+    """The name that `kind` gets if it asks for `name`. A class that loses `name` gets another one."""
+    holder = _named.get(name)
+    if holder is None or holder.kind is kind:
+        return name
+    owns = is_explicit or _is_in_module(kind)
+    if holder.writing is not None:
+        if home(holder.kind) != home(kind):
+            raise ConfigError(f"register({home(kind)}): the name {name!r} is taken by {home(holder.kind)}; give name=")
+        if owns or not (holder.is_explicit or _is_in_module(holder.kind)):
+            codec, write = holder.writing
+            if WRITERS.get(holder.kind) is write:
+                _enter(holder.kind, _with_suffix(holder.kind, name), codec, is_explicit=False)
+            _named[name] = _AMBIGUOUS
+    return name if owns else _with_suffix(kind, name)
+
+
+def _is_in_module(kind: type) -> bool:
+    return class_named(name_of(kind)) is kind
+
+
+def _with_suffix(kind: type, name: str) -> str:
+    """A free name. Only among classes that declare the same does it depend on the order of their registration."""
+    stem = f"{name}_{fingerprint(kind)}"
+    return next(free for number in itertools.count() if (free := f"{stem}_{number}") not in _named)
+
+
+def _enter(kind: type, name: str, codec: Codec, *, is_explicit: bool) -> None:
+    end = _LIKE_END if codec.is_plain else _NAMED_END
+    write = _named_writer(name, codec.take_apart, end)
+    _named[name] = _Known(kind, codec.rebuild, (codec, write), is_explicit)
+    WRITERS[kind] = write
+    if codec.layout is not None and handles(codec.layout.shape):
+        _layouts[write] = _layouts[codec.rebuild] = name, end.code, codec.layout
+    _writer_of_family.cache_clear()  # an unregistered named tuple may have used the name
 
 
 def register_result(function: Callable[..., object]) -> None:
@@ -133,7 +195,7 @@ def _register_found(kinds: Iterable[type]) -> None:
     for kind in kinds:
         if kind not in WRITERS and (is_record(kind) or is_mapped(kind)):
             with suppress(ConfigError):  # an abstract class, for example: `set` says so if an object of it comes
-                register(kind, name=home(kind))
+                _register(kind, home(kind), None, is_explicit=False)
 
 
 def _named_writer(name: str, to_plain: Callable[[Any], object], end: msgpack.ExtType) -> Callable[[Any], object]:
@@ -151,11 +213,6 @@ def _named_writer(name: str, to_plain: Callable[[Any], object], end: msgpack.Ext
 def for_extension() -> dict[str, object]:
     """The tables in which the extension looks classes up. It only reads them."""
     return {"writers": WRITERS, "classes": _named, "layouts": _layouts, "data_only": _data_only}
-
-
-def home(kind: type) -> str:
-    """The module and name of a class: "shop.models.Order"."""
-    return f"{kind.__module__}.{kind.__qualname__}"
 
 
 def writer_of(kind: type) -> Callable[[Any], object] | None:
@@ -179,7 +236,8 @@ def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
     if fields is not None:
         if adds(kind, tuple, fields):
             return None  # a class like it would have the fields only
-        return _named_writer(home(kind), lambda obj: dict(zip(fields, obj, strict=True)), _LIKE_END)
+        name = home(kind) + "_" * (home(kind) in _named)  # it must not come back as a registered class of its name
+        return _named_writer(name, lambda obj: dict(zip(fields, obj, strict=True)), _LIKE_END)
     known = [base for base in kind.__mro__ if str(base.__module__).partition(".")[0] == "pathlib"]
     is_path = any(base.__name__ == "PurePath" for base in known)
     return write_path if is_path and not adds(kind, known[0]) else None  # `trio.Path` would lose its methods
@@ -245,27 +303,27 @@ def _know_markup(name: str) -> None:
     module, _, kind_name = name.rpartition(".")
     kind = getattr(sys.modules.get(module), kind_name, None)
     if kind is not None:
-        _named[name] = kind, kind
+        _named[name] = _Known(kind, kind)
         WRITERS[kind] = _named_writer(name, str.__str__, _LIKE_END)
 
 
-def _known(name: object) -> tuple[type, Callable[[Any], Any]] | None:
+def _known(name: object) -> _Known | None:
     if name.__class__ is not str:
         raise EncodeError(f"the name of a registered class is a {name.__class__.__name__}")
     if name in _MARKUP and name not in _named:
         _know_markup(name)
     if name not in _named and not _data_only.get():
         if (read := reader_named(name)) is not None:
-            return _OfLibrary, read
+            return _Known(_OfLibrary, read)
         _register_late(_loaded(name))
     return _named.get(name)
 
 
-def _rebuilt(name: str, known: tuple[type, Callable[[Any], Any]], plain: object) -> object:
-    kind, rebuild = known
+def _rebuilt(name: str, known: _Known, plain: object) -> object:
     try:
-        return rebuild(plain)
+        return known.rebuild(plain)
     except Exception as error:
+        kind = known.kind
         if kind is _OfLibrary:
             raise EncodeError(f"a {name.removeprefix('lib:')} cannot be built: {error}") from error
         raise EncodeError(f"the decode= registered for {name!r} ({kind.__name__}) failed: {error!r}") from error

@@ -3,15 +3,15 @@
 MessagePack's packer cannot be stopped halfway. A list that names one text of 1 MB 600 times takes 1 MB, and 600 MB
 when it is packed.
 
-Decision: two steps, because a walk over all parts costs more than twice as much as packing them. `room_after` estimates
-from a sample, on every write. Only if the estimate is above the limit, `least_size` counts. A large part that hides
-between the samples is refused after packing.
+Decision: two steps. `room_after` makes a generous estimate, on every write that the extension does not encode. It
+visits each part, because a sample would miss one large item among small ones. Only if the estimate is above the limit
+does the slower `least_size` count.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import chain, islice
+from itertools import chain
 from typing import Any, Final
 
 import msgpack
@@ -21,8 +21,6 @@ CONTAINERS: Final = frozenset({dict, list, tuple, set, frozenset})
 _BUFFERS: Final = frozenset({bytes, bytearray, memoryview})
 _NOT_FIXED: Final = CONTAINERS | _BUFFERS
 _ITEM: Final = 16  # bytes that the estimate takes for an item, besides its text
-_FEW: Final = 8  # a longer list is sampled
-_STRIDE: Final = 32  # a sample has one of so many items; a dict of fields is sampled only above this length
 _DEEPEST: Final = 1_100  # levels; the packer gives up before
 _REMEMBERED: Final = 256  # bytes; a smaller part is counted again each time it appears
 
@@ -31,42 +29,19 @@ def room_after(container: Any, room: int) -> int:
     """`room` less the estimated bytes of `container`; negative if they do not fit. May raise RecursionError.
 
     >>> room_after({"a": "text"}, 100), room_after(["x" * 1_000] * 600, 100_000) < 0
-    (80, True)
+    (63, True)
     """
-    count = len(container)
-    if type(container) is dict:
-        if count > _STRIDE:
-            return _room_after_sample(container, room)
-        container = container.values()
-    elif count > _FEW:
-        return _room_after_sample(container, room)
-    elif count > 1 and type(container) is list and type(container[0]) is dict is type(container[-1]):
-        share = room // count  # rows: the last one stands for all
-        return room - (share - room_after(container[-1], share) + _ITEM) * count
-    room -= _ITEM * count
-    for part in container:
+    is_dict = type(container) is dict
+    room -= len(container) * (2 * _ITEM if is_dict else _ITEM)
+    if room < 0:
+        return room
+    for part in (*container, *container.values()) if is_dict else container:
         kind = type(part)
         if kind is str:
             room -= len(part)
         elif kind in _NOT_FIXED and room >= 0:
             room = room - len(part) if kind in _BUFFERS else room_after(part, room)
     return room
-
-
-def _room_after_sample(container: Any, room: int) -> int:
-    count = len(container)
-    if type(container) is dict:
-        sample = list(islice(container.items(), (count - 1) % _STRIDE, None, _STRIDE))
-    elif type(container) is list or type(container) is tuple:
-        sample = [container[0], *container[::-_STRIDE]]
-    else:
-        sample = list(islice(container, 0, None, _STRIDE))
-    share = left = room * len(sample) // count
-    for start in range(0, len(sample), _FEW):
-        left = room_after(sample[start : start + _FEW], left)
-        if left < 0:
-            return -1
-    return room - (share - left) * count // len(sample)
 
 
 def least_size(value: object, limit: int, instead: Callable[[Any], object]) -> int:

@@ -12,6 +12,7 @@ plain values.
 from __future__ import annotations
 
 import enum
+import functools
 import uuid
 from collections.abc import Callable, Iterable
 from datetime import time, timedelta
@@ -44,7 +45,19 @@ _CONTAINERS: Final = (dict, list, set, frozenset)
 _READS: Final = ("__getattr__", "__getitem__", "__missing__", "__iter__", "__len__", "__eq__", "get", "items", "values")
 
 
+@functools.lru_cache(maxsize=512)
 def scalar_of(kind: type) -> Callable[[Any], object] | None:
+    """As `extended_scalar`, but None for an enum of which two members equal the same scalar.
+
+    An enum whose `__new__` calls `str.__new__(cls)` is such: all of its members equal the empty text.
+    """
+    convert = extended_scalar(kind)
+    if convert is not None and issubclass(kind, enum.Enum) and len(set(map(convert, kind))) < len(kind):
+        return None
+    return convert
+
+
+def extended_scalar(kind: type) -> Callable[[Any], object] | None:
     """The function that turns an object of `kind` into the scalar that it equals; None if `kind` extends none."""
     for base, convert in _SCALARS.items():
         if issubclass(kind, base):

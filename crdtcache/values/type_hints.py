@@ -18,6 +18,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from crdtcache.values.class_names import parametrized
+from crdtcache.values.pydantic_models import described_fields
+
 _MOST_UNDEFINED: Final = 10_000
 
 
@@ -70,7 +73,9 @@ class Hints:
 
     def of_fields(self, kind: type) -> list[type]:
         """The classes that the fields of `kind` name."""
-        described = [field.annotation for field in getattr(kind, "__pydantic_fields__", {}).values()]
+        described = [field.annotation for field in described_fields(kind).values()]
+        if (generic := parametrized(kind)[0]) is not None:  # a function may return `Page(...)` for `Page[Item]`
+            described.append(generic)
         return list(self._in_fields(kind, described, []))
 
     def awaits(self, name: str) -> bool:

@@ -1,7 +1,8 @@
 """The atoms that MessagePack lacks, each as an extension with a payload: written and read here, side by side.
 
-A time zone is written as a fixed offset, or as the IANA key of a `zoneinfo.ZoneInfo`. A datetime of any other zone
-(dateutil, pytz, a driver's own) comes back with its offset at that moment, so it is the same instant.
+A time zone is written as a fixed offset, or as its IANA key. So a zone of dateutil comes back as the `ZoneInfo` with
+the same rules. A datetime of any other zone comes back with its offset at that moment, so it is the same instant. That
+suits pytz, whose datetimes keep their offset in arithmetic too.
 
 Decision: fixed binary fields and UTF-8 text instead of each type's `str()`. They are smaller and exact (`fold`, the
 offset's microseconds and a NaN's payload in a Decimal survive), and do not depend on the Python that reads them.
@@ -10,6 +11,7 @@ An extension code is never given to another type.
 
 from __future__ import annotations
 
+import functools
 import struct
 import uuid
 from collections.abc import Callable
@@ -23,6 +25,7 @@ from crdtcache.errors import EncodeError
 
 if TYPE_CHECKING:
     from pathlib import PurePath
+    from zoneinfo import ZoneInfo
 
 
 class Real:
@@ -113,7 +116,33 @@ def _write_zone(at: datetime | time) -> bytes:
     if (written := zone_bytes(zone)) is not None:
         return written
     offset = at.utcoffset()
+    if (named := _zone_of_file(getattr(zone, "_filename", None))) and at.replace(tzinfo=named).utcoffset() == offset:
+        return b"z" + named.key.encode()
     return b"" if offset is None else _fixed_zone(offset, at.tzname())  # None: by the rules of `datetime`, no zone
+
+
+@functools.lru_cache(maxsize=256)
+def _zone_of_file(path: str | None) -> ZoneInfo | None:
+    """The `ZoneInfo` for the file that dateutil has read a zone from, if there is one."""
+    import zoneinfo
+
+    try:
+        return zoneinfo.ZoneInfo(path.rpartition("zoneinfo/")[2]) if path else None
+    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+        return None
+
+
+def has_foreign_zone(part: object) -> bool:
+    """Whether `part` is a datetime or a time whose zone has rules, and comes back as an object of another class."""
+    zone = part.tzinfo if isinstance(part, (Real.datetime, time)) else None
+    return zone is not None and zone_bytes(zone) is None and not _is_fixed(zone)
+
+
+def _is_fixed(zone: tzinfo) -> bool:
+    try:
+        return zone.utcoffset(None) is not None
+    except (AttributeError, TypeError):  # a class that expects a datetime
+        return False
 
 
 def zone_bytes(zone: tzinfo) -> bytes | None:

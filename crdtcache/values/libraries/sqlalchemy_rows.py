@@ -74,7 +74,7 @@ def _take_apart(obj: object, position: Callable[[object], int]) -> list[object]:
         elif not name.startswith(("_sa_", "_AssociationProxy_")) and name not in mapper.composites:
             values[name] = value
     unloaded = [column.key for column in columns if column.key not in values]
-    model = [getattr(obj, name, None) for name in _OF_PYDANTIC] if hasattr(kind, "__pydantic_fields__") else []
+    model = [getattr(obj, name, None) for name in _OF_PYDANTIC] if hasattr(kind, "__pydantic_fields_set__") else []
     return [name_of(kind), state.has_identity, values, unloaded, related, model]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from crdtcache.values import format as values
 from crdtcache.values import registry
 
 
@@ -16,3 +17,12 @@ def registered():
         table.clear()
         table.update(former)
     registry._writer_of_family.cache_clear()
+
+
+@pytest.fixture(params=["native", "python"])
+def each_encoder(request, monkeypatch):
+    """Runs a test of `encode` and `decode` with the code of each table."""
+    if request.param == "python":
+        monkeypatch.setattr(values, "native", None)
+    elif values.native is None:
+        pytest.skip("needs the extension")

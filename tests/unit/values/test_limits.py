@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import tracemalloc
 from collections import OrderedDict, deque
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ LIMIT = 1_000_000
 TEXT = "x" * 100_000
 
 
-@dataclass
+@dataclass(frozen=True)
 class Report:
     pages: object
 
@@ -52,6 +53,12 @@ LARGE = {
     "deque": lambda: deque([TEXT] * 600),
     "ordered": lambda: OrderedDict.fromkeys(range(600), TEXT),
     "half an emoji": lambda: ["\ud83d", *[TEXT] * 600],
+    "hidden in a list": lambda: [*range(5), [TEXT] * 600, *range(5)],
+    "hidden in a row": lambda: [{"id": 1}, {"id": [TEXT] * 600}, {"id": 3}],
+    "hidden in a key": lambda: {(TEXT,) * 600: 0},
+    "set of objects": lambda: {Report((number, TEXT)) for number in range(600)},
+    "object in a set": lambda: {0, Report((TEXT,) * 600)},
+    "long numbers": lambda: [1 << 800_000] * 600,
     "ring": ring,
     "text": lambda: "ä" * 20_000_000,
     "buffer": lambda: bytearray(20_000_000),
@@ -59,7 +66,7 @@ LARGE = {
 
 
 @pytest.mark.parametrize("name", LARGE)
-def test_a_value_far_above_the_limit_is_refused_before_it_is_packed(name):
+def test_a_value_far_above_the_limit_is_refused_before_it_is_packed(each_encoder, name):
     value = LARGE[name]()
     tracemalloc.start()
     try:
@@ -79,6 +86,7 @@ values = st.recursive(
         | st.lists(inner).map(tuple)
         | st.dictionaries(st.text(), inner)
         | inner.map(Report)
+        | st.frozensets(atoms)
     ),
 )
 
@@ -108,6 +116,24 @@ def test_a_deep_value_is_refused_or_can_be_read(inner, depth, limit):
 def test_nested_sets_are_packed_in_linear_time():
     value = nested(lambda inner: frozenset([inner]), 0, 100)
     assert decode(encode(value)) == value
+
+
+@pytest.mark.parametrize("depth", [16, 80, 2_000])
+@pytest.mark.parametrize("state", [1, object()], ids=["storable", "not storable"])
+def test_a_level_of_mixed_sets_does_not_double_the_work(each_encoder, depth, state):
+    def write(_leaf):
+        if next(writes) > 10 * depth:
+            pytest.fail("the innermost item is packed again and again")
+        return state
+
+    writes, kind = itertools.count(), type("Leaf", (), {})
+    leaf = register(kind, encode=write, decode=lambda _: leaf)()
+    value = nested(lambda inner: frozenset([inner, 1, "a"]), leaf, depth)
+    if state == 1 and depth < 100:
+        assert decode(encode(value, LIMIT)) == value
+    else:
+        with pytest.raises(EncodeError):
+            encode(value, LIMIT)
 
 
 @pytest.mark.parametrize("wrap", [lambda inner: (inner,), lambda inner: ("a", inner)])

@@ -7,7 +7,7 @@ import enum
 import pickle
 import threading
 from collections import namedtuple
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 
@@ -156,3 +156,16 @@ def test_one_module_imports_pickle():
 
     files = [path for path in Path(crdtcache.__file__).parent.rglob("*.py") if "pickle" in path.read_text()]
     assert [path.name for path in files if "pickle" in imports(path)] == ["pickled.py"]
+
+
+@pytest.mark.parametrize(
+    ("zone", "key"), [("America/Chicago", None), ("America/Chicago", "k"), ("AAA6BBB,M3.2.0,M11.1.0", "k")]
+)
+def test_a_zone_of_dateutil_keeps_its_summer_time(zone, key):
+    start = datetime(2026, 10, 28, 9, tzinfo=pytest.importorskip("dateutil.tz").gettz(zone))
+    cache = Node(listen=None, pickle_key=key)
+    cache["meeting"] = {"start": start}
+    found = cache["meeting"]["start"]
+    assert found == start
+    assert (found + timedelta(days=7)).isoformat() == "2026-11-04T09:00:00-06:00"
+    assert key is None or type(found.tzinfo) is type(start.tzinfo)

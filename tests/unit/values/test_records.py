@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import functools
+import sys
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import attrs
@@ -12,6 +13,7 @@ import pytest
 
 from crdtcache import ConfigError, EncodeError, Node, register
 from crdtcache.values import registry
+from crdtcache.values.format import decode, encode
 from crdtcache.values.registry import register_result
 
 
@@ -273,3 +275,80 @@ def test_a_slot_that_is_no_field_is_kept():
     parcel.created_by = "ada"
     cache["parcel"] = parcel
     assert cache["parcel"].created_by == "ada"
+
+
+def test_a_computed_field_that_this_object_lacks_makes_no_miss(each_encoder):
+    pydantic = pytest.importorskip("pydantic")
+
+    @register
+    @dataclasses.dataclass
+    class Parcel:
+        weight: int
+        is_heavy: bool = dataclasses.field(init=False, default=False)
+        fee: int = dataclasses.field(init=False)
+
+        def __post_init__(self):
+            if self.weight > 9:
+                self.is_heavy, self.fee = True, 5
+
+    @register
+    class Letter(pydantic.BaseModel):
+        weight: int
+        _fee: int = pydantic.PrivateAttr()
+
+        def model_post_init(self, _context):
+            if self.weight > 9:
+                self._fee = 5
+
+    assert vars(decode(encode(Parcel(1)))) == {"weight": 1}
+    assert decode(encode(Letter(weight=1))) == Letter(weight=1)
+
+
+def test_a_new_field_that_a_validator_computes_makes_a_miss(cache):
+    pydantic = pytest.importorskip("pydantic")
+
+    @register
+    class Cart(pydantic.BaseModel):
+        prices: list[int]
+
+    cache["cart"] = Cart(prices=[2, 3])
+
+    @register
+    class Cart(pydantic.BaseModel):
+        prices: list[int]
+        total: int = 0
+
+        @pydantic.model_validator(mode="after")
+        def add_up(self):
+            self.total = sum(self.prices)
+            return self
+
+    assert cache.get("cart") is None
+
+
+def test_storing_runs_no_cached_property_of_a_class_with_slots(each_encoder):
+    @register
+    @attrs.define
+    class Host:
+        name: str
+
+        @functools.cached_property
+        def connection(self):
+            pytest.fail("it has run")
+
+    assert decode(encode(Host("a"))) == Host("a")
+
+
+def test_a_subclass_of_a_named_tuple_keeps_its_own_attributes(each_encoder):
+    place = register(type("Place", (Point,), {}))(1, 2)
+    place.label = "home"
+    assert decode(encode(place)).label == "home"
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="pydantic 1 does not run there")
+def test_the_error_for_a_model_of_pydantic_1_names_the_minimum(cache):
+    model = pytest.importorskip("pydantic.v1").create_model("Old", number=1)
+    with pytest.raises(ConfigError, match=r"needs pydantic 2\.0"):
+        register(model)
+    with pytest.raises(EncodeError, match=r"needs pydantic 2\.0"):
+        cache["old"] = [model()]

@@ -1,0 +1,68 @@
+"""Names that tell classes apart, the same in every process and on every Python."""
+
+from __future__ import annotations
+
+import re
+import types
+import typing
+import zlib
+from collections.abc import Callable
+from typing import Any
+
+from crdtcache.values.pydantic_models import described_fields
+
+
+def _module(kind: type) -> str:
+    return "pathlib" if kind.__module__ == "pathlib._local" else kind.__module__  # of Python 3.13 only
+
+
+def home(kind: type) -> str:
+    """The module and name of a class: "shop.models.Order", or "api.Page[shop.models.Order]"."""
+    return f"{_module(kind)}.{own_name(kind)}"
+
+
+def own_name(kind: type, name_of: Callable[[type], str] = home) -> str:
+    """The name of a class within its module. `name_of` names the classes among its type arguments.
+
+    pydantic makes a class for `Page[shop.Item]` and one for `Page[blog.Item]`, and calls both "Page[Item]".
+    """
+    origin, arguments = parametrized(kind)
+    if origin is None:
+        return kind.__qualname__
+    return f"{origin.__qualname__}[{', '.join(_text(argument, name_of) for argument in arguments)}]"
+
+
+def parametrized(kind: type) -> tuple[type | None, tuple[object, ...]]:
+    """`Page` and `(Item,)` for pydantic's class `Page[Item]`; None and () for any other class."""
+    generic = vars(kind).get("__pydantic_generic_metadata__", {})
+    return generic.get("origin"), generic.get("args", ())
+
+
+def _text(hint: Any, name_of: Callable[[type], str]) -> str:
+    origin, parts = typing.get_origin(hint), [_text(part, name_of) for part in typing.get_args(hint)]
+    if origin in (typing.Union, types.UnionType):
+        return " | ".join(sorted(parts))  # `typing` keeps the order in which a process first wrote the union
+    if origin is not None:
+        return f"{_text(origin, name_of)}[{', '.join(parts)}]"
+    if isinstance(hint, type):
+        return name_of(hint).removeprefix("builtins.")
+    if type(hint).__name__ == "TypeAliasType":
+        return f"{hint.__module__}.{hint.__name__}"
+    return re.sub(r" at 0x\w+", "", repr(hint))
+
+
+def fingerprint(kind: type) -> str:
+    """A checksum of what `kind` declares, to tell classes with one `home` apart, such as those of a factory."""
+    names = sorted({name for name in dir(kind) if not name.startswith("_")}.union(*_declarations(kind)))
+    arguments = own_name(kind, lambda each: home(each) + fingerprint(each))
+    return f"{zlib.crc32(repr((names, [*map(home, kind.__bases__)], arguments)).encode()):08x}"
+
+
+def _declarations(kind: type) -> list[list[str]]:
+    constants = {name: value for name, value in vars(kind).items() if type(value) in (str, int, float, bool)}
+    return [
+        [f"{name} = {value!r}" for name, value in constants.items() if not name.startswith("_")],
+        [f"{name}: {_text(field.annotation, home)}" for name, field in described_fields(kind).items()],
+        [f"{name}: {_text(field.type, home)}" for name, field in getattr(kind, "__dataclass_fields__", {}).items()],
+        [field.name for field in getattr(kind, "__attrs_attrs__", ())],
+    ]

@@ -1,0 +1,118 @@
+"""What becomes of a field that a stored object lacks, because an earlier release of the application has written it.
+
+The field gets its default. If it has none, or if the code that initializes an object computes it, the object cannot be
+read, and the lookup is a miss: a `total` that `__post_init__` adds up must not come back as its default of 0.
+
+Decision: that code is inspected, and never run. The bytes do not tell a field that is new from one that was not set
+yet, such as the result of a job. To miss on both would lose objects that are stored whole.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import inspect
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from types import CodeType, FunctionType
+from typing import Any, Final, NamedTuple
+
+_UNSET: Final = "__crdtcache_unset__"  # in a state: the computed fields that the writer's class has, and its object not
+_INITIALIZERS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
+_SET_ANY_NAME: Final = frozenset({"setattr", "__setattr__", "vars", "__dict__"})
+_LIBRARIES: Final = sys.stdlib_module_names | {"pydantic", "attr"}
+
+
+class Field(NamedTuple):
+    """A field or a private attribute, as its class declares it."""
+
+    #: Makes its default. None if it has none, or one that depends on other fields.
+    default: Callable[[], object] | None
+    #: Whether the constructor always sets it. Any other field may be absent from a valid object.
+    is_always_set: bool = True
+    #: Whether it begins with a default that no caller can replace, and that an initializer may fill in place.
+    is_internal: bool = False
+    #: Whether an object that lacks it finds a default in its class.
+    is_in_class: bool = False
+
+
+class MissingFields:
+    """Completes the states of the objects of `kind`."""
+
+    def __init__(self, kind: type, fields: Mapping[str, Field]) -> None:
+        assigned, used = _names_in_initializers(kind) if fields else (set(), set())
+        sets_any = not used.isdisjoint(_SET_ANY_NAME)
+        self._defaults = {name: field.default for name, field in fields.items()}
+        self._needed = {
+            name
+            for name, field in fields.items()
+            if name in assigned
+            or (field.is_internal and name in used)
+            or (field.default is None and not field.is_in_class and (field.is_always_set or sets_any))
+        }
+        #: The names of a state that `complete` leaves as it is.
+        self.expected = tuple(name for name, field in fields.items() if field.default or name in self._needed)
+        #: The names of a state that `note_unset` leaves as it is.
+        self.computed = tuple(name for name in self.expected if name in self._needed and not fields[name].is_always_set)
+
+    def note_unset(self, state: dict[str, Any]) -> dict[str, Any]:
+        """The state to write. It names the computed fields that it lacks, so that no reader takes them for new."""
+        unset = self.computed and [name for name in self.computed if name not in state]
+        return {**state, _UNSET: unset} if unset else state
+
+    def complete(self, state: dict[str, Any]) -> dict[str, Any]:
+        """`state` with the defaults of the fields that it lacks. Raises LookupError if a default will not do."""
+        lacking = [name for name in self.expected if name not in state]
+        if not lacking:
+            return state
+        unset = state.pop(_UNSET, ())
+        for name in lacking:
+            if name in self._needed and name not in unset:
+                raise LookupError(f"the stored object has no field {name!r}, which has no default or is computed")
+            if (default := self._defaults[name]) is not None:
+                state[name] = default()
+        return {name: state[name] for name in self._defaults if name in state} | state  # in the order of the class
+
+
+def constant(value: object) -> Callable[[], object]:
+    """A `Field.default` that returns `value`."""
+    return lambda: value
+
+
+@functools.lru_cache(maxsize=1)  # a model has two sets of fields
+def _names_in_initializers(kind: type) -> tuple[set[str], set[str]]:
+    """The attributes that the initializers of `kind` may assign, and all the names that they use."""
+    assigned: set[str] = set()
+    used: set[str] = set()
+    for code in _initializing_code(kind):
+        used.update(code.co_names)
+        assigned.update(step.argval for step in dis.get_instructions(code) if step.opname == "STORE_ATTR")
+        if not _SET_ANY_NAME.isdisjoint(code.co_names):
+            assigned.update(text for text in code.co_consts if type(text) is str)
+    return assigned, used
+
+
+def _initializing_code(kind: type) -> Iterator[CodeType]:
+    """The code of the application's own initializers and model validators, and of the functions that these name."""
+
+    def methods(*names: str) -> list[object]:
+        return [vars(base).get(name) for base in kind.__mro__ for name in names]
+
+    validators = getattr(inspect.getattr_static(kind, "__pydantic_decorators__", None), "model_validators", ())
+    waiting: list[Any] = methods(*_INITIALIZERS, *validators)
+    seen: set[FunctionType] = set()
+    while waiting:
+        found = waiting.pop()  # `isinstance` would evaluate a lazy object
+        function = found.fset if type(found) is property else found.__func__ if type(found) is classmethod else found
+        if type(function) is not FunctionType or function in seen:
+            continue
+        seen.add(function)
+        for cell in function.__closure__ or ():  # a decorator has the function that it wraps there
+            with suppress(ValueError):
+                waiting.append(cell.cell_contents)
+        code = function.__code__
+        is_generated = code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs generated")
+        if not is_generated and function.__globals__.get("__name__", "").partition(".")[0] not in _LIBRARIES:
+            yield code
+            waiting += [*methods(*code.co_names), *map(function.__globals__.get, code.co_names)]
