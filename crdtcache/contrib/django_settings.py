@@ -59,12 +59,12 @@ def node_of(url: str, options: Mapping[str, Any], ready_timeout: float) -> First
 
 
 def _locations() -> list[Location]:
-    """Those of all aliases with this backend, the default one first."""
+    """Those of all aliases with this backend or with a bridge to it, the default one first."""
     aliases = sorted(settings.CACHES.items(), key=lambda alias: alias[0] != "default") if settings.configured else []
     return [
         (params.get("LOCATION", ""), node_options(params.get("OPTIONS", {})))
         for _, params in aliases
-        if _is_ours(params.get("BACKEND", ""))
+        if _is_ours(params.get("BACKEND", "")) or "REDIS" in params
     ]
 
 

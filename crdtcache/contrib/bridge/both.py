@@ -1,0 +1,181 @@
+"""The rules by which a bridge keeps two caches equal, for any framework.
+
+A rolling deploy mixes the processes of two neighbouring steps: Redis alone, a bridge that reads Redis, a bridge that
+reads crdtcache, and crdtcache alone. So only the cache that a bridge reads is sure to be up to date.
+
+1. Each change goes to Redis first. A value that is copied from Redis is stored as a load. So a change that the copy has
+   missed reaches crdtcache after the load began, and wins.
+2. Two writers of a key may reach the caches in opposite orders. So each reads Redis again after both of its writes, and
+   copies the key if Redis has another value by then. A delete needs no such check: at worst it causes a miss.
+3. Redis decides each `add` and lock. A bridge that reads crdtcache must then win there too, which only a process
+   without a bridge can prevent. So the processes of neighbouring steps always share an arbiter.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+from crdtcache import ConfigError, CrdtCacheError, EncodeError, ValueTooLarge
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.contrib.bridge.evidence import Evidence
+from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
+from crdtcache.node import assembly_of
+from crdtcache.process.wait import wait_until
+
+Call = Callable[[Any], Any]
+"""Calls one method of the backend that it is given."""
+
+_WINNER_S: Final = 0.1  # the loser of an `add` waits so long for the winner's value to reach crdtcache
+
+
+def reads_redis(given: object, name: str) -> bool:
+    """Whether the setting `name` chooses Redis."""
+    if given not in ("redis", "crdtcache"):
+        raise ConfigError(f"{name}={given!r}: 'redis' or 'crdtcache'")
+    return given == "redis"
+
+
+class Both:
+    """One cache of a site. `old` and `new` are its backends, and `read` is the one that answers lookups.
+
+    `share`: the part of the reads from Redis that is compared.
+    """
+
+    def __init__(self, old: Any, redis: RedisSide, ours: NodeSide, *, reads_redis: bool, share: float) -> None:
+        self.redis, self.ours, self.reads_redis = redis, ours, reads_redis
+        self.old: Any = old
+        self.new: Any = ours.adapter
+        self.read = self.old if reads_redis else self.new
+        self.evidence = Evidence(redis, ours, share if reads_redis else 0)
+
+    def reading(self, keys: Sequence[Any], name_of: Callable[[Any], str]) -> Any:
+        """The backend that answers a read of `keys`.
+
+        A read of Redis starts the node too. Otherwise a new process might hold no replica when the last old one ends.
+        """
+        if self.reads_redis:
+            self.ours.node  # noqa: B018
+        self.evidence.read(keys, name_of)
+        return self.read
+
+    def change(self, call: Call, count: int = 1) -> Any:
+        """Delete `count` keys in both caches, or change their expiry. A log-out also holds if Redis raises."""
+        self.evidence.count("writes", count)
+        try:
+            result = call(self.old)
+        finally:
+            ours = self._in_ours(call)
+        return result if self.reads_redis else ours
+
+    def touch(self, name: str, call: Call) -> Any:
+        """Change the expiry of a key in both caches."""
+        exists = self.change(call)
+        if exists and self.reads_redis:
+            self._load_if_absent(name)
+        return exists
+
+    def set(self, values: Mapping[str, Any], call: Call) -> Any:
+        """Store `values`, by name, in both caches."""
+        result = call(self.old)
+        ours = self.repeat(values, call)
+        return result if self.reads_redis else ours
+
+    def repeat(self, values: Mapping[str, Any], call: Call) -> Any:
+        """Store in crdtcache the `values` that Redis has just taken."""
+        self.evidence.count("writes", len(values))
+        result = self._in_ours(call, list(values))
+        self._settle(values)
+        return result
+
+    def add(self, name: str, value: Any, arguments: tuple[Any, ...], *, guards: bool = True) -> bool:
+        """Store `value` unless the key exists. `arguments` are those of a backend's `add` and `set`.
+
+        `guards`: the key may be a lock, so rule 3 applies.
+        """
+        if not self.old.add(*arguments):
+            if not self.reads_redis:  # the caller's next step is often a `get` or an `incr` of this key
+                wait_until(lambda: self.ours.has(name), _WINNER_S)
+            return False
+        if self.reads_redis or not guards:
+            self.repeat({name: value}, lambda new: new.set(*arguments))
+            return True
+        self.evidence.count("writes")
+        won = False
+        try:
+            won = bool(self.new.add(*arguments))
+        finally:
+            if not won:
+                self.redis.client.delete(self.redis.prefix + name)
+        if won and value.__class__ is not int:  # a copy of a counter would count the increments under way twice
+            self._settle({name: value})
+        return won
+
+    def incr(self, name: str, call: Call) -> Any:
+        """Increment a number in both caches. Increments commute, so their order needs no check."""
+        self.evidence.count("writes")
+        if not self.reads_redis:
+            with suppress(ValueError):  # Redis lacks a counter that a process without a bridge has begun
+                call(self.old)
+            return call(self.new)
+        total = call(self.old)
+        if not self._load_if_absent(name):
+            self._in_ours(call, [name])
+        return total
+
+    def load(self, names: Sequence[str]) -> Counter[str]:
+        """Give these keys the values and TTLs that they have in Redis. Returns how often each outcome occurred."""
+        outcomes: Counter[str] = Counter()
+        times = [self.ours.begin_load(name) for name in names]
+        for name, began, record in zip(names, times, self.redis.records(names), strict=True):
+            if (value := self.redis.value(record)) is MISSING:
+                outcomes["unreadable" if record.data else "changed meanwhile"] += 1
+                self.ours.delete(name)
+                continue
+            try:
+                outcomes["copied" if self.ours.end_load(name, value, record.ttl, began) else "changed meanwhile"] += 1
+            except (EncodeError, ValueTooLarge) as error:
+                assembly_of(self.ours.node).loads.not_stored("the bridge", name, error)
+                outcomes["not storable"] += 1
+                self.ours.delete(name)
+        return outcomes
+
+    def _load_if_absent(self, name: str) -> bool:
+        """Copy a key that crdtcache lacks. The command may be copying it as it was before the caller's change."""
+        with self._tolerating():
+            if not self.ours.has(name):
+                self.ours.delete(name)  # beats the command's load, with which this one might tie
+                self.load([name])
+                return True
+        return False
+
+    def _settle(self, values: Mapping[str, Any]) -> None:
+        """Rule 2, for the `values` that the caller has written to both caches."""
+        with self._tolerating():
+            records = zip(values, self.redis.records(list(values)), strict=True)
+            overtaken = [name for name, record in records if record.data != self.redis.encoded(values[name])]
+            if stale := list(filter(self.ours.has, overtaken)):
+                self.load(stale)
+
+    def _in_ours(self, call: Call, written: Sequence[str] = ()) -> Any:
+        """Make `call` in crdtcache. If it fails, the old values of `written` go, because Redis has newer ones."""
+        try:
+            return call(self.new)
+        except (CrdtCacheError, OSError, TypeError, ValueError) as error:
+            with suppress(CrdtCacheError, OSError):
+                for name in written:
+                    self.ours.delete(name)
+            if not self.reads_redis:
+                raise
+            self.evidence.failed(error)
+            return None
+
+    @contextmanager
+    def _tolerating(self) -> Iterator[None]:
+        """The bridge's own reads fail no request: a site may ignore an outage of Redis (`IGNORE_EXCEPTIONS`)."""
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - each client library has errors of its own
+            self.evidence.failed(error)

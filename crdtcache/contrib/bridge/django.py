@@ -1,0 +1,210 @@
+"""The bridge for Django: `"BACKEND": "crdtcache.contrib.bridge.django.Bridge"`.
+
+The alias has the settings of `crdtcache.contrib.django.CrdtCache`, and these:
+
+    REDIS    the former settings of the alias, with Django's `RedisCache` or django-redis
+    READ     "redis" or "crdtcache"; default: "redis"
+    COMPARE  the share of the reads from Redis that is compared with crdtcache; default: 0.01
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from itertools import takewhile
+from operator import methodcaller
+from typing import Any, Final
+
+import django
+from asgiref.sync import sync_to_async
+from django.core.cache import caches
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache.backends.redis import RedisCache
+from django.utils.module_loading import import_string
+
+from crdtcache import ConfigError, Node
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.contrib.bridge.both import Both, reads_redis
+from crdtcache.contrib.bridge.evidence import DEFAULT_SHARE, share_of
+from crdtcache.contrib.bridge.lock import LockInBoth
+from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
+from crdtcache.contrib.django import CrdtCache
+
+__all__ = ["Bridge"]
+
+#: The settings that both backends must agree on, each with its attribute of a backend.
+_SHARED: Final = {
+    "KEY_PREFIX": "key_prefix",
+    "VERSION": "version",
+    "KEY_FUNCTION": "key_func",
+    "TIMEOUT": "default_timeout",
+}
+
+
+class Bridge(BaseCache):
+    """One alias of `CACHES` that writes to Redis and to crdtcache, and reads the one that READ names."""
+
+    def __init__(self, location: str, params: dict[str, Any]) -> None:
+        super().__init__(params)
+        former = params.get("REDIS")
+        if not isinstance(former, Mapping) or "BACKEND" not in former:
+            raise ConfigError("a bridge in CACHES needs REDIS: the former settings of its alias, with their BACKEND")
+        old = import_string(former["BACKEND"])(former.get("LOCATION", ""), dict(former))
+        for setting, attribute in _SHARED.items():
+            if getattr(old, attribute) != getattr(self, attribute):
+                raise ConfigError(f"a bridge in CACHES needs the same {setting} as its REDIS has")
+        # The text before the first part that depends on the key, the version or, as in django-tenants, the request.
+        columns = zip(*(self.make_key(key, version) for version, key in enumerate("abcdefgh")), strict=False)
+        common = "".join(column[0] for column in takewhile(lambda column: len(set(column)) == 1, columns))
+        self._prefix = common if common.startswith(f"{self.key_prefix}:") else ""
+        self._both = Both(
+            old,
+            _redis_side(old, self._prefix),
+            NodeSide(CrdtCache(location, params), self._prefix),
+            reads_redis=reads_redis(params.get("READ", "redis"), "READ"),
+            share=share_of(params.get("COMPARE", DEFAULT_SHARE), "COMPARE"),
+        )
+
+    @property
+    def node(self) -> Node[str, Any]:
+        """The node of the crdtcache backend. Its own calls pass Redis by."""
+        node: Node[str, Any] = self._both.new.node
+        return node
+
+    def _name(self, key: str, version: int | None) -> str:
+        return str(self.make_key(key, version)).removeprefix(self._prefix)
+
+    def _reading(self, keys: list[str], version: int | None) -> Any:
+        """The backend that answers a read of `keys`."""
+        return self._both.reading(keys, partial(self._name, version=version))
+
+    def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
+        """The value in the cache that is read, or `default`."""
+        return self._reading([key], version).get(key, default, version)
+
+    async def aget(self, key: str, default: Any = None, version: int | None = None) -> Any:
+        """As `get`. crdtcache is read in the caller's task, where it can tell a session engine of a silent replica."""
+        if self._both.reads_redis:
+            return await super().aget(key, default, version)
+        self._both.evidence.count("reads", may_block=False)
+        return await self._both.new.aget(key, default, version)
+
+    def get_many(self, keys: Iterable[str], version: int | None = None) -> Any:
+        """As `get` for each key."""
+        keys = list(keys)
+        return self._reading(keys, version).get_many(keys, version=version)
+
+    def has_key(self, key: str, version: int | None = None) -> Any:
+        """Whether the cache that is read has the key."""
+        return self._reading([key], version).has_key(key, version=version)
+
+    def set(
+        self,
+        key: str,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        nx: bool = False,
+        xx: bool = False,
+    ) -> Any:
+        """Store `value` in both caches. `nx` and `xx` are those of django-redis."""
+        if nx:
+            return self.add(key, value, timeout, version)
+        both, values = self._both, {self._name(key, version): value}
+        store = methodcaller("set", key, value, timeout, version)
+        if not xx:
+            return both.set(values, store)
+        if both.reads_redis and both.old.set(key, value, timeout, version, xx=True):
+            both.repeat(values, store)
+        elif not both.reads_redis and both.new.has_key(key, version):
+            both.set(values, store)
+        else:
+            return False
+        return True
+
+    def set_many(self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        """As `set` for each item."""
+        values = {self._name(key, version): value for key, value in data.items()}
+        return self._both.set(values, methodcaller("set_many", data, timeout, version))
+
+    def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """Store `value` unless the key exists; whether it was stored."""
+        return self._both.add(self._name(key, version), value, (key, value, timeout, version))
+
+    def get_or_set(self, key: str, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        """The value. If there is none, store `default` or its result."""
+        if (found := self.get(key, MISSING, version)) is not MISSING:
+            return found
+        value = default() if callable(default) else default
+        if not self._both.add(self._name(key, version), value, (key, value, timeout, version), guards=False):
+            if (found := self.get(key, MISSING, version)) is not MISSING:
+                return found
+            self.set(key, value, timeout, version)  # only Redis has it
+        return value
+
+    async def aget_or_set(self, *args: Any, **options: Any) -> Any:
+        """As `get_or_set`, in an event loop."""
+        return await sync_to_async(self.get_or_set)(*args, **options)
+
+    def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        """Give the key a new timeout in both caches; whether it exists."""
+        return self._both.touch(self._name(key, version), methodcaller("touch", key, timeout, version))
+
+    def incr(self, key: str, delta: int = 1, version: int | None = None, **options: Any) -> Any:
+        """Add `delta` in both caches."""
+        return self._both.incr(self._name(key, version), methodcaller("incr", key, delta, version, **options))
+
+    async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
+        """As `incr`, in an event loop."""
+        return await sync_to_async(self.incr)(key, delta, version)
+
+    def delete(self, key: str, version: int | None = None) -> Any:
+        """Delete in both caches; whether the key existed."""
+        return self._both.change(methodcaller("delete", key, version))
+
+    def delete_many(self, keys: Iterable[str], version: int | None = None) -> Any:
+        """As `delete` for each key."""
+        keys = list(keys)
+        return self._both.change(methodcaller("delete_many", keys, version), len(keys))
+
+    def clear(self) -> Any:
+        """Empty both caches."""
+        return self._both.change(methodcaller("clear"))
+
+    def close(self, **options: Any) -> None:
+        """Django calls it after each request."""
+        self._both.old.close(**options)
+
+    def __getattr__(self, name: str) -> Any:
+        """The further methods of django-redis. Those that crdtcache lacks, such as `client` and `sadd`, use Redis."""
+        if name == "_both":  # the constructor has not ended
+            raise AttributeError(name)
+        both, theirs = self._both, getattr(self._both.old, name)
+        if name in ("keys", "iter_keys", "ttl", "pttl"):
+            return getattr(both.read, name)
+        if name in ("delete_pattern", "expire", "pexpire", "expire_at", "pexpire_at", "persist"):
+            return lambda *args, **options: both.change(methodcaller(name, *args, **options))
+        if name == "lock" and not both.reads_redis:
+            return lambda *args, **options: LockInBoth(theirs(*args, **options), both.new.lock(*args, **options))
+        return theirs
+
+
+def _redis_side(old: Any, prefix: str) -> RedisSide:
+    if isinstance(old, RedisCache):
+        client = old._cache  # noqa: SLF001 - Django has no public way to its client
+        return RedisSide(client.get_client(write=True), prefix, client._serializer.dumps, client._serializer.loads)  # noqa: SLF001
+    kinds = {kind.__name__ for kind in type(getattr(old, "client", None)).__mro__}
+    if "DefaultClient" not in kinds or kinds & {"ShardClient", "HerdClient"}:
+        raise ConfigError("REDIS of a bridge: Django's RedisCache, or django-redis with its default or Sentinel client")
+    return RedisSide(old.client.get_client(write=True), prefix, old.client.encode, old.client.decode)
+
+
+@contextmanager
+def bridges(settings: str) -> Iterator[dict[str, Both]]:
+    """The bridges of the site with this settings module, by alias."""
+    os.environ["DJANGO_SETTINGS_MODULE"] = settings
+    django.setup()
+    yield {alias: caches[alias]._both for alias in caches if isinstance(caches[alias], Bridge)}  # noqa: SLF001

@@ -1,0 +1,113 @@
+"""The bridge for Flask-Caching: `"CACHE_TYPE": "crdtcache.contrib.bridge.flask.Bridge"`.
+
+The configuration has the settings of `crdtcache.contrib.flask.CrdtCache`, the former CACHE_REDIS_ settings, and these:
+
+    CACHE_BRIDGE_REDIS    the former CACHE_TYPE and CACHE_OPTIONS, as a dict; default: {"CACHE_TYPE": "RedisCache"}
+    CACHE_BRIDGE_READ     "redis" or "crdtcache"; default: "redis"
+    CACHE_BRIDGE_COMPARE  the share of the reads from Redis that is compared with crdtcache; default: 0.01
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from operator import methodcaller
+from typing import Any
+
+from flask.cli import ScriptInfo
+from flask_caching import Cache
+from flask_caching.backends.base import BaseCache
+
+from crdtcache import ConfigError, Node
+from crdtcache.contrib.bridge.both import Both, reads_redis
+from crdtcache.contrib.bridge.evidence import DEFAULT_SHARE, share_of
+from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
+from crdtcache.contrib.flask import CrdtCache
+
+__all__ = ["Bridge"]
+
+
+class Bridge(BaseCache):
+    """A backend that writes to Redis and to crdtcache, and reads one of them. Keys count as their text, as in Redis."""
+
+    def __init__(self, both: Both) -> None:
+        super().__init__(both.old.default_timeout)
+        self._both = both
+        self.serializer = both.old.serializer  # Flask-Caching warns of CACHE_SERIALIZER if a backend has none
+
+    @classmethod
+    def factory(cls, app: Any, config: dict[str, Any], args: list[Any], kwargs: dict[str, Any]) -> Bridge:
+        """Called by Flask-Caching."""
+        reads = reads_redis(config.get("CACHE_BRIDGE_READ", "redis"), "CACHE_BRIDGE_READ")
+        share = share_of(config.get("CACHE_BRIDGE_COMPARE", DEFAULT_SHARE), "CACHE_BRIDGE_COMPARE")
+        former = config.get("CACHE_BRIDGE_REDIS", {})
+        if not isinstance(former, Mapping):
+            raise ConfigError("CACHE_BRIDGE_REDIS: a dict with the former CACHE_TYPE and CACHE_OPTIONS")
+        former = {**config, "CACHE_TYPE": "RedisCache", "CACHE_OPTIONS": None, **former}
+        extension = Cache(app, with_jinja2_ext=False, config=former)
+        old = app.extensions["cache"].pop(extension)
+        if (client := getattr(old, "_write_client", None)) is None or not isinstance(old.key_prefix, str):
+            raise ConfigError("CACHE_BRIDGE_REDIS: a bridge needs one of the Redis backends, with a fixed key prefix")
+        new = CrdtCache.factory(app, config, args, kwargs)
+        redis = RedisSide(client, old.key_prefix, old.serializer.dumps, old.serializer.loads)
+        return cls(Both(old, redis, NodeSide(new, new._key("")), reads_redis=reads, share=share))  # noqa: SLF001
+
+    @property
+    def node(self) -> Node[str, Any]:
+        """The node of the crdtcache backend. Its own calls pass Redis by."""
+        node: Node[str, Any] = self._both.new.node
+        return node
+
+    def get(self, key: Any) -> Any:
+        """The value in the cache that is read, or None."""
+        return self._both.reading([key], str).get(str(key))
+
+    def get_many(self, *keys: Any) -> Any:
+        """As `get` for each key."""
+        return self._both.reading(keys, str).get_many(*map(str, keys))
+
+    def has(self, key: Any) -> Any:
+        """Whether the cache that is read has the key."""
+        return self._both.reading([key], str).has(str(key))
+
+    def set(self, key: Any, value: Any, timeout: Any = None) -> Any:
+        """Store `value` in both caches."""
+        return self._both.set({str(key): value}, methodcaller("set", str(key), value, timeout))
+
+    def set_many(self, mapping: Mapping[Any, Any], timeout: Any = None) -> Any:
+        """As `set` for each item."""
+        values = {str(key): value for key, value in mapping.items()}
+        return self._both.set(values, methodcaller("set_many", values, timeout))
+
+    def add(self, key: Any, value: Any, timeout: Any = None) -> bool:
+        """Store `value` unless the key exists; whether it was stored."""
+        return self._both.add(str(key), value, (str(key), value, timeout))
+
+    def inc(self, key: Any, delta: int = 1) -> Any:
+        """Add `delta` in both caches."""
+        return self._both.incr(str(key), methodcaller("inc", str(key), delta))
+
+    def dec(self, key: Any, delta: int = 1) -> Any:
+        """As `inc`, with `-delta`."""
+        return self.inc(key, -delta)
+
+    def delete(self, key: Any) -> Any:
+        """Delete in both caches; whether the key existed."""
+        return self._both.change(methodcaller("delete", str(key)))
+
+    def delete_many(self, *keys: Any) -> Any:
+        """As `delete` for each key."""
+        return self._both.change(methodcaller("delete_many", *map(str, keys)), len(keys))
+
+    def clear(self) -> Any:
+        """Empty both caches."""
+        return self._both.change(methodcaller("clear"))
+
+
+@contextmanager
+def bridges(import_path: str) -> Iterator[dict[str, Both]]:
+    """The bridges of the app that `flask --app` would find, in its context."""
+    app = ScriptInfo(import_path).load_app()
+    found = [cache._both for cache in app.extensions.get("cache", {}).values() if isinstance(cache, Bridge)]  # noqa: SLF001
+    with app.app_context():
+        yield {f"cache {number}": both for number, both in enumerate(found, 1)}

@@ -1,0 +1,80 @@
+"""django-redis's `cache.lock` in a bridge that reads crdtcache: rule 3 of `both.py`."""
+
+from __future__ import annotations
+
+from typing import Any, Self
+
+from crdtcache.contrib.lock import Lock, LockError
+from crdtcache.process.wait import now
+
+
+class LockInBoth:
+    """A lock that is held in Redis and in crdtcache. It has the interface of `Lock`.
+
+    The lock in Redis is taken first and released last, so that two bridges never compete in crdtcache.
+    """
+
+    def __init__(self, redis: Any, ours: Lock) -> None:
+        self._redis, self._ours = redis, ours
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._redis, name)
+
+    def acquire(
+        self,
+        sleep: float | None = None,
+        blocking: bool | None = None,
+        blocking_timeout: float | None = None,
+        token: str | bytes | None = None,
+    ) -> bool:
+        """Take both locks or neither."""
+        began, longest = now(), self._ours.blocking_timeout if blocking_timeout is None else blocking_timeout
+
+        def left() -> float | None:
+            return None if longest is None else max(0.0, began + longest - now())
+
+        while self._redis.acquire(sleep, blocking, left(), token):
+            has_ours = False
+            try:
+                has_ours = self._ours.acquire(sleep, blocking, left(), token)
+            finally:
+                has_redis = self._redis.owned()  # it may have expired during that wait
+                if has_redis and not has_ours:
+                    self._redis.release()
+            if not has_ours:
+                break
+            if has_redis:
+                return not self._ours.timeout or bool(self._redis.reacquire())
+            self._ours.release()
+        return False
+
+    def release(self) -> None:
+        """Give both up."""
+        try:
+            self._ours.release()
+        finally:
+            self._redis.release()
+
+    def locked(self) -> bool:
+        """Whether any process holds either lock."""
+        return self._redis.locked() or self._ours.locked()
+
+    def owned(self) -> bool:
+        """Whether this object holds both."""
+        return self._redis.owned() and self._ours.owned()
+
+    def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
+        """Hold both for longer."""
+        return all(lock.extend(additional_time, replace_ttl) for lock in (self._redis, self._ours))
+
+    def reacquire(self) -> bool:
+        """Hold both for their whole timeout again."""
+        return self._redis.reacquire() and self._ours.reacquire()
+
+    def __enter__(self) -> Self:
+        if not self.acquire():
+            raise LockError(f"the lock {self._ours.name!r} is held elsewhere")
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()

@@ -1,0 +1,143 @@
+"""The two caches of a bridge, below the API of their framework.
+
+A *name* is a stored key without the prefix that all keys of its cache have. A key has the same name in both caches.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from crdtcache import Node
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.contrib.adapter import Adapter, time_to_live
+from crdtcache.core.entry import Value
+from crdtcache.node import assembly_of
+
+# Compare-and-set. ARGV: the expected bytes, the new bytes, the TTL in ms. "" means no key, or no TTL.
+_REPLACE: Final = """
+if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
+if ARGV[2] == '' then return redis.call('DEL', KEYS[1]) end
+redis.call('SET', KEYS[1], ARGV[2])
+if ARGV[3] ~= '' then redis.call('PEXPIRE', KEYS[1], ARGV[3]) end
+return 1
+"""
+
+
+class Record(NamedTuple):
+    """The bytes of a key in Redis, and the seconds until it expires. An absent key has no bytes."""
+
+    data: bytes = b""
+    ttl: float | None = None
+
+
+@dataclass(frozen=True)
+class RedisSide:
+    """The keys of the site's former backend. `client` is that of the primary, because a read replica may lag."""
+
+    client: Any
+    prefix: str
+    dumps: Callable[[Any], bytes | int | str]
+    loads: Callable[[bytes], Any]
+
+    def names(self) -> Iterator[str]:
+        """The names of all strings. Lists, sets and hashes are no cached values."""
+        pattern = re.sub(r"[\\*?\[\]]", r"\\\g<0>", self.prefix) + "*"
+        for key in self.client.scan_iter(match=pattern, count=1_000, _type="string"):
+            with suppress(UnicodeDecodeError):  # a framework's keys are text
+                yield key.decode().removeprefix(self.prefix)
+
+    def records(self, names: Sequence[str]) -> list[Record]:
+        """The record of each name, in one round trip."""
+        batch = self.client.pipeline(transaction=False)
+        for name in names:
+            batch.get(self.prefix + name)
+            batch.pttl(self.prefix + name)
+        replies = batch.execute(raise_on_error=False)
+        for reply in replies:
+            if isinstance(reply, Exception) and "WRONGTYPE" not in str(reply):
+                raise reply
+        return [  # PTTL is -1 without an expiry, and -2 if the key has gone since the GET
+            Record(data, None if ms == -1 else ms / 1_000)
+            if isinstance(data, bytes) and ms not in (0, -2)
+            else Record()
+            for data, ms in zip(replies[::2], replies[1::2], strict=True)
+        ]
+
+    def value(self, record: Record) -> Any:
+        """The value in `record`. MISSING if the backend cannot read it, such as the token of a lock."""
+        try:
+            return self.loads(record.data) if record.data else MISSING
+        except Exception:  # noqa: BLE001 - a pickle can fail in any way
+            return MISSING
+
+    def encoded(self, value: Any) -> bytes:
+        """The bytes that the backend stores for `value`."""
+        data = self.dumps(value)
+        return data if isinstance(data, bytes) else str(data).encode()
+
+    def replace(self, name: str, expected: Record, new: Record) -> bool:
+        """Store `new` if the key still has the bytes of `expected`. Returns whether the key was changed."""
+        ms = "" if new.ttl is None else max(1, round(1_000 * new.ttl))
+        return bool(self.client.eval(_REPLACE, 1, self.prefix + name, expected.data, new.data, ms))
+
+    def database(self) -> tuple[object, ...]:
+        """A value that differs between two databases."""
+        settings = self.client.get_connection_kwargs()
+        return settings.get("host"), settings.get("port", 6379), settings.get("path"), int(settings.get("db") or 0)
+
+
+@dataclass(frozen=True)
+class NodeSide:
+    """The keys of the crdtcache backend."""
+
+    adapter: Adapter
+    prefix: str
+
+    @property
+    def node(self) -> Node[str, Any]:
+        """The node, started."""
+        return self.adapter._first_use.node()  # noqa: SLF001
+
+    def names(self) -> list[str]:
+        """The names of all entries, including evicted ones."""
+        keys = assembly_of(self.node).reader.known_keys(self.prefix)
+        return [key.removeprefix(self.prefix) for key in keys if isinstance(key, str) and key.startswith(self.prefix)]
+
+    def has(self, name: str) -> bool:
+        """Whether the entry exists. Its value may be evicted."""
+        return self.node.version(self.prefix + name) is not None
+
+    def value(self, name: str) -> Any:
+        """The value, or MISSING."""
+        return self.adapter._get(self.prefix + name, MISSING)  # noqa: SLF001
+
+    def value_and_ttl(self, name: str) -> tuple[Any, float | None]:
+        """The value or MISSING, and its seconds. Raises TimeoutError rather than take a silent replica for a miss."""
+        value = self.adapter._get_session(self.prefix + name, MISSING)  # noqa: SLF001
+        try:
+            return value, self.node.ttl(self.prefix + name)
+        except KeyError:
+            return MISSING, None
+
+    def encoded(self, name: str, value: Any) -> Value:
+        """The form in which the backend stores `value`. Raises `EncodeError` or `ValueTooLarge`."""
+        key = self.prefix + name
+        with self.adapter._signing():  # noqa: SLF001
+            return assembly_of(self.node).forms.encoded(self.adapter._prepared(key, value), key=key)  # noqa: SLF001
+
+    def begin_load(self, name: str) -> int:
+        """The time of a load that begins now."""
+        return assembly_of(self.node).loads.began(self.prefix + name)
+
+    def end_load(self, name: str, value: Any, ttl: float | None, began: int) -> bool:
+        """Store `value`, unless the key has changed since `began`. Returns whether it was stored."""
+        stored = self.encoded(name, value)
+        return assembly_of(self.node).loads.put_loaded(self.prefix + name, stored, time_to_live(ttl), began) is not None
+
+    def delete(self, name: str) -> None:
+        """Delete the entry everywhere."""
+        self.node.delete(self.prefix + name)
