@@ -33,11 +33,14 @@ except ImportError as error:
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import MISSING, seconds
 from crdtcache.contrib.adapter import WAIT_S, pickles_of, time_to_live, wait_of
+from crdtcache.contrib.django_log_outs import forget_lookup, is_save, note_lookup, repeated_deletes
 from crdtcache.contrib.django_redis_methods import DjangoRedisMethods
 from crdtcache.contrib.django_responses import plain_response
 from crdtcache.contrib.django_settings import is_session, node_of, node_options, secret_keys, unknown_session
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.middleware import Writes
+from crdtcache.node import assembly_of
+from crdtcache.process.event_loops import in_thread
 from crdtcache.process.fork_hooks import in_children
 from crdtcache.values.pickled import in_use
 
@@ -90,7 +93,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         own = self.make_and_validate_key(key, version)
         if is_session(key):
             try:
-                return self._get_session(own, default)
+                return self._noted(own, self._get_session(own, MISSING), default)
             except TimeoutError as error:
                 return unknown_session(error)
         before = in_use.set(self._pickles)  # as `_get`, without its call
@@ -105,9 +108,13 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         if not is_session(key):
             return await self._aget(own, default)
         try:
-            return await self._aget_session(own, default)
+            return self._noted(own, await self._aget_session(own, MISSING), default)
         except TimeoutError as error:
             return unknown_session(error)
+
+    def _noted(self, key: str, session: Any, default: Any) -> Any:
+        note_lookup(self, key, found=session is not MISSING)
+        return default if session is MISSING else session
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         """As `get` for each key. All evicted values are requested at once, not one after the other."""
@@ -144,14 +151,19 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
             return self.add(key, value, timeout, version)
         own, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
         if _must_spread([key], ttl):
-            stored = self._confirmed(partial(self._set, own, value, ttl, if_present=xx))
+            stored = self._confirmed(partial(self._set, own, value, ttl, if_present=is_save(self, own) or xx))
         else:
             stored = self._set(own, value, ttl, if_present=xx)
         return stored if xx else None
 
     async def aset(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         """As `set`, in an event loop."""
-        await self.aset_many({key: value}, timeout, version)
+        if is_session(key) and is_save(self, own := self.make_and_validate_key(key, version)):
+            save = partial(self._set, own, value, self._ttl(timeout), if_present=True)
+            await in_thread(save) if assembly_of(self._first_use.node()).state.remote.exists else save()
+            await self._await()
+        else:
+            await self.aset_many({key: value}, timeout, version)
 
     def set_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -263,27 +275,44 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
 
     def delete(self, key: str, version: int | None = None) -> bool:
         """Delete everywhere; whether the key existed."""
-        return self._confirmed(partial(self._first_use.node().delete, self.make_and_validate_key(key, version)))
+        existed = self._confirmed(partial(self._first_use.node().delete, self.make_and_validate_key(key, version)))
+        self._log_out([key], version)
+        return existed
 
     async def adelete(self, key: str, version: int | None = None) -> bool:
         """As `delete`, in an event loop."""
-        await self._first_use.aready()
-        existed = bool(self._delete_all([key], version))
-        await self._await()
-        return existed
+        return bool(await self._adelete_all([key], version))
 
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> int | None:
         """As `delete` for each key, with one wait for all. Returns how many existed, as django-redis does."""
+        keys = list(keys)
         count = self._delete_all(keys, version)
         self._wait()
+        self._log_out(keys, version)
         return count
 
     async def adelete_many(self, keys: Iterable[str], version: int | None = None) -> int | None:
         """As `delete_many`, in an event loop."""
+        return await self._adelete_all(list(keys), version)
+
+    def _log_out(self, keys: list[str], version: int | None) -> None:
+        """After a confirmed delete of `keys`: delete the sessions among them until no save has brought one back."""
+        for sessions in repeated_deletes(keys):
+            if not self._confirmed(partial(self._delete_all, sessions, version)):
+                break
+
+    async def _adelete_all(self, keys: list[str], version: int | None) -> int | None:
+        async def delete(some: list[str]) -> int | None:
+            count = self._delete_all(some, version)
+            await self._await()
+            return count
+
         await self._first_use.aready()
-        count = self._delete_all(keys, version)
-        await self._await()
-        return count
+        existed = await delete(keys)
+        for sessions in repeated_deletes(keys):
+            if not await delete(sessions):
+                break
+        return existed
 
     def _delete_all(self, keys: Iterable[str], version: int | None) -> int | None:
         own = [self.make_and_validate_key(key, version) for key in keys]
@@ -291,12 +320,14 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
 
     def clear(self) -> None:
         """Remove everything in this cluster, on every node, whichever alias wrote it."""
+        forget_lookup()
         self._first_use.node().clear()
         self._wait()
 
     async def aclear(self) -> None:
         """As `clear`, in an event loop."""
         await self._first_use.aready()
+        forget_lookup()
         self._first_use.node().clear()
         await self._await()
 

@@ -1,8 +1,7 @@
 """Django's sessions in the cache: `SESSION_ENGINE = "crdtcache.contrib.django_sessions"`.
 
-This is Django's engine for caches, with one addition: a log-out wins over a request that saves the same session at
-another process at that moment. The sessions are in the alias `SESSION_CACHE_ALIAS`. They survive a restart of all
-processes if the node has a `path`.
+This is Django's engine for caches, with a check that the alias `SESSION_CACHE_ALIAS` is a crdtcache. The backend itself
+makes a log-out final (`django_log_outs`), so Django's own engine behaves the same.
 """
 
 from __future__ import annotations
@@ -28,16 +27,3 @@ class SessionStore(cache.SessionStore):
                 f"SESSION_ENGINE {__name__!r} needs a crdtcache: give the alias SESSION_CACHE_ALIAS in CACHES "
                 f"the BACKEND 'crdtcache.contrib.django.CrdtCache'; it has {type(self._cache).__qualname__!r}"
             )
-
-    def delete(self, session_key: str | None = None) -> None:
-        """Delete a session; this one without `session_key`.
-
-        It is deleted twice: another process may have saved it again before it heard of the first time.
-        """
-        super().delete(session_key)
-        super().delete(session_key)
-
-    async def adelete(self, session_key: str | None = None) -> None:
-        """As `delete`, in an event loop."""
-        await super().adelete(session_key)
-        await super().adelete(session_key)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
+from tests.system.contrib.log_outs import undone
 from tests.system.contrib.support import DJANGO, script
 
 WORKER = """
     from crdtcache.contrib.django import CrdtCache
-    from crdtcache.contrib.django_sessions import SessionStore
+    from django.contrib.sessions.backends.cache import SessionStore
     from crdtcache.contrib.first_use import FirstUse
     from crdtcache.testing import LocalCluster
 
@@ -72,6 +75,44 @@ def test_a_log_out_wins_over_a_request_that_saves_the_session_at_the_same_time()
             saving.join()
             assert cluster.converged()
             assert not Worker(one, log_in.session_key).load() and not Worker(other, log_in.session_key).load()
+    """
+    )
+
+
+def test_a_log_out_between_the_check_and_the_write_of_a_save_is_final():
+    script(
+        DJANGO
+        + WORKER
+        + """
+    from threading import Thread
+
+    class Interrupted(Worker):
+        def get_expiry_age(self):  # the engine calls it between the two
+            leaving = Thread(target=Worker(one, self.session_key).flush)
+            leaving.start()
+            leaving.join()
+            assert cluster.converged(20)
+            return 600
+
+        async def aget_expiry_age(self):
+            return await asyncio.to_thread(self.get_expiry_age)
+
+    with LocalCluster(2) as cluster:
+        one, other = cluster
+        for save in (Worker.save, lambda session: asyncio.run(session.asave())):
+            log_in = Worker(other)
+            log_in["user"] = "Ada"
+            log_in.save()
+            request = Interrupted(other, log_in.session_key)
+            request["calls"] = 1
+            save(request)
+            assert not Worker(other, log_in.session_key).load()
+
+    key = log_in.cache_key  # a program that copies sessions may still create them with `set`
+    for remove in (lambda: cache.delete(key), cache.clear, lambda: None):
+        cache.set(key, {"user": "Ada"})
+        assert cache.get(key) == {"user": "Ada"}
+        remove()
     """
     )
 
@@ -176,3 +217,8 @@ def test_an_engine_with_a_prefix_of_its_own_is_known_once_it_is_imported():
         print(is_session("visitor:1"), is_session("django.contrib.sessions.cache1"), is_session("page:1"))
     """)
     assert said.split() == ["False", "True", "True", "False"]
+
+
+@pytest.mark.parametrize("one_copy_per_host", [False, "process"])
+def test_no_log_out_is_undone_by_workers_that_keep_saving(one_copy_per_host):
+    assert undone(30, one_copy_per_host) == 0
