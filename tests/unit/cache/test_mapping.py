@@ -65,6 +65,14 @@ def test_pop_popitem_setdefault_update(node):
         node.popitem()
 
 
+def test_popitem_takes_counters_too(node):
+    node["a"] = 1
+    node.incr("hits", 2)
+    assert dict([node.popitem(), node.popitem()]) == {"a": 1, "hits": 2}
+    with pytest.raises(KeyError, match="empty"):
+        node.popitem()
+
+
 def test_popitem_skips_what_has_expired(node, clock):
     node.set("old", 1, ttl=1)
     node["new"] = 2
