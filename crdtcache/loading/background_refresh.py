@@ -1,16 +1,13 @@
 """Renewals that no caller waits for: a plain function runs in a thread, a coroutine function in its caller's loop.
 
-A renewal gets a copy of its caller's context variables, because a function may read its tenant or language there. It
-does not get those that lead to the caller's database connection: its transactions, Flask's application context and
-asgiref's thread for blocking calls.
+`caller_state` says what a renewal gets from its caller.
 
-Decision: no queue. If too many renewals are running, the caller keeps its old value and a later hit tries again. A
-queue behind a hanging source would only grow.
+Decision: no queue, because one behind a hanging source would only grow. If too many renewals of a function are running,
+further ones are left to their callers. Each function has its own limit, so a source that hangs holds up no other.
 """
 
 from __future__ import annotations
 
-import contextvars
 import logging
 import sys
 import threading
@@ -18,26 +15,26 @@ from collections.abc import Callable, Coroutine, Hashable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Final
 
-from crdtcache.loading.sync_and_async import Steps, Until, await_, block, inside
-from crdtcache.loading.transactions import entered
+from crdtcache.loading import caller_state
+from crdtcache.loading.sync_and_async import Steps, Until, await_, block
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import Waiters
 
 log = logging.getLogger("crdtcache")
 
-MOST_RUNS: Final = 16  # of one node; each may hold a connection to the database
-
-_OF_THE_REQUEST: Final = {"flask.app_ctx", "flask.request_ctx", "thread_sensitive_context", "deadlock_context"}
+MOST_RUNS: Final = 16  # of one function; each may hold a connection to the database
 
 
-class _Renewal:
-    """One run in the background, for `keys`."""
+class Renewal:
+    """One run of the function `source` in the background, for `keys`. `ended` is called once, however it ends."""
 
-    def __init__(self, keys: list[Hashable]) -> None:
+    def __init__(self, source: object, keys: list[Hashable], ended: Callable[[], None]) -> None:
+        self.source = source
         self.keys = frozenset(keys)
+        self.ended = ended
         #: Asks a task to end, from any thread. A thread cannot be stopped.
         self.cancel: Callable[[], object] = lambda: None
-        #: Whether its event loop was closed without ending its tasks.
+        #: Whether its event loop has stopped without ending its tasks.
         self.is_lost: Callable[[], bool] = lambda: False
 
 
@@ -52,7 +49,7 @@ class Background:
     def reset(self) -> None:
         """In a forked child: the renewals exist in the parent only."""
         self._lock = threading.RLock()
-        self._running: set[_Renewal] = set()
+        self._running: set[Renewal] = set()
         self._waiters = Waiters()
 
     def is_idle(self) -> bool:
@@ -69,56 +66,52 @@ class Background:
         if not self.is_idle():
             yield Until("close", self._waiters, self.is_idle, most_s)
 
-    def start(self, keys: list[Hashable], steps: Steps, ended: Callable[[], None], *, plain: bool) -> bool:
-        """Carry out `steps`, and then call `ended`. Returns False if there is no room, or a key is being renewed."""
-        renewal = _Renewal(keys)
+    def is_renewing(self, key: Hashable) -> bool:
+        """Whether a renewal of `key` has been started, and has not ended."""
+        with self._lock:
+            return any(key in each.keys for each in self._running.copy())
+
+    def drop_lost(self) -> list[Hashable]:
+        """Give up the renewals whose event loops have stopped, and return their keys."""
+        with self._lock:
+            lost = [each for each in self._running.copy() if each.is_lost()]
+            for renewal in lost:
+                with suppress(RuntimeError):  # its loop is closed
+                    renewal.cancel()
+                self._end(renewal)
+        return [key for renewal in lost for key in renewal.keys]
+
+    def has_room(self, source: object) -> bool:
+        """Whether a further renewal of the function `source` may start."""
+        return self.is_open and sum(each.source is source for each in self._running.copy()) < MOST_RUNS
+
+    def start(self, renewal: Renewal, steps: Steps, state: AbstractContextManager[None], *, plain: bool) -> bool:
+        """Carry out `steps` inside `state`. Returns False if there is no room, or a key is being renewed."""
 
         def end(*_: object) -> None:
-            self._running.discard(renewal)
-            ended()
-            self._waiters.wake_all()
+            self._end(renewal)
 
         with self._lock:
-            self._running -= {each for each in self._running.copy() if each.is_lost()}
-            others = self._running.copy()
-            if not self.is_open or len(others) >= MOST_RUNS or any(each.keys & renewal.keys for each in others):
+            if not self.has_room(renewal.source) or any(each.keys & renewal.keys for each in self._running.copy()):
                 return False
             self._running.add(renewal)
             try:
                 if plain:
-                    arguments = _in_thread, steps, _application(), end
-                    threading.Thread(
-                        target=_context().run, args=arguments, name="crdtcache renewal", daemon=True
-                    ).start()
+                    run, arguments = caller_state.variables().run, (_in_thread, steps, state, end)
+                    threading.Thread(target=run, args=arguments, name="crdtcache renewal", daemon=True).start()
                 else:
-                    (_in_trio if event_loop() == "trio" else _in_asyncio)(renewal, _in_task(steps), end)
+                    (_in_trio if event_loop() == "trio" else _in_asyncio)(renewal, _in_task(steps, state), end)
             except RuntimeError:  # the process ends, or has no room for a thread
                 self._running.discard(renewal)
                 return False
         return True
 
-
-def is_connection(argument: object) -> bool:
-    """Whether `argument` is a connection, session or cursor of a database, which only one caller may use."""
-    kind = type(argument)
-    return hasattr(kind, "execute") and any(hasattr(kind, name) for name in ("rollback", "fetchone", "transaction"))
-
-
-def _context() -> contextvars.Context:
-    """The caller's context variables, without those that lead to its connection."""
-    executors = getattr(getattr(sys.modules.get("asgiref.sync"), "AsyncToSync", None), "executors", None)
-    dropped = (entered, inside, getattr(getattr(executors, "_storage", None), "_data", None))
-    context = contextvars.Context()
-    for variable, value in contextvars.copy_context().items():
-        if variable not in dropped and variable.name not in _OF_THE_REQUEST:
-            context.run(variable.set, value)
-    return context
-
-
-def _application() -> AbstractContextManager[object]:
-    """A new context of the caller's Flask application. With it come a new session of Flask-SQLAlchemy, and its end."""
-    flask = sys.modules.get("flask")
-    return flask.current_app.app_context() if flask is not None and flask.has_app_context() else nullcontext()
+    def _end(self, renewal: Renewal) -> None:
+        with self._lock:  # a caller that no longer sees the renewal must see its outcome
+            if renewal in self._running:
+                renewal.ended()
+                self._running.discard(renewal)
+        self._waiters.wake_all()
 
 
 def _close_connections() -> None:
@@ -128,9 +121,9 @@ def _close_connections() -> None:
         connections.close_all()
 
 
-def _in_thread(steps: Steps, application: AbstractContextManager[object], end: Callable[[], None]) -> None:
+def _in_thread(steps: Steps, state: AbstractContextManager[None], end: Callable[[], None]) -> None:
     try:
-        with application:
+        with state:
             try:
                 block(steps)
             finally:
@@ -141,13 +134,11 @@ def _in_thread(steps: Steps, application: AbstractContextManager[object], end: C
         end()
 
 
-def _in_task(steps: Steps) -> Callable[[], Coroutine[Any, Any, None]]:
-    application = _application()
-
+def _in_task(steps: Steps, state: AbstractContextManager[None]) -> Callable[[], Coroutine[Any, Any, None]]:
     async def work() -> None:
         asgiref = sys.modules.get("asgiref.sync") if "django.db" in sys.modules and event_loop() == "asyncio" else None
         try:
-            with application:
+            with state:
                 async with asgiref.ThreadSensitiveContext() if asgiref else nullcontext():  # a thread of its own
                     try:
                         await await_(steps)
@@ -160,16 +151,16 @@ def _in_task(steps: Steps) -> Callable[[], Coroutine[Any, Any, None]]:
     return work
 
 
-def _in_asyncio(renewal: _Renewal, work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> None:
+def _in_asyncio(renewal: Renewal, work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> None:
     import asyncio
 
     loop = asyncio.get_running_loop()
-    task = loop.create_task(work(), name="crdtcache renewal", context=_context())
+    task = loop.create_task(work(), name="crdtcache renewal", context=caller_state.variables())
     task.add_done_callback(end)
-    renewal.cancel, renewal.is_lost = lambda: loop.call_soon_threadsafe(task.cancel), loop.is_closed
+    renewal.cancel, renewal.is_lost = lambda: loop.call_soon_threadsafe(task.cancel), lambda: not loop.is_running()
 
 
-def _in_trio(renewal: _Renewal, work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> None:
+def _in_trio(renewal: Renewal, work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> None:
     import trio
 
     scope, token = trio.CancelScope(), trio.lowlevel.current_trio_token()
@@ -181,5 +172,5 @@ def _in_trio(renewal: _Renewal, work: Callable[[], Coroutine[Any, Any, None]], e
         finally:
             end()
 
-    trio.lowlevel.spawn_system_task(cancellable, name="crdtcache renewal", context=_context())
+    trio.lowlevel.spawn_system_task(cancellable, name="crdtcache renewal", context=caller_state.variables())
     renewal.cancel = lambda: token.run_sync_soon(scope.cancel)

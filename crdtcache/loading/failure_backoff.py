@@ -17,6 +17,7 @@ _FIRST_MS: Final = 1_000
 _LONGEST_MS: Final = 30_000
 _KEYS_OF_OUTAGE: Final = 3  # so many different keys that fail in a row mean that the source is down
 _MOST_KEYS: Final = 10_000
+_MOST_CAUSES: Final = 10
 
 
 class _Pause(NamedTuple):
@@ -39,11 +40,12 @@ class Outages:
     There is no lock. If two threads race, the source is asked once more than needed.
     """
 
-    __slots__ = ("_all", "_by_key", "_in_a_row", "_one_source", "_trial", "_trial_key")
+    __slots__ = ("_all", "_by_key", "_in_a_row", "_left", "_one_source", "_trial", "_trial_key")
 
     def __init__(self, *, one_source: bool) -> None:
         self._one_source = one_source
         self._by_key: dict[Hashable, tuple[object, _Pause]] = {}  # with the version of the stale value
+        self._left: dict[Hashable, object] = {}  # the versions of the values that only a caller may renew
         self._in_a_row: set[Hashable] = set()
         self._all = self._trial = _Pause()
         self._trial_key: Hashable = None
@@ -81,6 +83,16 @@ class Outages:
             self._in_a_row.clear()
             self._all = _Pause()
 
+    def leave_to_callers(self, key: Hashable, version: object) -> None:
+        """Note that the value of `key` with this `version` cannot be renewed in the background."""
+        if len(self._left) >= _MOST_KEYS:
+            self._left = dict(list(self._left.items())[_MOST_KEYS // 2 :])
+        self._left[key] = version
+
+    def is_left_to_callers(self, key: Hashable, version: object) -> bool:
+        """Whether `leave_to_callers` was called for this value."""
+        return self._left.get(key, self) == version
+
     def _pause_of(self, key: Hashable, version: object) -> _Pause:
         seen, pause = self._by_key.get(key, (version, _Pause()))
         return pause if seen == version else _Pause()  # another node has renewed the value since
@@ -91,6 +103,17 @@ def is_outage(error: BaseException, errors: Errors) -> bool:
     if isinstance(error, errors):
         return True
     return isinstance(error, ExceptionGroup) and all(is_outage(each, errors) for each in error.exceptions)
+
+
+def is_unreachable(error: BaseException | None) -> bool:
+    """Whether `error`, or one that has caused it, says that the source gave no answer. No caller would fare better."""
+    for _ in range(_MOST_CAUSES):
+        if error is None:
+            break
+        if is_outage(error, (TimeoutError, ConnectionError)) or "Timeout" in type(error).__name__:
+            return True
+        error = error.__cause__ or error.__context__
+    return False
 
 
 def checked_errors(errors: object, stale_ms: int) -> tuple[type[Exception], ...]:

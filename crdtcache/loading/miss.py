@@ -8,20 +8,23 @@ In the last `stale_ms` of its time a loaded value is stale. The first caller tha
 and the other callers get the stale value.
 
 Decision: a renewal is the caller's own run, unless the function has `refresh_ahead` or `soft_timeout`. In the
-`background_refresh` a user's code runs without the caller's transaction and cancellation.
+`background_refresh` a user's code runs without the caller's transaction and cancellation. Those options only
+move a renewal. If it cannot run in the background, or has stored nothing there, callers go on as without them. So a
+stale value is served only while its renewal is under way or its source fails.
 """
 
 from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
+from contextlib import AbstractContextManager
 from math import inf
 from typing import Any
 
 from crdtcache.config.times_and_sizes import MISSING
-from crdtcache.loading import cluster_single_flight
-from crdtcache.loading.background_refresh import is_connection
+from crdtcache.loading import caller_state, cluster_single_flight
+from crdtcache.loading.background_refresh import Renewal
 from crdtcache.loading.call_keys import Call as Arguments
 from crdtcache.loading.cluster_single_flight import SLOW_S
 from crdtcache.loading.failure_backoff import is_outage
@@ -70,17 +73,23 @@ class Call(Execution):
                     yield from self._join(load)
                 loads = joined and [load for load in joined if load.value is MISSING]
         except GeneratorExit:  # cancelled, as by the caller's deadline: the next caller would wait as long
-            for load in self.loads:
+            for load in () if self._is_detached else self.loads:
                 if load.old is not MISSING and load.value is MISSING and (load.leads or load.as_of):
                     source.pace.outages.failed(load.key, self._cache.latest(load.key), self._cache.now_ms())
             raise
         finally:
             for load in self.loads:
-                self._release(load)
-                if load.old is not MISSING:
-                    source.pace.outages.tried(load.key)
-                if load.marks:
-                    inherit(self._cache, load.marks)
+                self._end(load)
+
+    def _end(self, load: Load) -> None:
+        self._release(load)
+        if load.old is not MISSING:
+            self._source.pace.outages.tried(load.key)
+            if not self._is_detached:
+                self._cache.stale_answers += load.is_overdue and self._error is None
+                self._cache.failed_renewals += bool(load.as_of) and not load.is_stored
+        if load.marks:
+            inherit(self._cache, load.marks)
 
     # ---- what is here ------------------------------------------------------------------------------------------------
 
@@ -237,41 +246,70 @@ class Call(Execution):
 
     def _detach(self, loads: list[Load], most_s: float) -> Steps:
         """Renew `loads` in the background, and wait `most_s` for that. Those without a value are left to the caller."""
-        cache, name = self._cache, self._source.rule.name
-        if self._source.needs_caller or any(map(is_connection, arguments_of(self.produce))):
-            why = "it gets a connection or session"
-            if self._source.needs_caller:
-                why = "its key= depends on the thread, or its arguments change after the call"
-            cache.note_once(f"background {name}", f"{name} is not renewed in the background: {why}")
-        elif self._may_wait() and self._source.flights.background.is_open:
-            yield from self._renew_in_background(loads, most_s)
-            return
+        cache, flights, outages = self._cache, self._source.flights, self._source.pace.outages
+        if self._may_wait():
+            flights.end_lost()
+            versions = {load: cache.version_of(load.key) for load in loads if not self._is_being_renewed(load.key)}
+            idle = {load: old for load, old in versions.items() if not outages.is_left_to_callers(load.key, old)}
+            if idle and flights.background.has_room(self._source):
+                yield from self._renew_in_background(idle, most_s)
+            for load in loads:
+                if load.value is MISSING and (load not in versions or self._is_being_renewed(load.key)):
+                    load.serve_old()
         for load in loads:
-            if load.is_early:
+            if load.value is MISSING and load.is_early:
                 load.serve_old()
 
-    def _renew_in_background(self, loads: list[Load], most_s: float) -> Steps:
-        cache, flights, ended = self._cache, self._source.flights, Flight(None)
-        idle = [
-            load
-            for load in loads
-            if flights.find(load.key) is None and not cache.loads_elsewhere(cache.announcement_key(load.key))
-        ]
+    def _is_being_renewed(self, key: Hashable) -> bool:
+        cache, flights = self._cache, self._source.flights
+        is_here = flights.find(key) is not None or flights.background.is_renewing(key)
+        return is_here or cache.loads_elsewhere(cache.announcement_key(key))
+
+    def _state_to_carry(self) -> AbstractContextManager[None] | None:
+        """The caller's state for a renewal in the background. None if the renewal is not safe there."""
+        why: str | None = "its key= depends on the thread, or its arguments change after the call"
+        try:
+            if not self._source.needs_caller and (why := caller_state.tie_to_caller(self.produce)) is None:
+                return caller_state.of_frameworks()
+        except Exception as error:  # noqa: BLE001 - as from the application's choice of a language
+            why = f"the state of its caller cannot be read: {error!r}"
+        name = self._source.rule.name
+        self._cache.note_once(f"background {name}", f"{name} is not renewed in the background: {why}")
+        return None
+
+    def _renew_in_background(self, idle: dict[Load, object], most_s: float) -> Steps:
+        """`idle` has the version of each former value. The loads get no values if the renewal cannot start."""
+        source, outages, ended = self._source, self._source.pace.outages, Flight(None)
+        if (state := self._state_to_carry()) is None:
+            for load, version in idle.items():
+                outages.leave_to_callers(load.key, version)
+            return
         twin = copy.copy(self)
         twin.loads, twin._is_detached = [Load(load.key, load.tags) for load in idle], True  # noqa: SLF001 - of this class
-        steps, keys = twin._background_steps(), [load.key for load in idle]  # noqa: SLF001
-        started = idle and flights.background.start(keys, steps, ended.end, plain=self._plain)
-        waits = started and most_s and not all(load.is_early for load in idle)
+
+        def end() -> None:
+            for load, version in zip(twin.loads, idle.values(), strict=True):
+                was_needed = load.as_of or load.value is MISSING  # otherwise another caller or node has taken over
+                if was_needed and not load.is_stored:
+                    source.cache.failed_renewals += 1
+                    if not (load.is_unreachable or source.needs_caller):  # the next caller logs the latter
+                        outages.leave_to_callers(load.key, version)
+            ended.end()
+
+        renewal, steps = Renewal(source, [load.key for load in idle], end), twin._background_steps()  # noqa: SLF001
+        if not source.flights.background.start(renewal, steps, state, plain=self._plain):
+            return
+        waits = most_s and not all(load.is_early for load in idle)
         if waits:
             ended.releases_at = inf
             yield Joining(ended, most_s)
-        for load in loads:
+        for load in idle:
             load.serve_old()
         if waits and ended.ended:
             self._error = twin._error  # noqa: SLF001 - of this class
             for load, renewed in zip(idle, twin.loads, strict=True):
                 if renewed.value is not MISSING:
-                    load.value, load.marks = renewed.value, renewed.marks
+                    load.value, load.marks, load.is_overdue = renewed.value, renewed.marks, renewed.is_overdue
 
     def _background_steps(self) -> Steps:
         """The steps in the background. A key may differ there: by the thread, or by arguments that were changed."""

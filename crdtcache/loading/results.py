@@ -108,6 +108,12 @@ class Load:
     announced: Hashable = None
     #: The time of the load, for `Loads.put_loaded`.
     as_of = 0
+    #: Whether the result of the function was stored.
+    is_stored = False
+    #: Whether the function has failed because its source gave no answer.
+    is_unreachable = False
+    #: Whether the caller's value is the former one, and no longer fresh.
+    is_overdue = False
 
     def __init__(self, key: Hashable, tags: Sequence[str]) -> None:
         self.key = key
@@ -115,7 +121,7 @@ class Load:
 
     def serve_old(self) -> None:
         """Give the caller the former value."""
-        self.value, self.marks = self.old, self.old_marks
+        self.value, self.marks, self.is_overdue = self.old, self.old_marks, not self.is_early
 
 
 def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
@@ -148,7 +154,8 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
     try:
         if wanted:
             lag = SourceLag(rule.lag_ms, began_ms) if rule.lag_ms else None
-            cache.put_loaded(key, stored, ttl, load.as_of, rule.stale_ms, marks=load.marks, lag=lag)
+            version = cache.put_loaded(key, stored, ttl, load.as_of, rule.stale_ms, marks=load.marks, lag=lag)
+            load.is_stored = version is not None
             if result is not None:
                 cache.note_result(rule.name, "")
         elif load.old is MISSING and key in cache.mapping and cache.latest(key) < load.as_of:

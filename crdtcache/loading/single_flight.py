@@ -218,6 +218,12 @@ class Flights:
         flight = self._by_key.get(key)
         return None if flight is None or flight.ended else flight
 
+    def end_lost(self) -> None:
+        """End the flights of the renewals whose event loops have stopped."""
+        for key in self.background.drop_lost():
+            if (flight := self.find(key)) is not None:
+                self.end(key, flight)
+
     def lead(self, key: Hashable, leader: object, outdated: Flight | None, *, plain: bool) -> Flight | None:
         """Begin a flight, which lasts until `end` or until `leader` is gone. `plain`: the leader is no coroutine.
 

@@ -427,3 +427,70 @@ def test_a_renewal_stores_no_result_of_arguments_that_the_caller_has_changed(has
         return await orders({"user": "Ada"})
 
     assert asyncio.run(main()) == "orders of Ada"
+
+
+# ---- a stale result serves only during a renewal or an outage --------------------------------------------------------
+
+
+def counts(cache):
+    return cache._loads.stale_answers, cache._loads.failed_renewals
+
+
+@pytest.mark.parametrize(
+    "options", [{"cache_if": lambda number: number == 1}, {"ttl": lambda number: 10 * (number == 1)}]
+)
+def test_after_a_renewal_that_was_rejected_callers_get_the_answer_of_the_source(options):
+    source = Source(stale_ttl="1d", refresh_ahead=0.8, **options)
+    source.load()
+    source.clock.tick(11)
+    assert source.load() == 1
+    source.settle()
+    assert (source.load(), source.load(), counts(source.cache)) == (3, 4, (1, 3))
+
+
+@pytest.mark.parametrize(("error", "answer"), [(RuntimeError("outside of a request"), 3), (TimeoutError(), 1)])
+def test_after_an_error_the_caller_renews_unless_the_source_gave_no_answer(error, answer):
+    source = Source(stale_ttl="1d", refresh_ahead=0.8)
+    source.load()
+    answers = []
+    for source.error in (error, None, None):
+        source.clock.tick(11)
+        answers.append(source.load())
+        source.settle()
+    assert (answers, source.load()) == ([1, answer, 3], 4)
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "trio", "stopped"])
+def test_after_a_renewal_whose_loop_has_ended_the_caller_renews(loop):
+    clock, rates = FakeClock(), [10]
+    cache = Node(clock=clock)
+
+    @cache.cached(ttl=10, stale_ttl="1d", refresh_ahead=0.8)
+    async def rate():
+        await aeventually(lambda: rates)
+        return rates.pop()
+
+    with asyncio.Runner() as runner:
+        run = {"asyncio": lambda f: asyncio.run(f()), "trio": trio.run, "stopped": lambda f: runner.run(f())}[loop]
+        run(rate)
+        clock.tick(11)
+        assert run(rate) == 10
+        rates.append(12)
+        assert (asyncio.run(rate()), counts(cache)) == (12, (1, 1))
+
+
+def test_renewals_that_hang_hold_up_no_other_result():
+    slow = Source(stale_ttl="1d", refresh_ahead=0.8)
+    other = Source(slow.cache, key="other:{key}", stale_ttl="1d", refresh_ahead=0.8)
+    list(map(slow.load, range(MOST_RUNS + 1)))
+    other.load()
+    slow.clock.tick(11)
+    slow.gate.clear()
+    list(map(slow.load, range(MOST_RUNS)))
+    assert other.load() == 1
+    eventually(lambda: other.load() == 2 and len(slow.threads) == 2 * MOST_RUNS + 1)
+    with ThreadPoolExecutor(1) as pool:
+        beyond_the_limit = pool.submit(slow.load, MOST_RUNS)
+        eventually(lambda: len(slow.threads) == 2 * MOST_RUNS + 2)
+        slow.settle()
+    assert beyond_the_limit.result() == 2 * MOST_RUNS + 2
