@@ -140,6 +140,7 @@ class Node(MutableMapping[K, V]):
     - `durability`: with "safe", each call that changes something returns only when the change is on disk.
     - `max_disk_bytes`: the disk space for values that are evicted from memory. `fetch`, cached functions and loaders
       find them there.
+    - `overflow`: the URL of a Valkey or Redis of this region, which then keeps the evicted values in place of the disk.
 
     - `one_copy_per_host`: True lets the processes of this host, such as 48 workers, share one copy. One of them stores
       all entries, and the others follow it: they read its values from shared memory, and ask it for other keys. If it
@@ -224,6 +225,7 @@ class Node(MutableMapping[K, V]):
         path: str | os.PathLike[str] | None = None,
         durability: Literal["fast", "safe"] = "fast",
         max_disk_bytes: int | str | None = "1GB",
+        overflow: str | None = None,
         one_copy_per_host: bool | Literal["process"] = False,
         follow: bool = False,
         maxsize: int | None = 100_000,

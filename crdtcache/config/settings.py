@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.config import argument_checks
 from crdtcache.config.host_defaults import beyond_limit, default_name, memory_limit, own_cluster
+from crdtcache.config.overflow_url import read_overflow, shown_url
 from crdtcache.config.ports import PortAddress, read_http, read_redis
 from crdtcache.config.security import TLS, exposed, read_secrets
 from crdtcache.config.times_and_sizes import byte_count, milliseconds, source_lag_ms
@@ -104,6 +105,7 @@ class Settings:
     path: str | None = argument(argument_checks.folder, read=argument_checks.unless_off, none=None)
     durability: str = argument(argument_checks.durability, read=argument_checks.word)
     max_disk_bytes: int = argument(argument_checks.disk_bytes, none=1 << 62)
+    overflow: str | None = argument(read_overflow, read=argument_checks.unless_off, none=None, show=shown_url)
     one_copy_per_host: bool | str = argument(argument_checks.sharing, read=argument_checks.sharing_text)
     follow: bool = argument(argument_checks.flag, read=argument_checks.true_or_false)
     maxsize: int | None = argument(argument_checks.maxsize, read=argument_checks.whole_number, none=None)

@@ -40,7 +40,7 @@ PRIVATE: Final = {
 _OFFSETS: Final = range(2, 202)  # 1 would be the usual web port
 _OF_ONE_NODE: Final = (
     *("path", "durability", "max_disk_bytes", "one_copy_per_host", "maxsize", "max_bytes", "policy"),
-    *("compress", "control", "switch_interval", "sweep_interval"),
+    *("overflow", "compress", "control", "switch_interval", "sweep_interval"),
 )
 _OF_ONE_CACHE: Final = ("peers", "cluster", "name", "listen", "advertise", "resp", "http")
 _SECURITY: Final = {"secret", "tls", "insecure"}

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from crdtcache.core.clock import COUNTER_BITS, STEP, Reading
 from crdtcache.core.components import Components
-from crdtcache.core.entry import AS_OF, COUNT, DEAD, LIVE, ORIGIN, STAMP, STATE, Entry, Key, Value
+from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, LIVE, ORIGIN, STAMP, STATE, Entry, Key, Value
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.table.python_table import PythonTable
 
@@ -187,6 +187,8 @@ class Batches:
                 lwwmap.context.leave_dot(old[STAMP], old[ORIGIN])  # O5
             if old[STATE] == DEAD:
                 lwwmap.tombstones.on_replace(key, None, _UNREAD)
+            elif old[STATE] == GHOST and journal.on_ghost_change is not None:
+                journal.on_ghost_change(key, old[:2])
         if batch.evicted:
             self._settle_evictions(batch)
         if journal.unsaved is not None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterator
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.components import Components
-from crdtcache.core.entry import Entry, Key
+from crdtcache.core.entry import GHOST, Entry, Key
 from crdtcache.core.gc.tombstones import watermark
 from crdtcache.core.map import checkpoint, eviction
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
@@ -109,14 +109,17 @@ class Persistence:
         return checkpoint.account(self._map, saved, whole=whole and not self._members.known)
 
     def keep_evicted(
-        self, spill: Callable[[Key, Entry], bool] | None, ask: Callable[[Key, bool], object] | None = None
+        self,
+        spill: Callable[[Key, Entry], bool] | None,
+        ask: Callable[[Key, bool], object] | None = None,
+        changed: Callable[[Key, tuple[int, int]], None] | None = None,
     ) -> None:
         """Call `spill` with each value that is evicted for lack of memory. It returns whether a disk will keep it.
 
         `ask` is called with the key of such a value when it is wanted, and with True if this replica wants it rather
-        than a peer. Call `disk_answered` when the disk has answered.
+        than a peer. Call `disk_answered` when the disk has answered. `changed` is `Journal.on_ghost_change`.
         """
-        self._map.journal.spill = spill
+        self._map.journal.spill, self._map.journal.on_ghost_change = spill, changed
         self._state.disk_reads.ask = ask
 
     @recovering
@@ -142,6 +145,10 @@ class Persistence:
     def drop_ghosts(self, keys: Collection[Key], reading: Reading) -> int:
         """The disk has dropped the evicted values of `keys`. Returns how many keys were forgotten for that."""
         return eviction.drop_ghosts(self._map, keys, reading) if self._memory.is_alone() else 0
+
+    def has_evicted(self) -> bool:
+        """Whether there are ghosts, and no bootstrap is still adding to them."""
+        return self._map.table.budget.sizes[GHOST] > 0 and not self._state.bootstrapping
 
     def has_many_ghosts(self) -> bool:
         """Whether the disk should drop evicted values, because the index of their keys needs too much memory.

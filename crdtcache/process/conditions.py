@@ -16,6 +16,7 @@ KINDS: Final[Mapping[str, tuple[str, ...]]] = {
     "seed": ("seed", "silent-seed"),
     "refused": ("refused",),
     "disk": ("disk", "aside"),
+    "overflow": ("overflow", "overflow-loss"),
     "memory": ("evicted-keys", "python-table", "tombstones", "counters", "late-writes", "pins"),
     "clock": ("clock",),
     "dropped_writes": ("queue", "late-follower"),

@@ -193,8 +193,8 @@ class Lifecycle:
     def after_fork(self) -> None:
         """In a forked child: release what belongs to the parent, and become another member."""
         state, driver, ran = self._state, self.driver, self._in_thread
-        if self.disk is not None:
-            self.disk.after_fork()
+        for storage in self._roles.storages:
+            storage.after_fork()
         free(Flights.fork_lock)
         half_changed = free(state.lock)
         self._start_close_lock = threading.RLock()

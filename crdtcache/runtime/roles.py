@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from crdtcache.network.admission import Admitted
     from crdtcache.network.driver import Driver
     from crdtcache.storage.change_log_thread import Saver
+    from crdtcache.storage.store_threads import Store
 
 
 _log = logging.getLogger("crdtcache")
@@ -74,6 +75,7 @@ class Roles:
         self.replica: Replica | None = None
         self.connection: Connection | None = None
         self.disk: Saver | None = None
+        self.store: Store | None = None
         self.cluster: Cluster
         may_demote = not settings.one_copy_per_host and settings.durability != "safe"
         self.machine = RoleMachine(
@@ -158,14 +160,8 @@ class Roles:
 
     def _use_replica(self, replica: Replica, killed: str = "", *, was_ready: bool = False) -> ReplicaView:
         """Make `replica` the backend. After a takeover, the other arguments go to `ReplicaReadiness.take_over`."""
-        state, run, settings, saver = self._state, self._components.run, self.settings, None
-        if settings.path is not None:
-            from crdtcache.storage.change_log_thread import Saver
-
-            saver = Saver(
-                Path(settings.path), replica, state.lock, state.clock, settings.max_disk_bytes, self._read_back
-            )
-            saver.succeeds = bool(killed)
+        state, run, settings = self._state, self._components.run, self.settings
+        saver, store = self._storages_for(replica, succeeds=bool(killed))
         readiness = ReplicaReadiness(replica, state.lock, run, state.clock, has_seeds=bool(settings.peers))
         readiness.take_over(killed, was_ready=was_ready)  # first: lookups ask `cluster` without the lock
         commit = saver.commit if saver else None
@@ -174,8 +170,24 @@ class Roles:
         )
         self._replica_view.is_process = bool(self._services)
         self.cluster, self.replica, self.connection = self._replica_view, replica, None
-        self._adopt(replica.operations, replica, saver)
+        self._adopt(replica.operations, replica, saver, store)
+        replica.operations.overflow = state.overflow
         return self._replica_view
+
+    def _storages_for(self, replica: Replica, *, succeeds: bool) -> tuple[Saver | None, Store | None]:
+        """The disk of `path=` and the store of `overflow=`. With both, the store gets the evicted values."""
+        state, settings, saver, store = self._state, self.settings, None, None
+        if settings.overflow is not None:
+            from crdtcache.storage.store_threads import Store
+
+            store = Store(settings, replica, state.lock, state.clock, self._read_back)
+        if settings.path is not None:
+            from crdtcache.storage.change_log_thread import Saver
+
+            most_bytes = settings.max_disk_bytes if store is None else 0
+            saver = Saver(Path(settings.path), replica, state.lock, state.clock, most_bytes, self._read_back)
+            saver.succeeds, saver.evicted = succeeds, store or saver.overflow
+        return saver, store
 
     def _read_back(self) -> None:
         """Evicted values have come back from the disk."""
@@ -198,12 +210,12 @@ class Roles:
         self.connection = connection = Connection(follower, identity, state.lock, state.clock, arrived)
         self.cluster = view = FollowerView(connection, components.run, state.change)
         self.replica, self._replica_view = None, None
-        self._adopt(follower, connection, None)
+        self._adopt(follower, connection, None, None)
 
-    def _adopt(self, backend: Backend, source: Replica | Connection, disk: Saver | None) -> None:
+    def _adopt(self, backend: Backend, source: Replica | Connection, disk: Saver | None, store: Store | None) -> None:
         state = self._state
-        self.disk, backend.emit = disk, state.subscriptions.emit
-        state.overflow = disk.overflow if disk is not None else None
+        self.disk, self.store, backend.emit = disk, store, state.subscriptions.emit
+        state.overflow = disk.evicted if disk is not None else store
         state.use_backend(backend, source)
 
     def _follow(self) -> None:
@@ -303,6 +315,11 @@ class Roles:
     # ---- the steps of `Lifecycle` ---------------------------------------------------------------------------------
 
     @property
+    def storages(self) -> list[Store | Saver]:
+        """The store and the disk, in the order in which they start: reading the disk may evict values."""
+        return [each for each in (self.store, self.disk) if each is not None]
+
+    @property
     def locks(self) -> list[Any]:
         """The fork locks: the process may fork while they are held."""
         host_lock, disk = self._host_lock, self.disk
@@ -317,8 +334,8 @@ class Roles:
             self._compete(self.host_lock, follows=sharing == "process")
         if isinstance(self.cluster, FollowerView):
             self.cluster.follows_process, self.cluster.was_ready = sharing == "process", False
-        if self.disk is not None:
-            self.disk.start()
+        for storage in self.storages:
+            storage.start()
 
     def _compete(self, host_lock: HostLock, *, follows: bool) -> None:
         try:
@@ -365,18 +382,18 @@ class Roles:
                 why = "its host has no other one" if self._host_lock is not None else "no larger one is there"
                 _log.info("this node is a replica from now on, because %s", why)
                 self._take_over(self._host_lock)
-            if self.disk is not None:
-                self.disk.start()
+            for storage in self.storages:
+                storage.start()
             return
-        limit, disk = self.settings.max_bytes, self.disk
+        limit, storages = self.settings.max_bytes, self.storages
         _log.warning("max_bytes=%s has no room for all keys, so this node follows a larger one", limit)
         self._stop_serving()
         with self._state.lock:
             self._follow()
             assert self.connection is not None
             self.connection.missed = self.connection.running = True  # lookups wait for the driver that comes next
-        if disk is not None:
-            disk.close()
+        for storage in reversed(storages):
+            storage.close()
 
     def retire(self, seconds: float) -> Callable[[], bool]:
         """Let another process be the replica of the followers. Call the result until it returns True."""
@@ -407,8 +424,8 @@ class Roles:
         self._stop_serving()
         if self._host_lock is not None:
             self._host_lock.release()
-        if self.disk is not None:
-            self.disk.close()
+        for storage in reversed(self.storages):
+            storage.close()
 
     def reset(self, parent: str | None, *, half_changed: bool) -> None:
         """In a forked child: become another process. `parent`: its address, if that ran."""

@@ -43,6 +43,7 @@ from crdtcache.storage.disk_format import (
     encode_used,
     portions,
 )
+from crdtcache.storage.evicted_values import EvictedValues
 from crdtcache.storage.overflow_thread import Overflow
 from crdtcache.storage.sqlite_file import is_damage
 
@@ -136,6 +137,8 @@ class Saver:
         self._clock = clock
         self._max_value_bytes = replica.profile.limits.value_bytes
         self.overflow = Overflow(folder, replica, lock, clock, self.conditions, max_disk_bytes, changed)
+        #: Where evicted values go: to this disk, or to the store of `overflow=`. The log has those that still wait.
+        self.evicted: EvictedValues = self.overflow
         self._fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
         self._thread: threading.Thread | None = None
         self._closing = threading.Event()
@@ -414,7 +417,7 @@ class Saver:
                 due = bool(anew or recent or parts or replica.persistence.unsaved(mark))
                 saved = replica.persistence.checkpoint() if due else None
                 horizon = replica.persistence.horizon(self._clock.reading(), whole=anew) if due else ()
-                evicted = self.overflow.waiting()
+                evicted = self.evicted.waiting()
                 number = self._commits.take()
             if saved is not None:
                 parts.append(saved.entries)

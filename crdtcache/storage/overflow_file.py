@@ -106,6 +106,11 @@ class ValueFile(SqliteFile):
             self._connection.executemany(_INSERT, rows)
             self._connection.execute("COMMIT")
 
+    def count(self) -> int:
+        """An upper bound of the number of values, which needs no scan."""
+        [[span]] = self._run("SELECT (SELECT max(number) FROM evicted) - (SELECT min(number) FROM evicted) + 1")
+        return span or 0
+
     def drop_oldest(self, current: Current) -> list[Key] | None:
         """Delete the oldest values, about one in a hundred. Returns the keys of those that were not out of date.
 

@@ -1,8 +1,5 @@
 """The thread that keeps evicted values on disk, and reads them when a lookup wants them again.
 
-No event loop waits for the disk. A lookup leaves its key here (`fetch_value`), and polls (`is_reading`), as it does
-while another node is asked. If the disk does not have the value, this thread asks the other nodes.
-
 Decision: a thread and a file of its own. Values here may be lost, so nothing waits until the disk has them. In one file
 with the entries, a read would wait for each `fsync` of theirs.
 """
@@ -10,16 +7,16 @@ with the entries, a read would wait for each `fsync` of theirs.
 from __future__ import annotations
 
 import contextlib
+import logging
 import shutil
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
+from itertools import starmap
 from pathlib import Path
 
-from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key
-from crdtcache.core.map.eviction import Evicted
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.network.status_conditions import Conditions
@@ -27,22 +24,24 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import wait_until
 from crdtcache.storage.change_log_file import ENTRIES
 from crdtcache.storage.disk_format import portions
+from crdtcache.storage.evicted_values import EvictedValues
 from crdtcache.storage.overflow_file import ValueFile, remove_values
 from crdtcache.storage.sqlite_file import is_damage
 
 _SAVE_S = 0.5
 _RETRY_S = 5.0
 _ROOM_S = 5.0  # the entries wait so long for room
-_WAITING_BYTES = 32_000_000  # evicted values that wait for the disk; beyond it, more are not kept
 _SWEEPS = 3_600  # each value is looked at once in so many rounds, that is in half an hour
 _SPARE_BYTES = 256_000  # for the context, and the first pages of a journal
+
+_log = logging.getLogger("crdtcache")
 
 
 class _InTheWay(Exception):
     """The entries need the room of a file that cannot shrink."""
 
 
-class Overflow:
+class Overflow(EvictedValues):
     """The evicted values of `replica` in a file of at most `most_bytes` in `folder`. `lock` is that of the node.
 
     `changed` is called without the lock after a change of the replica. `conditions` are those of the disk.
@@ -58,56 +57,21 @@ class Overflow:
         most_bytes: int,
         changed: Callable[[], object],
     ) -> None:
+        super().__init__(replica, lock, clock, changed)
         self.fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
         self._folder = folder
-        self._replica = replica
-        self._lock = lock
-        self._clock = clock
         self._conditions = conditions
         self._most_bytes = most_bytes
-        self._changed = changed
-        self._evicted = Evicted(_WAITING_BYTES)
-        self._writing: dict[Key, Entry] = {}  # taken from there, and not yet in the file
-        self._wanted: dict[Key, bool] = {}  # whether a lookup of this node wants the value, or only a peer
-        self._within_ms: dict[Key, int] = {}  # how long the callers of these keys wait for another region
-        self._wake = threading.Event()
-        self._open = False
         self.room = _Room(folder)
         self._room_wanted = False  # the entries wait for room
         self._files = threading.Lock()  # held by the thread that uses the files of the values
         self._forgets = True  # whether keys were forgotten with the last values that were dropped
-        replica.operations.overflow = self
-
-    # ---- lookups --------------------------------------------------------------------------------------------------
-
-    def fetch_value(self, key: Key, within_ms: int = NEVER) -> bool:
-        """A caller wants an evicted value. Returns whether the disk is asked for it now. `within_ms`: as in L7."""
-        entry = self._replica.table.entries.get(key)
-        if not self._open or entry is None or entry[STATE] != GHOST:
-            return False
-        self._within_ms[key] = max(within_ms, self._within_ms.get(key, 0))
-        self._wanted[key] = True
-        self._wake.set()
-        return True
-
-    def _read_evicted(self, key: Key, wanted: bool) -> None:
-        """A peer wants an evicted value, or (`wanted`) this node has room for it again."""
-        self._wanted[key] = wanted or self._wanted.get(key, False)
-        self._wake.set()
-
-    def is_reading(self, key: Key) -> bool:
-        """Whether the disk is still being asked for the value of `key`."""
-        return self._open and key in self._wanted
 
     def _keep(self, key: Key, entry: Entry) -> bool:
         kept = self._evicted.add(key, entry)
         if self._evicted.many:
             self._wake.set()
         return kept
-
-    def waiting(self) -> tuple[Mapping[Key, Entry], Mapping[Key, Entry]]:
-        """The evicted values that this disk may not have yet, the latest ones first. Callers hold the lock."""
-        return self._evicted.values, self._writing
 
     # ---- room for the entries -------------------------------------------------------------------------------------
 
@@ -170,11 +134,8 @@ class Overflow:
     def after_fork(self) -> None:
         """In a forked child: leave the file to the parent."""
         self.fork_lock = threading.RLock()
-        self._wake = threading.Event()
         self._files = threading.Lock()
-        self._open = False
-        self._wanted, self._within_ms = {}, {}
-        self._replica.persistence.keep_evicted(None)
+        super().after_fork()
 
     def _fails(self, error: Exception) -> None:
         self._conditions.begin("disk evicted", f"evicted values are not kept in {self._folder}", error=error)
@@ -186,6 +147,7 @@ class Overflow:
                 with self._files, ValueFile(self._folder, self.fork_lock, self._most_bytes) as file:
                     file.claim(self._replica.profile.cluster)
                     self._serve(file, closing, loaded, begun)
+                    self._warn_of_values(file)
             except _InTheWay:
                 pause_s = _SAVE_S  # `leave_room` removes the file meanwhile
             except Exception as error:  # noqa: BLE001 - the system may refuse anything
@@ -201,23 +163,12 @@ class Overflow:
                 begun.set()
             closing.wait(pause_s)
 
-    def _stop(self) -> None:
-        """Keep no values any more, and let other nodes answer the lookups that wait."""
-        self._open = False
-        with self._lock:
-            self._replica.persistence.keep_evicted(None)
-            lost = [*self._writing, *self._evicted.take()]
-            self._replica.persistence.drop_ghosts(lost, self._clock.reading())
-        self._writing = {}
-        for key in list(self._wanted):
-            self._answer(key, None)
-
     def _serve(
         self, file: ValueFile, closing: threading.Event, loaded: threading.Event, begun: threading.Event
     ) -> None:
         """Read and write until `closing`, and then write once more."""
         with self._lock:
-            self._replica.persistence.keep_evicted(self._keep, self._read_evicted)
+            self._replica.persistence.keep_evicted(self._keep, self._request)
         self._open = True
         begun.set()
         self._forgets = True
@@ -272,24 +223,18 @@ class Overflow:
         return True
 
     def _read(self, file: ValueFile) -> None:
-        for key in list(self._wanted):
-            entry = self._current(key)
-            with self._lock:  # a value that the native fast path has evicted is kept when the lock is next taken
-                saved = self._evicted.get(key) or self._writing.get(key)
-            if entry is not None and (saved is None or saved[:2] != entry[:2]):
-                saved = file.read(key, entry)
-            self._answer(key, saved)
+        self._read_wanted(lambda ghosts: starmap(file.read, ghosts))
 
-    def _answer(self, key: Key, saved: Entry | None) -> None:
-        """End the wait for `key`. If the disk does not have the value, a lookup goes on and asks other nodes."""
+    def _warn_of_values(self, file: ValueFile) -> None:
+        """A handover passes on the keys of evicted values, but not the values. Other disks may or may not have them."""
         with self._lock:
-            reading = self._clock.reading()
-            found = saved is not None and self._replica.persistence.take_back(key, saved, reading)
-            within_ms = self._within_ms.pop(key, None)
-            if self._wanted.pop(key, False) and not found:
-                self._replica.operations.ask_members(key, reading, within_ms)
-            self._replica.persistence.disk_answered(key)
-        self._changed()
+            table, peers = self._replica.table, self._replica.report.peers(self._clock.reading().mono_ns)
+            ghosts = len(table.entries) - table.budget.live if table.budget.sizes[GHOST] else 0
+        if any(peer.standing != "left" for peer in peers) and (count := min(ghosts, file.count())):
+            text = (
+                "closing with up to %d evicted values only in %s: they are lost unless a node opens that folder again"
+            )
+            _log.warning(text, count, self._folder)
 
     def _current(self, key: Key) -> Entry | None:
         """The entry that the map holds, unless it is dead."""

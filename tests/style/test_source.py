@@ -30,7 +30,8 @@ DEPENDENCIES = (
     "lupa",
     "hypercorn",
     "starlette",
-)  # four are optional
+    "redis",
+)  # five are optional
 
 # Each rule with the files that keep it.
 RULES = (

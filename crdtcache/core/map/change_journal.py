@@ -24,6 +24,8 @@ class Journal:
         self.on_evicted: Callable[[Sequence[Key]], None] | None = None  # for statistics
         self.watched: dict[Key, int] = {}  # `on_change` ignores plain writes and evictions of other keys
         self.spill: Callable[[Key, Entry], bool] | None = None  # keeps an evicted value for the disk, if it has room
+        #: With `overflow=`: called with the key and version of a ghost that is touched, replaced or forgotten.
+        self.on_ghost_change: Callable[[Key, tuple[int, int]], None] | None = None
         self.notes: dict[Key, None] = {}  # key GC rounds and their answers that `gc.evicted_keys` has not read yet
         self.lacking: dict[Key, None] = {}  # writes that came without their values, and are to be asked for (E9)
         self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # those that no member could give

@@ -1,0 +1,57 @@
+"""The URL of `overflow=`. It may hold a password, so no message quotes it."""
+
+from __future__ import annotations
+
+import re
+from importlib.util import find_spec
+from typing import Final
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+from crdtcache.errors import ConfigError
+
+_TIMEOUTS: Final = ("socket_timeout", "socket_connect_timeout")
+_TLS: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile", "ssl_cert_reqs", "ssl_check_hostname")
+
+
+def read_overflow(url: object, name: str) -> str:
+    """`url`, if redis-py is installed and can use it. Raises `ConfigError`, the caller's fault."""
+    if not isinstance(url, str) or not _is_readable(url):
+        raise ConfigError(
+            f"{name}= needs a URL such as redis://:password@10.0.0.9:6379/0, or rediss:// for TLS; "
+            "write what is no letter or digit in a password as %xx"
+        )
+    known = (*_TIMEOUTS, *(_TLS if url.startswith("rediss:") else ()))
+    for option, text in parse_qsl(urlsplit(url).query, keep_blank_values=True):
+        if option not in known:
+            raise ConfigError(f"{name}= has an unknown parameter; known after its ? are {', '.join(known)}")
+        if option in _TIMEOUTS and not (re.fullmatch(r"[0-9]*\.?[0-9]+", text) and float(text)):
+            raise ConfigError(f"{name}= needs a positive number of seconds for its {option}")
+    if find_spec("redis") is None:
+        raise ConfigError(f"{name}= needs redis-py: pip install 'crdtcache[overflow]'")
+    return url
+
+
+def _is_readable(url: str) -> bool:
+    if not re.fullmatch(r"rediss?://([^/?#\s]*@)?[^/?#@,\s]+(/[0-9]*)?(\?[^#@\s]*)?", url):
+        return False
+    try:
+        parts = urlsplit(url)
+        return bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
+
+
+def shown_url(url: str | None) -> str | None:
+    """`url` without user, password and parameters.
+
+    >>> shown_url("rediss://shop:sesame@cache.internal:6380/1?socket_timeout=5")
+    'rediss://cache.internal:6380/1'
+    """
+    return url and re.sub(r"//.*@", "//", url).partition("?")[0]
+
+
+def without_password(text: str, url: str) -> str:
+    """`text` with the password of `url` masked. A server quotes the arguments of a command that it does not know."""
+    password = unquote(urlsplit(url).password or "")
+    text = text.partition(", with args beginning with")[0]  # there, a long password is cut short
+    return text.replace(password, "***") if password else text

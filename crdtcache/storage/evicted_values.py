@@ -1,0 +1,126 @@
+"""The part of an overflow that the disk and a Redis store share: values that wait to be written, and lookups that wait.
+
+No event loop waits for a disk or a store. A lookup leaves its key here (`fetch_value`), and polls (`is_reading`), as it
+does while another node is asked. A thread of the subclass reads all waiting keys in batches. If a value is not found,
+the other nodes are asked.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from typing import Final, TypeAlias
+
+from crdtcache.core.clock import NEVER
+from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
+from crdtcache.core.map.eviction import Evicted
+from crdtcache.core.replica import Replica
+from crdtcache.process.clocks import TimeSource
+
+Read: TypeAlias = "Callable[[Sequence[tuple[Key, Entry]]], Iterable[Entry | None]]"
+"""Returns each of these entries with its value, or None for it."""
+
+_WAITING_BYTES = 32_000_000  # evicted values that wait to be written; beyond it, more are not kept
+_BATCH_KEYS: Final = 64  # they are taken back in one critical section
+_BATCH_BYTES: Final = 4_000_000
+
+
+class EvictedValues:
+    """The values that `replica` has evicted. `lock` is that of the node.
+
+    `changed` is called without the lock after a change of the replica.
+    """
+
+    def __init__(
+        self, replica: Replica, lock: AbstractContextManager[object], clock: TimeSource, changed: Callable[[], object]
+    ) -> None:
+        self._replica, self._lock, self._clock, self._changed = replica, lock, clock, changed
+        self._evicted = Evicted(_WAITING_BYTES)
+        self._writing: dict[Key, Entry] = {}  # taken from there, and not written yet
+        self._wanted: dict[Key, bool] = {}  # whether this node wants the value, or only a peer
+        self._within_ms: dict[Key, int] = {}  # how long the callers of these keys wait for another region
+        self._wake = threading.Event()  # of the thread that reads
+        self._open = False
+
+    def fetch_value(self, key: Key, within_ms: int = NEVER) -> bool:
+        """A caller wants an evicted value. Returns whether it is being read now. `within_ms`: as in L7."""
+        if not self._open or self._ghost(key) is None:
+            return False
+        self._within_ms[key] = max(within_ms, self._within_ms.get(key, 0))
+        self._request(key, True)
+        return True
+
+    def is_reading(self, key: Key) -> bool:
+        """Whether the value of `key` is still being read."""
+        return self._open and key in self._wanted
+
+    def waiting(self) -> tuple[Mapping[Key, Entry], Mapping[Key, Entry]]:
+        """The evicted values that may not be written yet, the latest ones first. Callers hold the lock."""
+        return self._evicted.values, self._writing
+
+    def after_fork(self) -> None:
+        """In a forked child, which has none of the threads: keep no values."""
+        self._wake = threading.Event()
+        self._open = False
+        self._wanted, self._within_ms = {}, {}
+        self._replica.persistence.keep_evicted(None)
+
+    def _request(self, key: Key, wanted: bool) -> None:
+        """A peer wants an evicted value, or (`wanted`) this node does."""
+        self._wanted[key] = wanted or self._wanted.get(key, False)
+        if not self._wake.is_set():
+            self._wake.set()
+
+    def _ghost(self, key: Key) -> Entry | None:
+        entry = self._replica.table.entries.get(key)
+        return entry if entry is not None and entry[STATE] == GHOST else None
+
+    def _unwritten(self, key: Key, ghost: Entry) -> Entry | None:
+        """The entry of `ghost` with its value, if that still waits to be written. Callers hold the lock."""
+        saved = self._evicted.get(key) or self._writing.get(key)
+        return saved if saved is not None and saved[:2] == ghost[:2] else None
+
+    def _stop(self) -> None:
+        """Keep no values any more, and let other nodes answer the lookups that wait."""
+        self._open = False
+        with self._lock:
+            self._replica.persistence.keep_evicted(None)
+            lost = [*self._writing, *self._evicted.take()]
+            self._replica.persistence.drop_ghosts(lost, self._clock.reading())
+        self._writing = {}
+        self._answer(dict.fromkeys(list(self._wanted)))
+
+    def _read_wanted(self, read: Read) -> None:
+        """Answer the lookups that wait now."""
+        keys = list(self._wanted)[::-1]
+        while keys:
+            answers: dict[Key, Entry | None] = {}
+            ghosts: list[tuple[Key, Entry]] = []
+            size = 0
+            with self._lock:  # a value that the native fast path has evicted is kept when the lock is next taken
+                while keys and len(answers) < _BATCH_KEYS and size < _BATCH_BYTES:
+                    ghost = self._ghost(key := keys.pop())
+                    answers[key] = saved = ghost and self._unwritten(key, ghost)
+                    if ghost is not None and saved is None:
+                        ghosts.append((key, ghost))
+                        size += large[0] if isinstance(large := ghost[VALUE], tuple) else 0
+            if ghosts:
+                answers.update(zip([key for key, _ in ghosts], read(ghosts), strict=True))
+            self._answer(answers)
+
+    def _answer(self, answers: Mapping[Key, Entry | None]) -> None:
+        """End the waits for these keys. Without a value, a lookup goes on and asks other nodes."""
+        persistence = self._replica.persistence
+        with self._lock:
+            reading = self._clock.reading()
+            for key, saved in answers.items():
+                found = saved is not None and persistence.take_back(key, saved, reading)
+                if not found and (ghost := self._ghost(key)) and (saved := self._unwritten(key, ghost)):
+                    found = persistence.take_back(key, saved, reading)  # a later version, evicted during the read
+                within_ms = self._within_ms.pop(key, None)
+                if self._wanted.pop(key, False) and not found:
+                    self._replica.operations.ask_members(key, reading, within_ms)
+                persistence.disk_answered(key)
+        if answers:
+            self._changed()

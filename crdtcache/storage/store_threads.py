@@ -1,0 +1,344 @@
+"""`overflow=`: the evicted values of a replica in the Valkey or Redis of its region.
+
+One thread reads, so that no lookup waits behind a write. Another one writes, renews and removes records.
+
+A record lives a minute longer than its entry, and a day at most. Replicas renew the records of their ghosts, and remove
+those of replaced ones. So a record that no replica knows of any more is gone after a day.
+
+Decision: no replica is chosen to write a version, because that one may never evict it. Each checks whether the record
+exists, a few values at a time and in an order of its own. So two replicas rarely write the same one.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
+from itertools import islice
+from typing import Final, NamedTuple
+
+from crdtcache.config.overflow_url import shown_url, without_password
+from crdtcache.config.settings import Settings
+from crdtcache.core.entry import EXPIRES, GHOST, LIVE, STATE, Entry, Key
+from crdtcache.core.replica import Replica
+from crdtcache.core.wire.regional import home_of
+from crdtcache.network.status_conditions import PASSING_S, Conditions
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.exit_hooks import at_exit, despite_signals, not_at_exit
+from crdtcache.process.fork_hooks import rng
+from crdtcache.process.wait import now
+from crdtcache.storage.disk_format import portions
+from crdtcache.storage.evicted_values import EvictedValues
+from crdtcache.storage.store_client import ABSENT, StoreClient
+from crdtcache.storage.store_records import Records
+
+_ROUND_S = 0.5
+_RETRY_S = 1.0
+_SLOW_S = 0.5  # for one batch of reads
+_CLOSE_S = 5.0
+_LEASE_MS = 86_400_000
+_MARGIN_MS = 60_000  # in this time, a touch at an entry's last moment reaches its record
+_SWEEP_S = 3_600.0  # between the beginnings of two passes over all keys
+_TRUSTED_S = 60.0  # a value that was read so recently is evicted again without a check of its record
+_MOST_NOTES = 100_000
+_STEP: Final = 500  # keys in one critical section, and commands in one round trip
+_PORTIONS: Final = 16  # replicas that write the same values at the same time collide in about one portion
+
+_log = logging.getLogger("crdtcache")
+
+
+class _Loaded(NamedTuple):
+    """A value that was read from the store: its version, its expiry then, and the time in monotonic seconds."""
+
+    version: tuple[int, int]
+    expires: int
+    at_s: float
+
+
+class Store(EvictedValues):
+    """The evicted values of `replica` in the store that `settings.overflow` names."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        changed: Callable[[], object],
+    ) -> None:
+        super().__init__(replica, lock, clock, changed)
+        assert settings.overflow is not None
+        self.conditions = Conditions()
+        self._url, self._title = settings.overflow, f"the overflow store {shown_url(settings.overflow)}"
+        self._records = Records(settings.cluster, settings.region, settings.secret)
+        #: The versions whose records may need a renewal or a removal, each with its key. None: remove it in any case.
+        self._notes: dict[tuple[int, int], Key | None] = {}
+        #: The values in memory that have a record. The map reports only changes of ghosts, so these are polled.
+        self._loaded: dict[Key, _Loaded] = {}
+        self._unpolled: list[Key] = []
+        #: Ghosts whose records a lookup has not found. Another replica may have been about to write them.
+        self._missed: list[tuple[Key, Entry]] = []
+        self._unswept: Iterator[Key] | None = None
+        self._sweep_s = 0.0  # when the next pass begins
+        self._has_dropped = False
+        self._is_reachable = True  # while it is not, lookups do not wait for the store
+        self._due, self._closing, self._ended = threading.Event(), threading.Event(), threading.Event()
+
+    # ---- starting and closing -------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Start the threads, unless they run. It does not wait for the store."""
+        if self._open:
+            return
+        self._wake, self._due, self._closing, self._ended = (threading.Event() for _ in range(4))
+        try:  # the threads get their own events, because those of an earlier run may still hang in the store
+            for name, work, events in (
+                ("reader", self._reader, (self._wake, self._closing)),
+                ("writer", self._writer, (self._due, self._closing, self._ended)),
+            ):
+                threading.Thread(target=work, args=events, name=f"crdtcache overflow {name}", daemon=True).start()
+        except (RuntimeError, MemoryError) as error:
+            self._closing.set()
+            self._wake.set()
+            self._fails(error)
+            return
+        with self._lock:
+            self._replica.persistence.keep_evicted(self._keep, self._request, self._note)
+        self._open = True
+        at_exit(self._at_exit)
+
+    def close(self) -> None:
+        """Write the last values and end the threads, within `_CLOSE_S`."""
+        not_at_exit(self._at_exit)
+        if not self._open:
+            return
+        for event in (self._closing, self._due, self._wake):
+            event.set()
+        self._ended.wait(_CLOSE_S)
+        if count := sum(map(len, self.waiting())):
+            _log.warning("closing before %s had all evicted values: up to %d are lost", self._title, count)
+        self._stop()
+
+    def _at_exit(self) -> None:
+        despite_signals(self.close, self._ended, _CLOSE_S)
+
+    def after_fork(self) -> None:
+        """In a forked child: leave the connections to the parent."""
+        super().after_fork()
+        not_at_exit(self._at_exit)
+
+    def _fails(self, error: Exception) -> None:
+        why = without_password(f"{type(error).__name__}: {error}", self._url)[:200]
+        self.conditions.begin("overflow failed", f"{self._title} fails, so evicted values may be misses: {why}")
+
+    def _report(self, subject: str, text: str) -> None:
+        self.conditions.begin(f"overflow-loss {subject}", f"{self._title} {text}", lasts_s=PASSING_S)
+
+    # ---- called by the map, under the lock ------------------------------------------------------------------------
+
+    def _keep(self, key: Key, entry: Entry) -> bool:
+        if home_of(key) is not None or entry[STATE] != LIVE:  # H1: nothing proves that the store is in the home region
+            return False
+        if (loaded := self._loaded.pop(key, None)) is not None:
+            if loaded.version != entry[:2]:
+                self._note(key, loaded.version)
+            elif loaded.expires == entry[EXPIRES] and now() - loaded.at_s < _TRUSTED_S:
+                return True
+        kept = self._evicted.add(key, entry)
+        self._has_dropped |= not kept
+        if self._evicted.many and not self._due.is_set():
+            self._due.set()
+        return kept
+
+    def _note(self, key: Key | None, version: tuple[int, int]) -> None:
+        if len(self._notes) < _MOST_NOTES:
+            self._notes.setdefault(version, key)
+        else:
+            self._sweep_s = 0.0  # a pass finds the touches
+
+    # ---- the thread that reads ------------------------------------------------------------------------------------
+
+    def _reader(self, wake: threading.Event, closing: threading.Event) -> None:
+        client = StoreClient(self._url)
+        try:
+            while not closing.is_set():
+                self._read_wanted(lambda ghosts: self._read(client, ghosts))
+                wake.wait()
+                wake.clear()
+        finally:
+            client.close()
+
+    def _read(self, client: StoreClient, ghosts: Sequence[tuple[Key, Entry]]) -> list[Entry | None]:
+        found: list[Entry | None] = [None] * len(ghosts)
+        if not self._is_reachable:
+            return found
+        began_s = now()
+        try:
+            records = client.get([self._records.name(ghost[:2]) for _, ghost in ghosts])
+        except Exception as error:  # noqa: BLE001 - redis-py also lets errors of TLS and of its parser through
+            self._is_reachable = False
+            self._fails(error)
+            client.close()
+            return found
+        if (took_s := now() - began_s) > _SLOW_S:
+            self._report("slow", f"is slow: a read took {took_s:.1f} s")
+        for index, ((key, ghost), record) in enumerate(zip(ghosts, records, strict=True)):
+            if record is None:
+                if key in self._within_ms and home_of(key) is None and len(self._missed) < _STEP:
+                    self._missed.append((key, ghost))
+            elif (entry := self._records.unpack(key, ghost, record)) is not None:
+                found[index], self._loaded[key] = entry, _Loaded(ghost[:2], ghost[EXPIRES], began_s)
+            else:
+                self._report("damaged", "has records that are damaged, or were made with another secret=")
+                with self._lock:
+                    self._note(None, ghost[:2])  # it would keep a good one from being written
+        return found
+
+    # ---- the thread that writes -----------------------------------------------------------------------------------
+
+    def _writer(self, due: threading.Event, closing: threading.Event, ended: threading.Event) -> None:
+        client, is_sound, last = StoreClient(self._url), False, False
+        while not last:
+            last = closing.is_set()
+            due.clear()
+            try:
+                if not (is_sound and self._is_reachable):
+                    client.ping()
+                    self._is_reachable = True
+                self._last_round(client) if last else self._round(client)
+            except Exception as error:  # noqa: BLE001 - as in `_read`
+                is_sound = False
+                self._fails(error)
+                client.close()
+                closing.wait(_RETRY_S)
+                continue
+            is_sound = True
+            if self._is_reachable:
+                self.conditions.end("overflow failed", f"{self._title} works again")
+            # Replicas evict the same values at the same time. Random pauses let one of them come first.
+            if not closing.is_set() and not self._evicted.many and due.wait(_ROUND_S * rng.uniform(0.5, 1)):
+                closing.wait(_ROUND_S * rng.uniform(0, 0.05))
+        client.close()
+        ended.set()
+
+    def _round(self, client: StoreClient) -> None:
+        if self._has_dropped:
+            self._has_dropped = False
+            self._report("queue", "takes values more slowly than they are evicted, so some were dropped")
+        self._poll_loaded()
+        self._follow_notes(client)
+        self._confirm_misses(client)
+        self._sweep(client)
+        self._write_evicted(client)  # last, because it fails in a full store
+
+    def _last_round(self, client: StoreClient) -> None:
+        """If the cache has outgrown the memory, write the values in it too: a successor may lack room for them."""
+        table, end_s = self._replica.table, now() + 0.8 * _CLOSE_S
+        while any(self.waiting()) and now() < end_s:
+            self._write_evicted(client)
+        self._poll_loaded()
+        self._follow_notes(client)
+        with self._lock:
+            keys = table.snapshot(by_use=True) if table.budget.sizes[GHOST] else iter(())
+        while now() < end_s and (values := self._next_entries(keys, LIVE)) is not None:
+            for some in portions(values, _STEP):
+                self._ensure(client, some)
+
+    def _write_evicted(self, client: StoreClient) -> None:
+        """Write the waiting values. After an error, the rest stay in `_writing` for the next attempt."""
+        with self._lock:
+            writing = self._writing = self._writing or self._evicted.take()
+        values = list(writing.items())
+        rng.shuffle(values)
+        for some in portions(values, min(_STEP, len(values) // _PORTIONS + 1)):
+            with self._lock:
+                current = [(key, self._current(key, entry[:2]), entry) for key, entry in some]
+            self._ensure(client, [(key, (*new[:STATE], *old[STATE:])) for key, new, old in current if new is not None])
+            with self._lock:
+                for key, entry in some:
+                    if self._ghost(key) is None:  # a lookup has taken it back from the queue
+                        self._loaded.setdefault(key, _Loaded(entry[:2], entry[EXPIRES], now()))
+        self._writing = {}
+
+    def _ensure(self, client: StoreClient, entries: Sequence[tuple[Key, Entry]]) -> None:
+        """Renew the records of `entries` that would expire too soon, and write the absent ones of live entries."""
+        names, wall_ms = [self._records.name(entry[:2]) for _, entry in entries], self._clock.reading().wall_ms
+        short, absent, values = [], [], []
+        for (key, entry), name, ttl_ms in zip(entries, names, client.ttls(names), strict=True):
+            left_ms = max(0, entry[EXPIRES] - wall_ms) if entry[EXPIRES] else _LEASE_MS
+            granted_ms = min(left_ms + _MARGIN_MS, _LEASE_MS)
+            if ttl_ms == ABSENT and entry[STATE] == LIVE:
+                absent.append((name, granted_ms))
+                values.append((key, entry))
+            elif ttl_ms != ABSENT and ttl_ms < min(left_ms + _MARGIN_MS // 2, _LEASE_MS // 2):
+                short.append((name, granted_ms))
+        client.extend(short)
+        client.put((name, record, ms) for (name, ms), record in zip(absent, self._records.pack(values), strict=True))
+
+    def _follow_notes(self, client: StoreClient) -> None:
+        """Remove the records of replaced entries, and renew those of touched ones."""
+        for _ in range(0, len(self._notes), _STEP):
+            with self._lock:
+                notes = [self._notes.popitem() for _ in range(min(_STEP, len(self._notes)))]
+                kept = {v: (key, entry) for v, key in notes if key is not None and (entry := self._current(key, v))}
+            try:
+                client.remove(self._records.name(version) for version, _ in notes if version not in kept)
+                self._ensure(client, list(kept.values()))
+            except Exception:
+                with self._lock:
+                    for version, key in notes:
+                        self._note(key, version)
+                raise
+
+    def _poll_loaded(self) -> None:
+        """Note the next of the values in memory that were replaced since they were read."""
+        self._unpolled = self._unpolled or list(self._loaded)
+        # More than a step if many are gone, or lookups that are followed by deletes would outrun this.
+        gone = _STEP
+        while self._unpolled and gone >= _STEP // 4:
+            gone = 0
+            with self._lock:
+                for key in self._unpolled[-_STEP:]:
+                    if (loaded := self._loaded.get(key)) is None or self._current(key, loaded.version) is None:
+                        gone += 1
+                        if loaded is not None:
+                            self._note(key, self._loaded.pop(key).version)
+            del self._unpolled[-_STEP:]
+
+    def _confirm_misses(self, client: StoreClient) -> None:
+        """Report records that are still absent, and whose values no other node has sent either."""
+        with self._lock:
+            missed, self._missed, reading, lost = self._missed, [], self._clock.reading(), []
+            for key, ghost in missed:
+                if self._replica.operations.asks(key, reading):
+                    self._missed.append((key, ghost))
+                elif self._ghost(key) == ghost and self._unwritten(key, ghost) is None:
+                    lost.append(self._records.name(ghost[:2]))
+        if ABSENT in client.ttls(lost):
+            self._report("lost", "lacks evicted values: it was emptied, restored or away, or evicts keys")
+
+    def _sweep(self, client: StoreClient) -> None:
+        """Renew the records of the next ghosts. A pass takes 2,000 rounds at most."""
+        table = self._replica.table
+        with self._lock:
+            if self._unswept is None and now() >= self._sweep_s and self._replica.persistence.has_evicted():
+                self._unswept, self._sweep_s = table.snapshot(), now() + _SWEEP_S
+            steps = len(table.entries) // (2_000 * _STEP) + 1
+        for _ in range(steps):
+            if self._unswept is None or (ghosts := self._next_entries(self._unswept, GHOST)) is None:
+                self._unswept = None
+                return
+            self._ensure(client, ghosts)
+
+    def _next_entries(self, keys: Iterator[Key], state: int) -> list[tuple[Key, Entry]] | None:
+        """Of the next step of `keys`, the entries in this state that may have a record. None at the end."""
+        with self._lock:
+            found = [(key, self._replica.table.entries.get(key)) for key in islice(keys, _STEP)]
+        chosen = [(key, entry) for key, entry in found if entry and entry[STATE] == state and home_of(key) is None]
+        return chosen if found else None
+
+    def _current(self, key: Key, version: tuple[int, int]) -> Entry | None:
+        """The entry of `key`, if it still has this version and has not ended."""
+        entry = self._replica.table.entries.get(key)
+        return entry if entry is not None and entry[:2] == version and entry[STATE] in (LIVE, GHOST) else None
