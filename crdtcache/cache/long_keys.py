@@ -18,17 +18,38 @@ from __future__ import annotations
 import hashlib
 import re
 from bisect import bisect_left
+from dataclasses import dataclass
 from typing import Final, cast
 
 from crdtcache.core.entry import Key, key_bytes
+from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.subclasses import plain_key
 
 _BEGINNING: Final = 200  # bytes of a long key that its short key keeps
+_DIGEST_BYTES: Final = 16
 SHORTENED: Final = re.compile(rb"(?s)^.{%d,%d}\.\.\.([0-9a-f]{32}|.{16})$" % (_BEGINNING - 3, _BEGINNING))
 """The bytes of a short key that stands for a long one. A few other keys look the same."""
 SHORT_TEXT: Final = re.compile(r"\.\.\.[0-9a-f]{32}$")
 """The end of a short key that stands for a text that is long, or is no UTF-8."""
+
+
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """Stands for the plain key of a regional value, if a listing has found it only in its short forms.
+
+    The key of the `guard` and that of the `value` are shortened separately, so neither follows from the other.
+    """
+
+    guard: Key
+    value: Key
+
+
+def may_be_short(key: Key) -> bool:
+    """Whether a text or tuple looks like the short key of a long one."""
+    if isinstance(key, tuple):
+        return bool(key) and isinstance(key[-1], bytes) and len(key[-1]) == _DIGEST_BYTES
+    return isinstance(key, str) and SHORT_TEXT.search(key) is not None
 
 
 def short_key(key: Key, limit: int, seed: int) -> Key:
@@ -40,12 +61,15 @@ def short_key(key: Key, limit: int, seed: int) -> Key:
         if _fits(key, limit):
             return key
     except KeyTypeError:
+        listed: object = key if home_of(key) is None else plain_key_of(key)
+        if isinstance(listed, Listed):
+            return listed.guard if home_of(key) is None else listed.value
         plain = plain_key(key)
         if plain is key or (plain == key and type(plain) is type(key)):  # NaN does not equal itself
             raise
         return short_key(plain, limit, seed)
     # `ascii` also writes what UTF-8 lacks, and writes the same in every version of Python.
-    digest = hashlib.blake2b(ascii(key).encode(), digest_size=16, key=seed.to_bytes(8, "big"))
+    digest = hashlib.blake2b(ascii(key).encode(), digest_size=_DIGEST_BYTES, key=seed.to_bytes(8, "big"))
     kept = min(_BEGINNING, limit // 2)
     if isinstance(key, str):
         return f"{key.encode('utf-8', 'replace')[:kept].decode('utf-8', 'ignore')}...{digest.hexdigest()}"

@@ -12,6 +12,8 @@ bootstraps, disks and peers of earlier releases.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from crdtcache.cache import tags as tagging
 from crdtcache.cache.backend import Backend
 from crdtcache.core.clock import Reading
@@ -19,7 +21,7 @@ from crdtcache.core.entry import VALUE, Entry, Key, is_tagged, lacks_marks
 from crdtcache.core.table.table import Table
 from crdtcache.core.wire.regional import home_of
 from crdtcache.errors import CounterError
-from crdtcache.values.tag_envelope import marks_in
+from crdtcache.values.tag_envelope import Marks, marks_in
 
 
 def present(backend: Backend, key: Key, reading: Reading) -> Entry | None:
@@ -33,9 +35,17 @@ def is_valid(backend: Backend, key: Key, entry: Entry, reading: Reading) -> bool
     if lacks_marks(entry):
         former = backend.table.former.get(key)  # lookups show it while a large value is on its way
         return former is not None and is_valid(backend, key, former, reading)
-    for tag_key, stamp, origin in marks_in(entry):
-        tag = backend.entry(tag_key, reading)
-        if tag is None or not tagging.accepts(tag, stamp, origin, backend.tuning.max_drift_ms, key):
+    marks = marks_in(entry)
+    return not marks or accept_all(backend.entry, key, marks, backend.tuning.max_drift_ms, reading)
+
+
+def accept_all(
+    entry_of: Callable[[Key, Reading], Entry | None], key: Key, marks: Marks, max_drift_ms: int, reading: Reading
+) -> bool:
+    """Whether the tags accept all `marks` of the value of `key`. `entry_of` looks up the visible entry of a tag."""
+    for tag_key, stamp, origin in marks:
+        tag = entry_of(tag_key, reading)
+        if tag is None or not tagging.accepts(tag, stamp, origin, max_drift_ms, key):
             return False
     return True
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Any, Final, Generic, TypeVar
 
+from crdtcache.cache.listing import Listing
 from crdtcache.cluster.confirmed_add import add_here
 from crdtcache.cluster.repair_on_request import RepairReport
 from crdtcache.cluster.replica_view import Changer
@@ -91,8 +92,10 @@ class FollowerView:
     def _cached_keys(self, prefixes: str | tuple[str, ...]) -> list[Key]:
         follower = self.connection.follower
         with self.lock:
-            follower.check_lease(self.clock.reading().wall_ms)
-            return [key for key in follower.table.keys() if text_of(key).startswith(prefixes)]  # noqa: SIM118
+            reading = self.clock.reading()
+            follower.check_lease(reading.wall_ms)
+            keys = [key for key in follower.table.keys() if text_of(key).startswith(prefixes)]  # noqa: SIM118
+            return Listing(follower, reading, keys, entry_of=follower.cached).result()
 
     def trace(self, key: Key) -> Trace:
         """The state of `key` at the upstream; without one, the entry that is cached here."""

@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from crdtcache.cache.listing import Listing
 from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value, has_all_voters
 from crdtcache.cluster.repair_on_request import Repairing
 from crdtcache.cluster.replica_conditions import isolation_of, pressure_of
@@ -15,7 +16,7 @@ from crdtcache.cluster.wait_ready import ReplicaReadiness
 from crdtcache.cluster.wait_replicated import AckWait, Reach, Stalled, check_reach
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Entry, Key, Value, Version, version_of
-from crdtcache.core.key_listing import keys_below, keys_in, scan
+from crdtcache.core.key_listing import keys_in, scan
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer, row_of
 from crdtcache.followers.protocol.calls import Done, Until, Wait
@@ -92,24 +93,28 @@ class ReplicaView:
         return self._replica.table.budget.live
 
     def keys(self) -> list[Key]:
-        """The keys of the values in memory."""
+        """The keys of the valid values in memory."""
         with self._lock:
-            return self._replica.table.keys()
+            return self._listing("").result()
+
+    def _listing(self, wanted: str | list[Key], *, known: bool = False) -> Listing:
+        return Listing(self._replica.operations, self._clock.reading(), wanted, known=known)
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
         """Those of `keys` that begin with one of `prefixes`."""
         with self._lock:
-            return keys_in(self._replica, prefixes)
+            return self._listing(keys_in(self._replica, prefixes)).result()
 
     def known_keys(self) -> list[Key]:
         """The keys of the values in memory, and of evicted values."""
         with self._lock:
-            return keys_below(self._replica, "", known=True)
+            return self._listing("", known=True).result()
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
         """The next cursor, and about `count` keys that begin with `prefix`. See `key_listing.scan`."""
         with self._lock:
-            return scan(self._replica, cursor, count, prefix)
+            cursor, keys = scan(self._replica, cursor, count, prefix)
+            return cursor, self._listing(keys).result()
 
     def trace(self, key: Key) -> Trace:
         """The state of `key`. If a follower has written it, that one is the last of the peers."""
@@ -280,8 +285,8 @@ class ReplicaView:
         return Done([*map(row_of, self.upstream.peers(self._clock.reading().mono_ns))])
 
     def _keys_for(self, _served: FollowerState, below: str, known: bool) -> Wait[object]:
-        listed = partial(keys_below, self._replica, str(below), known=bool(known))
-        return self._swept(listed, lambda: not self._replica.operations.index_step(str(below)))
+        listing = self._listing(str(below), known=bool(known))
+        return self._swept(listing.result, listing.step)
 
     def _keys_in_for(self, _served: FollowerState, *prefixes: str) -> Wait[object]:
         return self._swept(partial(self.keys_in, tuple(map(str, prefixes))))

@@ -37,6 +37,9 @@ class Packed(bytes):
     __slots__ = ()
 
 
+TAGGED: Final = 3
+"""The first byte of a value with tags."""
+
 Value: TypeAlias = "str | bytes | int | float | bool | Packed | tuple[int, int] | None"
 """A scalar, or a `Packed`.
 

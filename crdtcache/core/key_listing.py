@@ -1,11 +1,10 @@
-"""Lists of a replica's keys, for its ports and for its followers."""
+"""Selects a replica's keys for the Redis port: by database, and by cursor. `cache.listing` then checks their tags."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from crdtcache.core.entry import DEAD, STATE, Key
-from crdtcache.core.gc.evicted_keys import is_note
+from crdtcache.core.entry import Key
 from crdtcache.core.map.internal_keys import counter_of, text_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.merkle_digest import GROUP_BITS
@@ -13,18 +12,6 @@ from crdtcache.core.table.merkle_digest import GROUP_BITS
 _GROUPS: Final = 1 << GROUP_BITS
 _EXAMINED: Final = 1_000  # the least number of keys that one `scan` examines before it returns with fewer than `count`
 _FEW: Final = 5_000  # up to this many values, scanning all is cheaper than an index, which each write must maintain
-
-
-def keys_below(replica: Replica, below: str, *, known: bool) -> list[Key]:
-    """The keys that begin with `below` and have a value in memory. `known`: also those of evicted values."""
-    table = replica.table
-    if not (below or known):
-        return table.keys()
-    keys = replica.operations.keys_below(below)
-    if not known:
-        return list(filter(table.shown, keys))
-    entries = table.entries
-    return [k for k in keys if k in table.sums or (k in entries and entries[k][STATE] != DEAD and not is_note(k))]
 
 
 def keys_in(replica: Replica, prefixes: tuple[str, ...]) -> list[Key]:

@@ -12,6 +12,7 @@ from typing import Any
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.cluster_single_flight import SLOW_S
 from crdtcache.loading.miss import Call
+from crdtcache.loading.regional_keys import regional_keys
 from crdtcache.loading.results import Load, store, store_natively
 from crdtcache.loading.run_and_store import Execution, Source, arguments_of
 from crdtcache.loading.single_flight import Flights
@@ -100,10 +101,7 @@ class Loader(Source):
 
     def present_keys(self, below: str) -> list[Any]:
         """As `Reader.keys_below`. Regional values are found by their guards, and named by the plain keys of these."""
-        reader, stored_key = self.cache.reader, self.rule.stored_key
-        if self.rule.home is None:
-            return reader.keys_below(below)
-        return [key for key in reader.known_keys(below) if stored_key(key) in self.cache.mapping]
+        return self.cache.reader.keys_below(below) if self.rule.home is None else [*regional_keys(self.cache, below)]
 
     def known_keys(self, below: str = "") -> list[Any]:
         """All keys that are here or being loaded: if they are cleared now, what is being loaded is old by then.

@@ -32,12 +32,14 @@ from typing import Any, Self, TypeVar, cast
 
 from crdtcache.cache.arguments import several
 from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.long_keys import may_be_short
 from crdtcache.cache.reading import Items, Values
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING, Default, Missing, Seconds
-from crdtcache.core.entry import Version, key_bytes
+from crdtcache.core.entry import Version, is_key, key_bytes
 from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.errors import ConfigError
 from crdtcache.loading.loader import Loader
+from crdtcache.loading.regional_keys import regional_keys
 from crdtcache.loading.results import Rule, awaited, plainly, source
 from crdtcache.loading.single_flight import Flights
 from crdtcache.process.event_loops import event_loop, refuse_loop, sleeper
@@ -279,11 +281,23 @@ class Namespace(MutableMapping[K, V]):
 class RegionalNamespace(Namespace[K, V]):
     """The result of `Node.namespace(regional=True)`. The node's own keys below its name hold only guards (`tags`)."""
 
-    __slots__ = ()
+    __slots__ = ("_short_keys",)
+
+    def __init__(self, *arguments: Any, **named: Any) -> None:
+        super().__init__(*arguments, **named)
+        #: The short keys that the last listing has given for long ones, each with the key that finds its value.
+        self._short_keys: dict[Any, Any] = {}
 
     def key(self, key: K) -> Any:
         """The key of the node under which this region keeps the value of `key`."""
-        return self._loading.rule.stored_key(super().key(key))
+        plain = super().key(key)
+        listed = self._short_keys.get(plain) if self._short_keys and is_key(plain) else None
+        return listed or self._loading.rule.stored_key(plain)
+
+    def __iter__(self) -> Iterator[K]:
+        found = regional_keys(self._cache, self._prefix)
+        self._short_keys = {guard: key for guard, key in found.items() if may_be_short(guard)}
+        return (key for _, key in self._own(found))
 
     def set(self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **conditions: Any) -> Version | None:
         """As `Namespace.set`. It invalidates the key in all other regions."""
@@ -291,4 +305,5 @@ class RegionalNamespace(Namespace[K, V]):
 
     def setdefault(self, key: K, default: Any = None) -> Any:
         """As `Namespace.setdefault`. It counts as a load, so it invalidates nothing."""
-        return self._loading.get(self.key(key), lambda: default)
+        value = self._cache.mapping.get(self.key(key), MISSING)  # a load would replace a stale value
+        return self._loading.get(self.key(key), lambda: default) if value is MISSING else value

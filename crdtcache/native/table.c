@@ -110,6 +110,29 @@ static PyObject *shown(Table *table, PyObject *key) { return look_up(table, key,
 
 static PyObject *promote(Table *table, PyObject *key) { return look_up(table, key, true); }
 
+/* Those of `keys` that show a value of the class `packed` with this first byte. */
+static PyObject *with_format(Table *table, PyObject *arguments)
+{
+    PyObject *keys, *packed;
+    unsigned char first;
+    PyObject *found = PyArg_ParseTuple(arguments, "O!Ob", &PyList_Type, &keys, &packed, &first) ? PyList_New(0) : NULL;
+    for (Py_ssize_t i = 0; found != NULL && i < PyList_GET_SIZE(keys); i++) {
+        Record *record;
+        PyObject *key = Py_NewRef(PyList_GET_ITEM(keys, i));
+        int status = table_find(table, key, &record);
+        if (status >= 0 && record != NULL && record_is_shown(table, record)) {
+            PyObject *former = record_former(record);
+            PyObject *value = former != NULL ? PyTuple_GET_ITEM(former, PyTuple_GET_SIZE(former) - 1) : record_value(record);
+            if ((PyObject *)Py_TYPE(value) == packed && PyBytes_Check(value) && (unsigned char)PyBytes_AS_STRING(value)[0] == first)
+                status = PyList_Append(found, key);
+        }
+        Py_DECREF(key);
+        if (status < 0)
+            Py_CLEAR(found);
+    }
+    return found;
+}
+
 static PyObject *show(Table *table, PyObject *const *arguments, Py_ssize_t count)
 {
     Entry entry;
@@ -302,6 +325,7 @@ static PyMethodDef table_methods[] = {
     {"_hide_cleared", METHOD(prefixes_hide_cleared), METH_VARARGS},
     {"_begin_scan", METHOD(scans_begin), METH_VARARGS},
     {"scan_step", METHOD(scans_step), METH_NOARGS},
+    {"_with_format", METHOD(with_format), METH_VARARGS},
     {"_index", METHOD(index_keys), METH_O},
     {"hide_all", METHOD(hide_all), METH_NOARGS},
     {"is_used", METHOD(is_used), METH_O},

@@ -13,14 +13,12 @@ from typing import Final, TypeAlias
 
 import msgpack
 
-from crdtcache.core.entry import VALUE, Entry, Key, Packed, Value, is_key, is_tagged, key_bytes
+from crdtcache.core.entry import TAGGED, VALUE, Entry, Key, Packed, Value, is_key, is_tagged, key_bytes
 from crdtcache.core.wire.array_heads import check_heads
 from crdtcache.errors import EncodeError
 from crdtcache.values.format import cause_of
 
 __all__ = ["TAGGED", "Marks", "is_tagged", "marks_in", "overhead", "unwrap", "wrap"]
-
-TAGGED: Final = 3
 
 Marks: TypeAlias = tuple[tuple[Key, int, int], ...]
 """For each tag, the key and the version of its entry."""

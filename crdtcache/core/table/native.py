@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from crdtcache.core.entry import LIVE, STATE, Entry, Key
+from crdtcache.core.entry import LIVE, STATE, TAGGED, Entry, Key, Packed
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.expiry_wheel import Expiring
 from crdtcache.core.table.lru import is_exact
@@ -127,6 +127,9 @@ class NativeTable(compiled.Table, Table):
     def sample(self, base: int, certain: int) -> Iterator[list[Key]]:
         for first in range(0, len(self.entries), _SAMPLE_STEP):
             yield self._sample(first, _SAMPLE_STEP, base, certain)
+
+    def with_tags(self, keys: list[Key]) -> list[Key]:
+        return self._with_format(keys, Packed, TAGGED)
 
     def keys(self) -> list[Key]:
         keys = self._keys_by_use(sys.maxsize, False)

@@ -28,6 +28,7 @@ from crdtcache.core.entry import (
     Key,
     cleared,
     is_pinned,
+    is_tagged,
 )
 from crdtcache.core.table.budget import Budget, weight
 from crdtcache.core.table.expiry_wheel import Expiring
@@ -121,6 +122,11 @@ class Table(ABC):
     @abstractmethod
     def keys(self) -> list[Key]:
         """The keys that are shown, as a copy."""
+
+    def with_tags(self, keys: list[Key]) -> list[Key]:
+        """Those of `keys` that show a value with tags."""
+        pairs = zip(keys, map(self.shown, keys), strict=True)
+        return [key for key, entry in pairs if entry is not None and is_tagged(entry[VALUE])]
 
     @abstractmethod
     def show(self, key: Key, entry: Entry) -> None:

@@ -133,3 +133,14 @@ def test_one_tag_for_each_row_keeps_the_limit():
             node.set(number, "row", ttl="1h", tags=[f"row:{number}", "table"])
         assert node.stats()["bytes"] < 1_100_000
         assert all(node.get(number) for number in range(19_900, 20_000))
+
+
+def test_no_list_has_an_invalid_value():
+    port = free_port()
+    with started(resp=f"127.0.0.1:{port}") as replica, redis.Redis("127.0.0.1", port) as client:
+        for tag in "ab":
+            replica.set(f"row:{tag}", 1, tags=[tag])
+        replica.invalidate_tags("a")
+        assert client.keys("row:*") == [*client.scan_iter("row:*")] == [b"row:b"]
+        with started(address_of(replica), follow=True, listen=None) as follower:
+            assert ("row:a" in dict(follower), dict(follower.namespace("row"))) == (False, {"b": 1})

@@ -28,6 +28,7 @@ ODD_KEYS = [
     *((b"count", "n1:a", 7), (b"count", ("n1", 1), 7), (b"count", "n1:a", "no register")),
 ]
 VALUES = [None, True, 7, MOST, -0.0, float("nan"), "", "v", "ü" * 9, b"b", Packed(b"\x01p"), "w" * 400, b"z" * 5_000]
+VALUES += [Packed(b"\x03tagged"), b"\x03bytes"]
 TTLS = [0, 0, 1, 50, 64, 900, 60_000, 66_000, 131_072, 200_000, 86_400_000]
 
 
@@ -125,7 +126,7 @@ class Twins:
         key = self.key(rng)
         for view in ("entries", "young", "old", "former"):
             self.same(lambda table, view=view: (getattr(table, view).get(key), key in getattr(table, view)))
-        self.same(lambda table: (table.shown(key), table.is_used(key), table.expiry_of(key)))
+        self.same(lambda table: (table.shown(key), table.is_used(key), table.expiry_of(key), table.with_tags([key])))
 
     def use(self, rng):
         key, promotes = self.key(rng), rng.random() < 0.3

@@ -1,0 +1,106 @@
+"""Lists keys in short steps, for iteration, namespaces, followers and the ports.
+
+A list has the keys that a lookup would find, so it leaves out guards and values with an invalidated tag. Only values
+with tags are opened for that, and the table finds them quickly.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Final, TypeAlias, TypeVar
+
+from crdtcache.cache.backend import Backend
+from crdtcache.cache.presence import accept_all
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
+from crdtcache.core.gc.evicted_keys import is_note
+from crdtcache.core.wire.regional import home_of
+from crdtcache.values.tag_envelope import Marks, marks_in
+
+T = TypeVar("T")
+
+_Steps: TypeAlias = Generator[None, None, T]
+
+# The limits of one step, which then takes a few ms.
+_SCANNED: Final = 16_384  # keys
+_OPENED_BYTES: Final = 8_000_000  # of values with tags
+_OPENING_BYTES: Final = 4_000  # opening a value takes as long as copying so many more bytes
+
+
+class Listing:
+    """One list in the making. Call `step` until it returns True, and then `result`; each under the lock of the node.
+
+    - `wanted`: a prefix, or the keys to choose from. A tuple begins with its first item and a colon.
+    - `known`: list every key that is not deleted, also with an evicted or invalid value. Some may have just expired.
+    - `entry_of`: looks up a tag, instead of `backend.entry`.
+    - `indexes`: whether it may build the index of prefixes. In the middle of another change it must not.
+    """
+
+    def __init__(
+        self,
+        backend: Backend,
+        reading: Reading,
+        wanted: str | list[Key] = "",
+        *,
+        known: bool = False,
+        entry_of: Callable[[Key, Reading], Entry | None] | None = None,
+        indexes: bool = True,
+    ) -> None:
+        self._backend, self._table, self._reading = backend, backend.table, reading
+        self._entry_of = entry_of or backend.entry
+        self._found: list[Key] = []
+        self._steps = self._run(wanted, known=known, indexes=indexes)
+
+    def step(self) -> bool:
+        """Do the next piece of the work. Returns whether the list is complete."""
+        return next(self._steps, True) is True
+
+    def result(self) -> list[Key]:
+        """The keys. Steps that are left are done now."""
+        for _ in self._steps:
+            pass
+        return self._found
+
+    def _run(self, wanted: str | list[Key], *, known: bool, indexes: bool) -> _Steps[None]:
+        is_listed: Callable[[Key], object] | None = None
+        if isinstance(wanted, list):
+            keys = wanted
+        elif wanted or known:
+            while indexes and self._backend.index_step(wanted):
+                yield
+            keys, is_listed = self._backend.keys_below(wanted), self._is_known if known else self._table.shown
+        else:
+            keys = self._table.keys()
+        for start in range(0, len(keys), _SCANNED):
+            if start:
+                yield
+            some = keys[start : start + _SCANNED]
+            if is_listed is not None:
+                some = list(filter(is_listed, some))
+            if not known and (invalid := (yield from self._invalid(self._table.with_tags(some)))):
+                some = [key for key in some if key not in invalid]
+            self._found += some
+
+    def _is_known(self, key: Key) -> bool:
+        entry = self._table.entries.get(key)
+        return key in self._table.sums or (entry is not None and entry[STATE] != DEAD and not is_note(key))
+
+    def _invalid(self, keys: list[Key]) -> _Steps[set[Key]]:
+        """Those of `keys`, which had values with tags, that a lookup would miss."""
+        invalid: set[Key] = set()
+        verdicts: dict[Marks, bool] = {}  # many values share their tags
+        opened, max_drift_ms = 0, self._backend.tuning.max_drift_ms
+        for key in keys:
+            if opened > _OPENED_BYTES:
+                yield
+                opened, verdicts = 0, {}
+            entry = self._table.shown(key)
+            marks = marks_in(entry)
+            if (is_valid := verdicts.get(marks)) is None or home_of(key) is not None:
+                is_valid = accept_all(self._entry_of, key, marks, max_drift_ms, self._reading)
+                if home_of(key) is None:  # a guard treats its own regional key apart
+                    verdicts[marks] = is_valid
+            if entry is None or not is_valid:
+                invalid.add(key)
+            opened += _OPENING_BYTES + (len(value) if entry and isinstance(value := entry[VALUE], bytes) else 0)
+        return invalid
