@@ -388,7 +388,7 @@ def test_b17_after_a_cut_bytes_are_proportional_to_what_changed(changed: int) ->
     sizes: list[int] = []
     world.watch = lambda source, target, data: sizes.append(len(data))
     world.link("a", "b")
-    world.run(2_000)
+    world.run(1_900)  # four contexts in each direction
     assert world.agree()
     assert sum(sizes) <= 1_500 + changed * 150
 
