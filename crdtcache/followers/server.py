@@ -29,6 +29,7 @@ from crdtcache.process.platforms import now, other_user
 from crdtcache.process.socket_folder import RECHECK_S, listen_at
 
 _TICK_S: Final = 0.1
+_IDLE_S: Final = 0.5  # the longest sleep of a ready replica with followers; their frames and all changes end it
 _BUSY_S: Final = (0.001, 0.02)  # bounds of the poll interval while a follower or a member waits: a quarter of that wait
 
 _log = logging.getLogger("crdtcache")
@@ -181,7 +182,9 @@ class Server:
             self._active_s = at_s
         if self._awake or busy:
             return 0.0 if self._awake else min(max(_BUSY_S[0], (at_s - self._active_s) / 4), _BUSY_S[1])
-        return _TICK_S if self._channels else RECHECK_S
+        if not self._channels:
+            return RECHECK_S
+        return _IDLE_S if upstream.ready else _TICK_S
 
     def _advance(self, at_s: float, reading: Reading) -> None:
         if at_s >= self._tick_s:

@@ -88,7 +88,7 @@ class ReachabilityCheck:
     async def watch(self) -> None:
         """Keep the condition of the own address up to date."""
         while True:
-            await trio.sleep(self._replica.tuning.redial_ms / 1_000)
+            await trio.sleep(self._replica.tuning.silent_ms / 1_000)
             with self._lock:
                 address, names = self._replica.profile.advertise, self._replica.links.unreached_by()
             if names:
