@@ -9,6 +9,7 @@ another one. Then use `/metrics` of the web pages: it shows the same numbers for
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 try:
     from prometheus_client import Metric
@@ -18,20 +19,24 @@ except ImportError as error:
     raise ImportError(message) from error
 
 from crdtcache import Node
+from crdtcache.cluster.control_requests import answer
+from crdtcache.node import assembly_of
+from crdtcache.server.http.host_metrics import HostMetrics
 from crdtcache.server.http.metrics import metrics
 
 __all__ = ["NodeCollector"]
 
 
 class NodeCollector(Collector):
-    """Collects the metrics of one node."""
+    """Collects the metrics of one node, and the figures by prefix of all workers of its host."""
 
     def __init__(self, node: Node) -> None:
-        self._node = node
+        self._host = HostMetrics(partial(answer, node, assembly_of(node).loads))
 
     def collect(self) -> Iterator[Metric]:
         """All metrics, as of now."""
-        for name, kind, text, samples in metrics(self._node.status()):
+        (own, *_), of_host = self._host.scrape()
+        for name, kind, text, samples in [*metrics(own), *of_host]:
             family = Metric(name.removesuffix("_total"), text, kind)
             for labels, value in samples:
                 family.add_sample(name, labels, value)

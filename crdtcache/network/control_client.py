@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import socket
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from heapq import nlargest
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from crdtcache.errors import ConfigError
 from crdtcache.process.socket_folder import check_own, directory, is_stale, other_users, remove_if_left
@@ -17,6 +17,7 @@ from crdtcache.process.socket_folder import check_own, directory, is_stale, othe
 _Found = dict[str, Any]
 
 _AT_ONCE = 32  # nodes that are asked together
+_WORKER_S = 2.0  # a worker that takes longer to answer is missing
 
 
 class NotRunning(OSError):
@@ -135,21 +136,44 @@ def running(name: str | Path | None, cluster: str | None = None) -> list[tuple[P
     return found
 
 
-def ask_nodes(origins: Collection[str], request: dict[str, Any], timeout_s: float = 0.3) -> dict[str, _Found]:
-    """The answers of those nodes of this host that have one of these origins, by origin.
+class Workers(NamedTuple):
+    """The other nodes of a cluster on this host, by name: their `answers`, and the pids of those that gave none."""
 
-    Nodes that are slow or gone are left out. `origins`: hex digits, as in `status()`.
+    answers: dict[str, _Found]
+    missing: dict[str, int]
+
+
+def ask_workers(own: Mapping[str, Any], request: dict[str, Any]) -> Workers:
+    """Ask the peers of the node with the status `own` that run on this host, and their followers here.
+
+    A replica forgets a follower that hangs. So any silent node of this user is missing, whatever its cluster may be.
     """
-    begins, found = {origin[:8]: origin for origin in origins}, {}
-    sockets: list[Path] = []
-    with suppress(OSError):  # there may be no folder for temporary files, as in a container that is read-only
-        sockets = sorted(directory().glob("*.sock")) if begins else []
-    for path in sockets:
-        origin = begins.get(path.stem.partition("-")[2])
-        if origin is not None:
-            with suppress(OSError, ValueError):
-                found[origin] = ask(path, request, timeout_s)
-    return found
+    names = {peer["origin"][:8]: peer["name"] for peer in own["peers"]}
+    upstreams = {own["name"], *names.values()}
+    workers = Workers({}, {})
+
+    def ask_one(path: Path) -> None:
+        pid, _, origin = path.stem.partition("-")
+        name = names.get(origin)
+        try:
+            if name is None:
+                node = ask(path, {"do": "node"}, _WORKER_S)
+                if (
+                    node["cluster"] != own["cluster"]
+                    or node["name"] == own["name"]
+                    or node.get("full_node") not in upstreams
+                ):
+                    return
+                name = node["name"]
+            workers.answers[name] = ask(path, request, _WORKER_S)
+        except (NotRunning, ValueError):
+            if pid.isdecimal() and path.exists() and not is_stale(path):
+                workers.missing[name or f"pid {pid}"] = int(pid)
+
+    # There may be no usable folder for temporary files, as in a container that is read-only.
+    with suppress(OSError), ThreadPoolExecutor(_AT_ONCE) as pool:
+        list(pool.map(ask_one, [path for path in directory().glob("*.sock") if own["origin"][:8] not in path.stem]))
+    return Workers(dict(sorted(workers.answers.items())), dict(sorted(workers.missing.items())))
 
 
 def hot_keys_of(answers: Sequence[_Found], limit: int = 10) -> list[tuple[Any, float]]:

@@ -65,8 +65,13 @@ def host_table(answers: Iterable[Mapping[str, Any]]) -> list[Row]:
     ranked = sorted(rows.keys() - {OTHER}, key=lambda group: (-share[group], group))
     for group in ranked[_MOST_ROWS:]:
         add_row(rows[OTHER], rows.pop(group))
+    resets = any(row.get("most_written", [0])[0] >= _OFTEN for group, row in rows.items() if group[0] in (TAGS, CLEARS))
     return [
-        {"name": group.name, **{name: row[name] for name in FIGURES}, "findings": list(_findings(group, row))}
+        {
+            "name": group.name,
+            **{name: row[name] for name in FIGURES},
+            "findings": list(_findings(group, row, resets=resets)),
+        }
         for group, row in sorted(rows.items(), key=lambda each: (each[0] == OTHER, -each[1]["bytes"], each[0]))
     ]
 
@@ -83,7 +88,8 @@ def size_text(size: float) -> str:
     return f"{size:.0f} B"
 
 
-def _findings(group: Group, row: Row) -> Iterator[str]:
+def _findings(group: Group, row: Row, *, resets: bool) -> Iterator[str]:
+    """`resets`: a tag or a namespace is invalidated often, which may explain the misses of any group."""
     size, largest = row.get("largest", (0, None))
     if size >= _LARGE_BYTES:
         yield f"one value takes {size_text(size)}: {_quoted(largest)}"
@@ -99,16 +105,17 @@ def _findings(group: Group, row: Row) -> Iterator[str]:
     elif group in (OTHER, INTERNAL):
         return
     elif unserved >= _OFTEN and unserved > 0.8 * reads:
-        yield f"{100 * unserved / reads:.0f} % of its lookups miss, {_cause_of_misses(row, unserved)}"
+        yield f"{100 * unserved / reads:.0f} % of its lookups miss, {_cause_of_misses(row, unserved, resets=resets)}"
     elif row["writes"] >= _OFTEN and row["writes"] > 1.25 * reads:  # the margin is for the error of the samples
         one = f"; {_quoted(key)} about {times:,} times" if times >= _OFTEN else ""
         yield f"written more often than read on this host, and each write costs every replica CPU{one}"
 
 
-def _cause_of_misses(row: Row, misses: float) -> str:
+def _cause_of_misses(row: Row, misses: float, *, resets: bool) -> str:
     example = f", such as {_quoted(row['missed'])}" if "missed" in row else ""
     if 2 * (row["keys"] + row["evictions"]) >= misses and 2 * row["writes"] >= misses:
-        return f"under many different keys{example}. Does the key contain a time or a random part?"
+        other = ", or do the invalidations in this list reach it" if resets else ""
+        return f"under many different keys{example}. Does the key contain a time or a random part{other}?"
     return f"and few values stay: they are invalidated, expire early or are not stored{example}"
 
 

@@ -28,12 +28,12 @@ class Labels:
 
     def __init__(self) -> None:
         self._rows: dict[str, Row] = {}
-        self._last: dict[str, dict[str, Row]] = {}  # the last report of each node, by prefix
+        self._last: dict[tuple[int, str], dict[str, Row]] = {}  # the last report of each node, by prefix
 
-    def update(self, reports: Mapping[str, Sequence[Row]], missing: Collection[str] = ()) -> dict[str, Row]:
-        """The figures by label, after these `reports` by node. The `missing` nodes still run, but did not answer."""
+    def update(self, reports: Mapping[tuple[int, str], Sequence[Row]], missing: Collection[int] = ()) -> dict[str, Row]:
+        """The figures by label, after these `reports` by pid and name. The pids in `missing` did not answer."""
         seen: Counter[str] = Counter()
-        latest = {node: self._last[node] for node in missing if node in self._last}
+        latest = {node: last for node, last in self._last.items() if node[0] in missing}
         for node, rows in reports.items():
             latest[node], keys = defaultdict(empty_row), Counter[str]()
             for row in rows:

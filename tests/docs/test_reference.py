@@ -18,6 +18,7 @@ from crdtcache.cli.commands import _parser
 from crdtcache.config.env_and_url import READABLE
 from crdtcache.config.settings import ARGUMENTS
 from crdtcache.process.conditions import KINDS as CONDITION_KINDS
+from crdtcache.server.http.host_metrics import HostMetrics
 from crdtcache.server.http.metrics import metrics
 from tests.pages import PAGES, TOP, rows
 
@@ -63,7 +64,7 @@ def test_every_key_of_stats_and_status_is_in_a_table():
 def test_every_metric_is_named():
     """The page gives one rule for the counters of `stats()`."""
     status = Node().status()
-    exported = {metric.name for metric in metrics(status)}
+    exported = {metric.name for metric in [*metrics(status), *HostMetrics(lambda _: {**status, "pid": 1}).scrape()[1]]}
     by_rule = {f"crdtcache_{name}_total" for name in status["stats"]}
     named = set(re.findall(r"`(crdtcache_\w+)`", PAGES["docs/metrics.md"]))
     assert exported - by_rule - named == set()

@@ -6,7 +6,7 @@
     /status  /inspect?key=...     JSON, as `crdtcache status --json` and `crdtcache inspect --json` print it
     /keys?prefix=...  /keys/...   the keys (`keys.KeyResource`)
 
-Decision: an ASGI app without threads, so it runs in trio and in asyncio: at a port of its own, or inside a service.
+Decision: an ASGI app that runs in trio and in asyncio: at a port of its own, or inside a service.
 """
 
 from __future__ import annotations
@@ -15,13 +15,16 @@ import json
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
+from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route, Router
 from starlette.types import ASGIApp
 
+from crdtcache.network.control_client import ask_workers
 from crdtcache.server.http.access import Gatekeeper
-from crdtcache.server.http.dashboard import Dashboard, ask_workers
+from crdtcache.server.http.dashboard import Dashboard
+from crdtcache.server.http.host_metrics import HostMetrics
 from crdtcache.server.http.keys import KeyResource
 from crdtcache.server.http.metrics import exposition
 
@@ -31,6 +34,7 @@ Ask: TypeAlias = Callable[[dict[str, Any]], dict[str, Any]]
 
 def web_app(ask: Ask, keys: KeyResource, token: bytes, *, local: bool) -> ASGIApp:
     """The app of one node. `token`, `local`: as in `Gatekeeper`."""
+    host = HostMetrics(ask)
 
     async def health(_request: Request) -> Response:
         return PlainTextResponse("ok\n")
@@ -40,9 +44,9 @@ def web_app(ask: Ask, keys: KeyResource, token: bytes, *, local: bool) -> ASGIAp
         return PlainTextResponse("ready\n" if ready else "not ready\n", 200 if ready else 503)
 
     async def metrics(_request: Request) -> Response:
-        own = ask({"do": "status"})
-        workers = await ask_workers(own["peers"], {"do": "status"})
-        return PlainTextResponse(exposition([own, *workers.values()]), media_type="text/plain; version=0.0.4")
+        return PlainTextResponse(
+            exposition(*await run_in_threadpool(host.scrape)), media_type="text/plain; version=0.0.4"
+        )
 
     async def status(_request: Request) -> Response:
         return JSONResponse(ask({"do": "status"}))
@@ -54,10 +58,11 @@ def web_app(ask: Ask, keys: KeyResource, token: bytes, *, local: bool) -> ASGIAp
                 key = json.loads(request.query_params["json_key"])
             except (ValueError, RecursionError):
                 return _answer({"error": 'json_key= is JSON, such as ["user",42] for a tuple'})
-        answer = ask({"do": "inspect", "key": key})
+        answer = await run_in_threadpool(ask, {"do": "inspect", "key": key})  # it may read all keys
         if "error" not in answer:
-            others = await ask_workers(ask({"do": "status"})["peers"], {"do": "inspect", "key": key})
-            answer["workers"] = {name: other["sentence"] for name, other in others.items()}
+            others = await run_in_threadpool(ask_workers, ask({"do": "status"}), {"do": "inspect", "key": key})
+            answer["workers"] = {name: other["sentence"] for name, other in others.answers.items()}
+            answer["missing"] = list(others.missing)
         return _answer(answer)
 
     async def list_keys(request: Request) -> Response:

@@ -11,7 +11,7 @@ import base64
 import hashlib
 import re
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable
 from importlib.resources import files
 from typing import Any, Final
 
@@ -19,11 +19,13 @@ from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, Response
 
-from crdtcache.network.control_client import ask_nodes, hot_keys_of
+from crdtcache.network.control_client import Workers, ask_workers, hot_keys_of
+from crdtcache.usage.host_table import host_table
 
 _EVERY_S: Final = 1.0  # for one tab
 _APART_S: Final = 0.4  # two answers, whichever tabs get them
 _MOST_S: Final = 60.0  # for one tab, however many have asked; most of them may be closed
+_STALE_S: Final = 5.0  # the other workers are asked again after this time, even if one of them was slow
 _SHARE: Final = 0.02  # of the time may be spent on asking the other workers
 
 
@@ -42,7 +44,8 @@ class Dashboard:
             "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
         )
         self._next_s = 0.0  # when the last tab that was answered asks again
-        self._workers: dict[str, dict[str, Any]] = {}  # the last answers of the other workers, by name
+        self._workers = Workers({}, {})  # the last answers of the other workers
+        self._round = 0  # how often they were asked
         self._ask_workers_s = 0.0  # when they are asked again
 
     async def page(self, _request: Request) -> Response:
@@ -52,19 +55,37 @@ class Dashboard:
     async def live(self, _request: Request) -> Response:
         """The numbers that the page shows, and in how many seconds it may ask again.
 
-        Lookups, hot keys and conflicts are those of all workers of this service on this host.
+        Lookups, hot keys and conflicts are those of all workers of this service on this host. The memory is that of
+        its fullest replica, because each replica has a limit of its own.
         """
         now = time.monotonic()
         self._next_s = min(max(now + _EVERY_S, self._next_s + _APART_S), now + _MOST_S)
-        own = self._ask({"do": "top"})
+        own = await run_in_threadpool(self._ask, {"do": "top"})
         if now >= self._ask_workers_s:
             self._ask_workers_s = now + 60  # the other tabs do not wait for this one
-            self._workers = await ask_workers(own["peers"], {"do": "top"})
-            self._ask_workers_s = now + (time.monotonic() - now) / _SHARE
-        all_here = [own, *self._workers.values()]
+            self._workers = await run_in_threadpool(ask_workers, own, {"do": "top"})
+            self._round += 1
+            self._ask_workers_s = now + min((time.monotonic() - now) / _SHARE, _STALE_S)
+        all_here = [own, *self._workers.answers.values()]
         conflicts = sorted((each for node in all_here for each in node["conflicts"]), key=lambda each: each["ago"])
-        others = [f"{name}: {text}" for name, node in self._workers.items() for text in node["conditions"]]
+        others = [f"{name}: {text}" for name, node in self._workers.answers.items() for text in node["conditions"]]
+        fullest = max(all_here, key=lambda node: (not node["partial"], node["bytes"]))
+        first = min(all_here, key=lambda node: node["partial"])  # a rate needs the same replica each time
         shown = {
+            "missing": list(self._workers.missing),
+            # The page takes a rate only between two rounds of asking, or the workers would seem idle in between.
+            "round": self._round if self._workers.answers else None,
+            "writes": first["stats"]["entries_received"]
+            + sum(node["stats"]["writes"] for node in all_here if node["partial"] or node is first),
+            "memory": {
+                "keys": fullest["keys"],
+                "bytes": fullest["bytes"],
+                "limit": None if fullest["partial"] else fullest["settings"]["max_bytes"],
+                "maxsize": fullest["settings"]["maxsize"],
+                "evicted": max(node["stats"]["evicted"] for node in all_here if node["partial"] == fullest["partial"]),
+                "partial": fullest["partial"],
+            },
+            "usage": host_table(all_here),
             "workers": [node["name"] for node in all_here],
             "hits": sum(node["stats"]["hits"] for node in all_here),
             "misses": sum(node["stats"]["misses"] for node in all_here),
@@ -73,13 +94,3 @@ class Dashboard:
             "conditions": [*own["conditions"], *others],
         }
         return JSONResponse({**own, **shown, "again_s": round(self._next_s - now, 3)})
-
-
-async def ask_workers(peers: Iterable[Mapping[str, Any]], request: dict[str, Any]) -> dict[str, dict[str, Any]]:
-    """The answers of the connected nodes that run on this host, by name. `peers`: those in `status()`.
-
-    One port shows a single node, so it asks the other workers of its service.
-    """
-    names = {peer["origin"]: peer["name"] for peer in peers if peer["connected"]}
-    answers = await run_in_threadpool(ask_nodes, names, request) if names else {}
-    return {names[origin]: answer for origin, answer in answers.items()}

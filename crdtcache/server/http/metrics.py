@@ -6,7 +6,7 @@ Decision: one table with the type and the help of every number in `Node.stats()`
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from crdtcache.process.conditions import KINDS, conditions_in
@@ -121,20 +121,22 @@ def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield by_region("peers_connected", "gauge", "Connected peers, by region", "connected")
     yield by_region("sent_bytes_total", "counter", "Bytes sent to peers, by region", "sent_bytes")
     yield by_region("received_bytes_total", "counter", "Bytes received from peers, by region", "received_bytes")
+    limit = None if status["partial"] else status["settings"]["max_bytes"]
+    yield Metric("crdtcache_memory_limit_bytes", "gauge", "The max_bytes of a replica", [({}, limit)] if limit else [])
     for stat, (name, text) in _GAUGES.items():
         yield one(name, "gauge", text, stats[stat])
     for stat, text in _COUNTERS.items():
         yield one(f"{stat}_total", "counter", text, stats[stat])
 
 
-def exposition(nodes: Iterable[Mapping[str, Any]]) -> str:
+def exposition(nodes: Sequence[Mapping[str, Any]], of_host: Iterable[Metric] = ()) -> str:
     """The metrics of some nodes as Prometheus reads them: text format 0.0.4. The label `node` tells them apart.
 
-    `nodes`: the `status()` of each.
+    `nodes`: the `status()` of each. The metrics `of_host` get the label of the first node, which has made them.
     """
     merged: dict[str, Metric] = {}
     for status in nodes:
-        for metric in metrics(status):
+        for metric in [*metrics(status), *(of_host if status is nodes[0] else ())]:
             samples = merged.setdefault(metric.name, metric._replace(samples=[])).samples
             samples += [({"node": status["name"], **labels}, value) for labels, value in metric.samples]
     lines = []

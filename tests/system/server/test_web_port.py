@@ -5,10 +5,12 @@ from __future__ import annotations
 import base64
 import datetime as dt
 import json
+import os
 import re
 import socket
 import ssl
 import sys
+import tempfile
 import threading
 import time
 import urllib.parse
@@ -325,8 +327,49 @@ class TestDashboard:
             assert "is here" in found["sentence"]
             assert "is here" in found["workers"][workers[2].name]
 
+    def test_the_memory_and_the_prefixes_of_a_host_count_each_value_once(self):
+        with LocalCluster(2, http="127.0.0.1:0", max_bytes="5MB") as workers:
+            workers[0].set_many({f"user:{number}": "Ada" for number in range(12)} | {"hush:1": 1})
+            assert workers.converged()
+            assert [worker["user:1"] for worker in workers] == ["Ada", "Ada"]
+            ask = Client(workers[0].status()["http"])
+            shown, text = json.loads(ask("/live").body), ask("/metrics").body.decode()
+            assert [shown["memory"][name] for name in ("keys", "limit", "evicted")] == [13, 5_000_000, 0]
+            assert [shown["usage"][0][name] for name in ("name", "keys", "writes", "hits")] == ["user", 12, 12, 2]
+            samples = [each for family in text_string_to_metric_families(text) for each in family.samples]
+            found = {each.name: each.value for each in samples if each.labels.get("prefix") == "user"}
+            assert [found[f"crdtcache_prefix_{name}"] for name in ("keys", "writes_total", "hits_total")] == [12, 12, 2]
+            assert "hush" not in text
+
+    def test_a_worker_that_does_not_answer_is_missing(self, monkeypatch):
+        monkeypatch.setattr(tempfile, "tempdir", tempfile.mkdtemp())  # other tests have silent nodes too
+        over, status = threading.Event(), Node.status
+        with LocalCluster(2, http="127.0.0.1:0") as (serving, stuck):
+            ask = Client(serving.status()["http"])
+            monkeypatch.setattr("crdtcache.network.control_client._WORKER_S", 0.05)
+            monkeypatch.setattr(Node, "status", lambda node: (node is serving or over.wait(60)) and status(node))
+            try:
+                assert json.loads(ask("/live").body)["missing"] == [stuck.name]
+                assert f'crdtcache_workers_missing{{node="{serving.name}"}} 1' in ask("/metrics").body.decode()
+            finally:
+                over.set()
+
+    def test_a_follower_that_is_no_peer_is_counted_or_missing(self, monkeypatch):
+        monkeypatch.setattr(tempfile, "tempdir", tempfile.mkdtemp())
+        with web(listen="127.0.0.1:0") as (cache, ask), Node(peers=[cache.status()["address"]], follow=True) as worker:
+            assert worker.wait_ready(30)
+            worker["a"] = worker.get("b")
+            assert [json.loads(ask("/live").body)[name] for name in ("misses", "writes", "missing")] == [1, 1, []]
+            over = threading.Event()
+            monkeypatch.setattr("crdtcache.network.control_client._WORKER_S", 0.05)
+            monkeypatch.setattr("crdtcache.cluster.control_requests.program_name", lambda: over.wait(60))
+            try:
+                assert json.loads(ask("/inspect?key=a").body)["missing"] == [f"pid {os.getpid()}"]
+            finally:
+                over.set()
+
     def test_a_hundred_tabs_ask_no_more_often_than_five_in_two_seconds(self):
-        nothing = {"name": "web", "peers": [], "stats": {"hits": 0, "misses": 0}}
+        nothing = Node().status()
         dashboard = Dashboard(lambda _request: {**nothing, "hot_keys": [], "conflicts": [], "conditions": []})
         pauses = [json.loads(trio.run(dashboard.live, None).body)["again_s"] for _ in range(100)]
         assert pauses[0] == 1

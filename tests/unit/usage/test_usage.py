@@ -148,14 +148,14 @@ def test_a_fault_beside_healthy_traffic_is_the_only_finding(cache, fault, name, 
 
 def test_a_word_that_few_keys_share_and_a_second_word_are_no_labels(cache):
     cache.set_many({"ada:cart": 1, **{f"orders:grace:{n}": 1 for n in range(20)}})
-    rows = Labels().update({"a": report_of(cache)})
+    rows = Labels().update({(1, "a"): report_of(cache)})
     assert {label: row["keys"] for label, row in rows.items()} == {"orders": 20, "(other)": 1}
 
 
 def test_labels_are_bounded_and_a_late_large_prefix_gets_one():
     labels, rows = Labels(), [{"prefix": word, "seen": 10, "bytes": 10} for word in WORDS[:500]]
-    first = set(labels.update({"a": rows}))
-    later = labels.update({"a": [*rows, {"prefix": "zoo", "seen": 10, "bytes": 1_000}]})
+    first = set(labels.update({(1, "a"): rows}))
+    later = labels.update({(1, "a"): [*rows, {"prefix": "zoo", "seen": 10, "bytes": 1_000}]})
     assert (len(later), later.keys() - first) == (MOST_LABELS, {"zoo"})
     assert sum(row["bytes"] for row in later.values()) == 6_000
 
@@ -164,12 +164,12 @@ def test_a_counter_neither_falls_nor_jumps_when_workers_pause_and_end():
     labels = Labels()
 
     def scrape(missing=(), **hits):
-        return labels.update({n: [{"prefix": "f()", "hits": hits[n]}] for n in hits}, missing)["f()"]["hits"]
+        return labels.update({(ord(n), n): [{"prefix": "f()", "hits": hits[n]}] for n in hits}, missing)["f()"]["hits"]
 
-    assert [scrape(a=5, b=7), scrape(["b"], a=6), scrape(a=6, b=8), scrape(a=6, c=1)] == [12, 13, 14, 15]
+    assert [scrape(a=5, b=7), scrape([ord("b")], a=6), scrape(a=6, b=8), scrape(a=6, c=1)] == [12, 13, 14, 15]
 
 
 def test_counts_that_a_node_merges_are_not_added_twice():
     labels = Labels()
-    labels.update({"a": [{"prefix": "rare", "hits": 5}]})
-    assert labels.update({"a": [{"prefix": "(other)", "hits": 6}]})["(other)"]["hits"] == 6
+    labels.update({(1, "a"): [{"prefix": "rare", "hits": 5}]})
+    assert labels.update({(1, "a"): [{"prefix": "(other)", "hits": 6}]})["(other)"]["hits"] == 6
