@@ -62,3 +62,24 @@ def test_a_tag_that_returns_during_a_key_gc_round_is_not_forgotten():
         cluster.advance("5s")
         assert node.stats()["rounds"]
         assert node.get("session") == "Ada"
+
+
+@pytest.mark.parametrize("evicts", [False, True])
+def test_no_save_beyond_a_partition_undoes_the_log_out_of_a_session_with_its_own_tag(evicts):
+    with MemoryCluster(2) as cluster:
+        here, there = cluster
+        here.set("session", 0, ttl="30m", tags=["session"])
+        assert cluster.converged()
+        cluster.cut(0)
+        here.invalidate_tags("session")
+        here.delete("session")
+        for days in 1, 10:  # each save extends the tag
+            cluster.advance("5s")
+            assert there.set("session", days, ttl=days * DAY, tags=["session"], if_present=True)
+        cluster.heal()
+        assert cluster.converged()
+        if evicts:
+            there.evict("session")
+        for node in cluster:
+            assert node.set("session", 2, tags=["session"], if_present=True) is None
+            assert node.fetch("session") is None
