@@ -13,11 +13,12 @@ for a member of `TextChoices`. Code that was written for a cache that pickles ca
 from __future__ import annotations
 
 import hmac
+import os
 import pickle
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Final
 
 from crdtcache.core.entry import Key, Packed, Value, key_bytes
@@ -29,6 +30,11 @@ PICKLED: Final = 4
 
 _BODY: Final = 33  # where the pickle begins
 _PROTOCOL: Final = 5  # not the highest, so that nodes on different versions of Python read each other
+_LARGE: Final = 8_192  # bytes from which the check of a signature is remembered
+_MOST_VERIFIED: Final = 4_096
+
+#: The large pickles whose signature was right: (secret, cache key, `_fingerprint`).
+_verified: Final[set[tuple[str | bytes, Key, bytes]]] = set()
 
 
 class BadSignature(EncodeError):
@@ -84,14 +90,13 @@ class Pickles:
 
     def load(self, packed: Packed, key: Key) -> object:
         """The value in a pickle that lies under `key`. Raises `EncodeError`."""
-        signature, body = packed[1:_BODY], memoryview(packed)[_BODY:]
         secrets = [secret for secret in self._keys() if secret]
         if not secrets:
             raise EncodeError(f"{key!r:.100} holds a pickle; {self._way_out}")
-        if not any(hmac.compare_digest(signature, _signature(secret, key, body)) for secret in secrets):
+        if not _is_signed(packed, key, secrets):
             raise BadSignature(f"{key!r:.100} holds a pickle that no key of this process has signed for it")
         try:
-            return pickle.loads(body)  # noqa: S301 - this application has signed it
+            return pickle.loads(memoryview(packed)[_BODY:])  # noqa: S301 - this application has signed it
         except MemoryError:
             raise
         except Exception as error:  # its class was renamed, for example
@@ -134,6 +139,36 @@ def _dump(value: object, limit: int | None, key: Key, secret: str | bytes) -> Pa
     if limit is not None and _BODY + len(body) > limit:
         raise ValueTooLarge.of_value(_BODY + len(body), limit)
     return Packed(b"%c%b%b" % (PICKLED, _signature(secret, key, body), body))
+
+
+def _is_signed(packed: Packed, key: Key, secrets: list[str | bytes]) -> bool:
+    """Whether one of `secrets` has signed `packed` for `key`. SHA-256 of a large page takes longer than loading it."""
+    fingerprint = _fingerprint(packed) if len(packed) >= _LARGE else b""
+    if fingerprint and any((secret, key, fingerprint) in _verified for secret in secrets):
+        return True
+    for secret in secrets:
+        if hmac.compare_digest(packed[1:_BODY], _signature(secret, key, memoryview(packed)[_BODY:])):
+            if fingerprint:
+                if len(_verified) >= _MOST_VERIFIED:
+                    _verified.clear()
+                _verified.add((secret, key, fingerprint))
+            return True
+    return False
+
+
+def _fingerprint(packed: Packed) -> bytes:
+    """GMAC of all bytes under a random key, as a universal hash: without the key, nobody can make two that collide.
+
+    The nonce is fixed, so two fingerprints would give the key away. They must never leave this module.
+    """
+    return _gmac()(bytes(12), b"", packed)
+
+
+@cache
+def _gmac() -> Callable[[bytes, bytes, bytes], bytes]:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+    return AESGCM(os.urandom(32)).encrypt
 
 
 def _signature(secret: str | bytes, key: Key, body: bytes | memoryview) -> bytes:

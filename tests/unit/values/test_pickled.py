@@ -17,6 +17,7 @@ import crdtcache
 from crdtcache import ConfigError, EncodeError, Node, ValueTooLarge
 from crdtcache.cluster.control_requests import changes
 from crdtcache.core.entry import VALUE, Packed
+from crdtcache.values import pickled
 from crdtcache.values.pickled import PICKLED
 
 KEY = "the application's, with a comma"
@@ -169,3 +170,21 @@ def test_a_zone_of_dateutil_keeps_its_summer_time(zone, key):
     assert found == start
     assert (found + timedelta(days=7)).isoformat() == "2026-11-04T09:00:00-06:00"
     assert key is None or type(found.tzinfo) is type(start.tzinfo)
+
+
+def test_a_large_pickle_is_verified_once_for_its_bytes_its_key_and_its_secret(monkeypatch):
+    secrets, checks, sign = [KEY], [], pickled._signature
+    pickles = pickled.Pickles(lambda: secrets)
+    stored = pickles.encode(None, Basket("x" * 100_000), None, "page")
+    monkeypatch.setattr(pickled, "_verified", set())
+    monkeypatch.setattr(pickled, "_signature", lambda *arguments: checks.append(1) or sign(*arguments))
+    assert [len(pickles.load(Packed(stored), "page").things) for _ in range(3)] == [100_000] * 3
+    assert len(checks) == 1
+
+    changed = Packed(stored[:50_000] + b"y" + stored[50_001:])
+    for forged, key in [(changed, "page"), (stored, "other page")] * 2:
+        with pytest.raises(pickled.BadSignature):
+            pickles.load(forged, key)
+    secrets[:] = ["its successor"]
+    with pytest.raises(pickled.BadSignature):
+        pickles.load(stored, "page")
