@@ -876,7 +876,7 @@ class Node(MutableMapping[K, V]):
         refuse_loop("wait_ready()", "await node.aready()")
         self._state.use()
         ready = self._assembly.roles.cluster.ready(min_peers, coverage)
-        return self._waiting.wait(ready, timeout)
+        return self._waiting.wait(ready, timeout, "wait_ready")
 
     async def aready(
         self,
@@ -888,7 +888,7 @@ class Node(MutableMapping[K, V]):
         """Wait in trio or asyncio until this node is ready. See `wait_ready`."""
         self._state.use()
         ready = self._assembly.roles.cluster.ready(min_peers, coverage)
-        return await self._waiting.await_(ready, timeout)
+        return await self._waiting.await_(ready, timeout, "wait_ready")
 
     async def aset(
         self,
@@ -1437,11 +1437,11 @@ class Node(MutableMapping[K, V]):
         0
         """
         refuse_loop("repair()", "await node.arepair()")
-        return self._waiting.wait(self._waiting.repairing(peer, timeout), timeout)
+        return self._waiting.wait(self._waiting.repairing(peer, timeout), timeout, "repair")
 
     async def arepair(self, peer: str | None = None, timeout: Seconds = 30.0) -> RepairReport:  # noqa: ASYNC109
         """Compare with peers and exchange the differences, without blocking trio or asyncio. See `repair`."""
-        return await self._waiting.await_(self._waiting.repairing(peer, timeout), timeout)
+        return await self._waiting.await_(self._waiting.repairing(peer, timeout), timeout, "repair")
 
     def wait_replicated(
         self,
@@ -1466,7 +1466,9 @@ class Node(MutableMapping[K, V]):
         'this node does not run: call start()'
         """
         refuse_loop("wait_replicated()", "await node.areplicated()")
-        return self._waiting.wait(self._waiting.acks(version, to, timeout, skip_stalled=skip_stalled), timeout)
+        return self._waiting.wait(
+            self._waiting.acks(version, to, timeout, skip_stalled=skip_stalled), timeout, "wait_replicated"
+        )
 
     async def areplicated(
         self,
@@ -1477,7 +1479,9 @@ class Node(MutableMapping[K, V]):
         skip_stalled: bool = False,
     ) -> Replicated:
         """Wait in trio or asyncio until other nodes have the writes of this node. See `wait_replicated`."""
-        return await self._waiting.await_(self._waiting.acks(version, to, timeout, skip_stalled=skip_stalled), timeout)
+        return await self._waiting.await_(
+            self._waiting.acks(version, to, timeout, skip_stalled=skip_stalled), timeout, "wait_replicated"
+        )
 
     def wait_seen(self, version: Version | str, timeout: Seconds | None = 5.0) -> bool:
         """Wait until the write of `version`, or a later one that replaces it, is here, with all earlier writes of its
@@ -1494,13 +1498,13 @@ class Node(MutableMapping[K, V]):
         refuse_loop("wait_seen()", "await node.aseen()")
         self._state.use()
         seen = self._assembly.roles.cluster.seen(as_version(version), seconds(timeout))
-        return self._waiting.wait(seen, timeout)
+        return self._waiting.wait(seen, timeout, "wait_seen")
 
     async def aseen(self, version: Version | str, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
         """Wait in trio or asyncio until the write of `version` is here. See `wait_seen`."""
         self._state.use()
         seen = self._assembly.roles.cluster.seen(as_version(version), seconds(timeout))
-        return await self._waiting.await_(seen, timeout)
+        return await self._waiting.await_(seen, timeout, "wait_seen")
 
     def digest(self) -> int:
         """64 bits over all visible entries. Nodes of a cluster with equal digests store equal entries.
@@ -1589,6 +1593,7 @@ class Node(MutableMapping[K, V]):
         own = {
             "hits": hits,
             "misses": misses,
+            "fetched": self._state.usage.fetches,
             "writes": self._state.writes,
             "unreadable": self._reader.unreadable,
         }

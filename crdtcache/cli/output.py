@@ -86,7 +86,8 @@ def status_lines(status: dict[str, Any], *, several: bool = False) -> Iterator[s
     elif host.get("role") == "full":
         yield "  holds all keys for this host (one copy per host)"
     stats = status["stats"]
-    yield f"  {stats['hits']} hits, {stats['misses']} misses, {stats['evicted']} evicted, {stats['expired']} expired"
+    misses = f"{stats['misses']} misses" + (f" ({stats['fetched']} then fetched)" if stats.get("fetched") else "")
+    yield f"  {stats['hits']} hits, {misses}, {stats['evicted']} evicted, {stats['expired']} expired"
     for peer in peers:
         if several and (peer["connected"] or (peer["indirect"] and peer["standing"] == "alive")):
             continue

@@ -200,6 +200,8 @@ class Call(Execution):
         shared = [load for load in loads if not load.is_private]
         if may_wait and (yield from cluster_single_flight.fetch(cache, name, shared, took_s)):
             loads = self._still_needed(loads)
+            for load in {*shared} - {*loads}:
+                cache.usage.note_fetch(load.key)
         theirs: set[Load] = set()
         # A renewal is announced even if the function is usually quick: nobody waits for it, and today it may hang.
         is_slow = took_s >= SLOW_S or self._is_detached

@@ -75,18 +75,24 @@ def speak_on_stderr() -> None:
         _log.addHandler(_Fallback())
 
 
-def span(what: str, function: str = "") -> AbstractContextManager[object]:
-    """The span around a `with` block, such as "crdtcache load shop.prices". An exception is recorded in it.
+def span(what: str, function: str = "", *, nested: bool = False) -> AbstractContextManager[Any]:
+    """The span around a `with` block, such as "crdtcache load shop.prices". The block gets the span, or None.
 
-    A hit has none, so it costs nothing. A span has the name of the function and no key, because keys may be secrets,
-    such as the token of a session.
+    There is none if `what` is empty. A `nested` span exists only inside a recorded one, so that the node's own threads
+    begin no traces. A span has the name of the function and no key, because keys may be secrets, such as the token of
+    a session. Errors of this package may quote a key, so only the exception of a `function` is recorded.
 
     Decision: nothing is imported. A program that collects spans has loaded OpenTelemetry itself.
     """
     trace: Any = sys.modules.get("opentelemetry.trace")
     if trace is None or getattr(trace.__spec__, "_initializing", False):  # another thread is just importing it
         return _NO_SPAN
-    found: AbstractContextManager[object] = trace.get_tracer("crdtcache").start_as_current_span(
-        f"crdtcache {what} {function}".rstrip(), attributes={"crdtcache.function": function} if function else None
+    if not what or (nested and not trace.get_current_span().is_recording()):
+        return _NO_SPAN
+    found: AbstractContextManager[Any] = trace.get_tracer("crdtcache").start_as_current_span(
+        f"crdtcache {what} {function}".rstrip(),
+        attributes={"crdtcache.function": function} if function else None,
+        record_exception=bool(function),
+        set_status_on_exception=bool(function),
     )
     return found

@@ -24,6 +24,7 @@ class Metric(NamedTuple):
 _COUNTERS: Final = {
     "hits": "Lookups of this process and its clients that found a value",
     "misses": "Lookups of this process and its clients that found none",
+    "fetched": "Misses of fetch, adapters and cached functions whose value then came from a disk or another node",
     "writes": "Writes of this process and its clients",
     "evicted": "Values dropped for want of room",
     "expired": "Entries whose time was over",
@@ -126,7 +127,7 @@ def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     for stat, (name, text) in _GAUGES.items():
         yield one(name, "gauge", text, stats[stat])
     for stat, text in _COUNTERS.items():
-        yield one(f"{stat}_total", "counter", text, stats[stat])
+        yield one(f"{stat}_total", "counter", text, stats.get(stat, 0))  # a worker may run an older release
 
 
 def exposition(nodes: Sequence[Mapping[str, Any]], of_host: Iterable[Metric] = ()) -> str:

@@ -64,15 +64,44 @@ def test_an_async_load_that_fails_is_a_span_with_its_exception(spans, exporter):
     assert not span.status.is_ok
 
 
-def test_a_fetch_from_another_node_is_a_span(spans):
+def test_a_fetch_from_another_node_is_a_span_and_is_told_from_a_miss(spans, exporter):
     with MemoryCluster(2, tuning=UNCOMPARED) as (one, two):
         one["a"] = "text"
         assert two.wait_seen(one.version("a"), 10)
-        assert two.fetch("a") == "text"
-        assert spans() == []
+        exporter.clear()
+        assert (two.fetch("a"), two.fetch("absent")) == ("text", None)
+        assert (spans(), two.stats()["fetched"]) == ([], 0)
         two.evict("a")
         assert two.fetch("a") == "text"
         assert spans() == ["crdtcache fetch"]
+        assert exporter.get_finished_spans()[0].attributes == {"crdtcache.found": True}
+        two.evict("a")
+        assert two.get_or_set("a", lambda: "loaded") == "text"
+        assert (two.stats()["misses"], two.stats()["fetched"]) == (3, 2)
+
+
+def test_each_call_that_waits_is_a_span_without_its_key(spans, exporter):
+    with MemoryCluster(2) as (one, two):
+        exporter.clear()
+        assert one.wait_ready(10)
+        assert one.add("hush", 1, confirm="region")
+        assert one.wait_replicated(timeout=10)
+        assert two.wait_seen(one.version("hush"), 10)
+        assert one.repair().ok
+        with pytest.raises(TypeError, match="hush"):
+            one.add("hush", "text", confirm="region", counter=True)
+        calls = ["wait_ready", "add", "wait_replicated", "wait_seen", "repair", "add"]
+        assert spans() == [f"crdtcache {call}" for call in calls]
+        assert not any("hush" in span.to_json() for span in exporter.get_finished_spans())
+
+
+@pytest.mark.replica_only("a follower has no disk")
+def test_a_wait_for_the_disk_is_a_span_only_inside_a_request(spans, tmp_path):
+    with Node(listen=None, control=False, path=tmp_path, durability="safe") as cache:
+        cache["a"] = 1
+        with trace.get_tracer("app").start_as_current_span("request"):
+            cache["a"] = 2
+    assert spans() == ["crdtcache save", "request"]
 
 
 def test_it_may_be_imported_just_now_by_another_thread(monkeypatch):
