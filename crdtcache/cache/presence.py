@@ -17,9 +17,8 @@ from collections.abc import Callable
 from crdtcache.cache import tags as tagging
 from crdtcache.cache.backend import Backend
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import VALUE, Entry, Key, is_tagged, lacks_marks
+from crdtcache.core.entry import VALUE, Entry, Key, is_guard, is_tagged, lacks_marks
 from crdtcache.core.table.table import Table
-from crdtcache.core.wire.regional import home_of
 from crdtcache.errors import CounterError
 from crdtcache.values.tag_envelope import Marks, marks_in
 
@@ -51,13 +50,9 @@ def accept_all(
 
 
 def evicted_part(table: Table, key: Key) -> Key | None:
-    """The key of an evicted value that a decision on `key` needs: `key` itself, or its guard. None if it needs none."""
+    """`key` if a decision on it needs its evicted value, else None. The ghosts of tags and guards say enough."""
     entry = table.entries.get(key)
-    if lacks_marks(entry):
-        return key
-    if home_of(key) is None:
-        return None
-    return next((guard for guard, _, _ in marks_in(entry) if lacks_marks(table.entries.get(guard))), None)
+    return key if lacks_marks(entry) and not is_guard(entry) else None
 
 
 def touch(backend: Backend, key: Key, expires_at: int, reading: Reading) -> bool:

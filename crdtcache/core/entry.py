@@ -25,7 +25,7 @@ from typing import Final, NamedTuple, TypeAlias, TypeGuard
 import msgpack
 import xxhash
 
-from crdtcache.core.clock import MARKED, PIN, STEP
+from crdtcache.core.clock import GUARDING, MARKED, PIN, STEP
 from crdtcache.errors import EncodeError, KeyTypeError
 
 Key: TypeAlias = "str | bytes | int | tuple[Key, ...]"
@@ -39,6 +39,9 @@ class Packed(bytes):
 
 TAGGED: Final = 3
 """The first byte of a value with tags."""
+
+GUARD: Final = Packed(b"\x03\x93\xc0\xc2\x91\x93\xa0\x00\x00")
+"""The value under the plain key of regional values: None, with a tag that is never valid (`cache.tags`)."""
 
 Value: TypeAlias = "str | bytes | int | float | bool | Packed | tuple[int, int] | None"
 """A scalar, or a `Packed`.
@@ -155,9 +158,23 @@ def is_tagged(value: object) -> TypeGuard[Packed]:
     return value.__class__ is Packed and value[:1] == b"\x03"
 
 
+def kind_of(value: Value) -> int:
+    """How far above a multiple of `STEP` the stamp of `value` is, unless it is pinned."""
+    if not is_tagged(value):
+        return 0
+    return GUARDING if len(value) < 24 and value.endswith(GUARD[3:]) else MARKED  # a guard may hold a few bytes
+
+
+def is_guard(entry: Entry | None) -> bool:
+    """Whether `entry` is known to be nothing but the guard of regional values, in memory or evicted."""
+    if entry is None:
+        return False
+    return (entry[STAMP] % STEP if entry[STATE] == GHOST else kind_of(entry[VALUE])) == GUARDING
+
+
 def lacks_marks(entry: Entry | None) -> bool:
     """Whether `entry` is the ghost of a value with tags. Its stamp says so, as that of a pin does."""
-    return entry is not None and entry[STATE] == GHOST and entry[STAMP] % STEP == MARKED
+    return entry is not None and entry[STATE] == GHOST and entry[STAMP] % STEP in (MARKED, GUARDING)
 
 
 def beats(a: Entry, b: Entry) -> bool:

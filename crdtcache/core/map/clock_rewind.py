@@ -15,7 +15,7 @@ the other one crashes.
 
 from __future__ import annotations
 
-from crdtcache.core.clock import COUNTER_BITS, MARKED, PIN, STEP, Reading, stamp_ms
+from crdtcache.core.clock import COUNTER_BITS, GUARDING, MARKED, PIN, STEP, Reading, stamp_ms
 from crdtcache.core.entry import (
     AS_OF,
     DEAD,
@@ -34,7 +34,7 @@ from crdtcache.core.events import Moved
 from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
 
-_KINDS = (PIN, MARKED)  # a new stamp is pinned or marked as the former one, or neither
+_KINDS = (PIN, MARKED, GUARDING)  # a new stamp has the same kind as the former one, or none
 
 
 def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[Moved]:

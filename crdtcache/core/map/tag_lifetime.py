@@ -11,9 +11,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, STAMP, STATE, Entry, Key
+from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, STAMP, STATE, Entry, Key, is_guard
 from crdtcache.core.map.internal_keys import is_tag
-from crdtcache.core.wire.regional import is_guard
 
 SLACK_MS: Final = 60_000
 """A tag outlives its values by at least so long. So two expiries that differ by less need no further touch."""

@@ -19,14 +19,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, cast
 
-from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, Packed, is_tagged
+from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key
+from crdtcache.core.entry import GUARD as GUARD  # noqa: PLC0414
 from crdtcache.core.wire.messages import ItemColumns, Message, Part, Push, Slice
 
 ABSENT: Final = 255
 """The kind of a PART that says: the value is not here."""
-
-GUARD: Final = Packed(b"\x03\x93\xc0\xc2\x91\x93\xa0\x00\x00")
-"""The value under the plain key of regional values: None, with a tag that is never valid (`cache.tags`)."""
 
 _MARK: Final = b"@region"
 
@@ -46,11 +44,6 @@ def home_of(key: object) -> str | None:
     if key.__class__ is tuple and len(key) == 3 and key[0].__class__ is bytes and key[0] == _MARK:
         return key[1] if key[1].__class__ is str else None
     return None
-
-
-def is_guard(entry: Entry | None) -> bool:
-    """Whether `entry` is known to be nothing but the guard of regional values. It may hold a few bytes of its own."""
-    return entry is not None and is_tagged(value := entry[VALUE]) and len(value) < 24 and value.endswith(GUARD[3:])
 
 
 def is_foreign(key: object, home: str) -> bool:

@@ -2,7 +2,10 @@
 
 import pytest
 
+from crdtcache import Node
+from crdtcache.core.entry import EXPIRES
 from crdtcache.node import assembly_of
+from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
 
 DAY = 86_400
@@ -43,22 +46,26 @@ def test_a_guard_lasts_for_the_value_of_each_region():
             cluster.advance("5ms")
         cluster.advance("5s")
         assert all(
-            assembly_of(node).reader.visible("cart:7")[4] > assembly_of(node).loads.now_ms() + 30_000 * DAY
+            assembly_of(node).reader.visible("cart:7")[EXPIRES] > assembly_of(node).loads.now_ms() + 30_000 * DAY
             for node in cluster
         )
 
 
 def test_a_tag_that_returns_during_a_key_gc_round_is_not_forgotten():
-    with MemoryCluster(2, maxsize=50, max_bytes=300_000) as cluster:
+    """The writer begins the round. Its touch reaches the two others while they still wait for each other's names."""
+    with MemoryCluster(3, maxsize=50, max_bytes=300_000) as cluster:
         node = cluster[0]
         node.set("earlier visit", 1, tags=["user"])
         cluster.latency("200ms")
         rounds, pages = assembly_of(node).state.replica._components.rounds, iter(range(20_000))
-        while not (rounds.is_running and rounds._round.done):
-            node.set_many({next(pages): "page" for _ in range(10)})
+        with cluster.clock.exact():
+            while not rounds.is_running:
+                node.set_many({next(pages): "page" for _ in range(10)})
+                cluster.advance("1ms")
             cluster.advance("20ms")
-        assert "__tag__:user" not in node
-        node.set("session", "Ada", tags=["user"])
+            assert len(rounds._round.done) == 1
+            assert "__tag__:user" not in node
+            node.set("session", "Ada", tags=["user"])
         cluster.advance("5s")
         assert node.stats()["rounds"]
         assert node.get("session") == "Ada"
@@ -83,3 +90,23 @@ def test_no_save_beyond_a_partition_undoes_the_log_out_of_a_session_with_its_own
         for node in cluster:
             assert node.set("session", 2, tags=["session"], if_present=True) is None
             assert node.fetch("session") is None
+
+
+def test_an_evicted_guard_is_extended_with_its_value():
+    clock = FakeClock()
+    node = Node(clock=clock)
+    carts = node.namespace("cart", regional=True)
+    carts.set("7", "tea", ttl="30m")
+    assert node.evict("cart:7")
+    assert carts.touch("7", "1d")
+    clock.tick("5h")
+    assert carts["7"] == "tea"
+
+
+def test_an_evicted_value_under_the_plain_key_keeps_its_own_expiry():
+    node = Node()
+    node.set("cart:7", "ordinary", ttl=60, tags=["carts"])
+    node.evict("cart:7")
+    before = assembly_of(node).reader.visible("cart:7")
+    node.namespace("cart", ttl="1d", regional=True).get_or_set("7", "tea")
+    assert assembly_of(node).reader.visible("cart:7") == before
