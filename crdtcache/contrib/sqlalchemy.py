@@ -12,17 +12,20 @@ passes the session, or one of its objects, to the decorated function. For a `Con
 from __future__ import annotations
 
 import functools
+import re
 import weakref
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 try:
+    import sqlalchemy
     from sqlalchemy import event
     from sqlalchemy.engine import Engine
     from sqlalchemy.orm import Session, mapperlib, object_session
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.sqlalchemy needs SQLAlchemy ({error}): pip install sqlalchemy") from error
 
+from crdtcache.errors import ConfigError
 from crdtcache.loading.transactions import Transaction, finders
 from crdtcache.values.libraries import is_mapped
 
@@ -51,6 +54,9 @@ class _OfSession(Transaction):
 
 def follow_sessions() -> None:
     """Follow the transactions that sessions begin from now on. A second call changes nothing."""
+    # Earlier releases run an `AsyncSession` in a copy of the caller's context, which hides its transaction.
+    if [int(number) for number in re.findall(r"\d+", sqlalchemy.__version__)] < [1, 4, 36]:
+        raise ConfigError(f"follow_sessions() needs SQLAlchemy 1.4.36 or later, and this is {sqlalchemy.__version__}")
     if _in_arguments in finders:
         return
     finders.append(_in_arguments)

@@ -29,6 +29,7 @@ def test_an_evicted_value_is_fetched_for_flask():
 
 def test_flasks_views_and_functions():
     script("""
+    from importlib.metadata import version
     from flask import Flask, abort, jsonify
     from flask_caching import Cache
     from crdtcache.testing import FakeClock
@@ -66,7 +67,9 @@ def test_flasks_views_and_functions():
 
     client = app.test_client()
     first, second = client.get("/missing"), client.get("/missing")
-    assert (first.status, first.data) == (second.status, second.data) and runs.pop() == "missing" and not runs
+    assert (first.status, first.data) == (second.status, second.data)
+    assert runs == ["missing"] * (2 if version("flask-caching") < "2.1" else 1)  # the oldest caches no errors
+    runs.clear()
     first, second = client.get("/page"), client.get("/page")
     assert (first.status, first.headers["X-Some"], first.json) == (second.status, second.headers["X-Some"], second.json)
     assert client.get("/alone").headers == client.get("/alone").headers
@@ -122,6 +125,7 @@ def test_a_delete_of_flasks_memoized_results_wins_over_a_run_that_has_not_heard_
 
 def test_flask_keeps_what_a_view_has_sent_whatever_its_class():
     script("""
+    from importlib.metadata import version
     from flask import Flask, make_response, request
     from flask_caching import Cache, CachedResponse
 
@@ -143,7 +147,8 @@ def test_flask_keeps_what_a_view_has_sent_whatever_its_class():
 
     client = app.test_client()
     assert [client.get("/short").text for _ in range(2)] == ["page", "page"] and len(runs) == 1
-    assert [client.get("/search").status_code for _ in range(2)] == [400, 400] and len(runs) == 2
+    assert [client.get("/search").status_code for _ in range(2)] == [400, 400]
+    assert len(runs) == (3 if version("flask-caching") < "2.1" else 2)  # the oldest caches no errors
     with app.app_context():
         assert cache.cache.node.ttl("view//short") <= 5
     """)

@@ -7,7 +7,7 @@ from contextlib import nullcontext, suppress
 
 import pytest
 
-from crdtcache import MISSING, Node
+from crdtcache import MISSING, ConfigError, Node
 from crdtcache.testing import FakeClock
 from tests.extras import needed
 from tests.system.transactions.test_deferred import status
@@ -15,20 +15,19 @@ from tests.system.transactions.test_deferred import status
 sa, orm = needed("sqlalchemy"), needed("sqlalchemy.orm")
 
 
-class Base(orm.DeclarativeBase):
-    pass
+Base = orm.declarative_base()  # as SQLAlchemy 1.4 has it too
 
 
 class Item(Base):
     __tablename__ = "item"
-    id = orm.mapped_column(sa.Integer, primary_key=True)
-    price = orm.mapped_column(sa.Integer)
+    id = sa.Column(sa.Integer, primary_key=True)
+    price = sa.Column(sa.Integer)
 
 
 @pytest.fixture
 def sessions(tmp_path):
     needed("crdtcache.contrib.sqlalchemy").follow_sessions()
-    engine = sa.create_engine(f"sqlite:///{tmp_path}/shop.db")
+    engine = sa.create_engine(f"sqlite:///{tmp_path}/shop.db", future=True)
     Base.metadata.create_all(engine)
     sessions = orm.sessionmaker(engine)
     with sessions.begin() as session:
@@ -206,3 +205,9 @@ def test_a_stale_result_hides_no_failed_flush_of_the_caller(sessions, is_own):
     with nullcontext() if is_own else pytest.raises(sa.exc.IntegrityError), sessions.begin() as session:
         session.add(Item(id=2))
         assert load() == "old"
+
+
+def test_an_older_release_gets_an_error_that_names_the_minimum(monkeypatch):
+    monkeypatch.setattr(sa, "__version__", "1.4.9")
+    with pytest.raises(ConfigError, match=r"needs SQLAlchemy 1\.4\.36 or later"):
+        needed("crdtcache.contrib.sqlalchemy").follow_sessions()

@@ -5,10 +5,12 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
+import pydantic
+
 FAMILIES = ("dataclass", "attrs", "model", "pydantic dataclass", "named tuple")
 
 _HEAD = """\
-import dataclasses, datetime, decimal, enum, functools, typing, uuid
+import dataclasses, datetime, decimal, enum, functools, typing
 import attrs, pydantic
 T = typing.TypeVar("T")
 """
@@ -23,11 +25,11 @@ _ENUMS = [
 ]
 _VALUES = [  # a default, and another value
     ("False", "True"),
-    ("0", "2**70"),
+    ("0", "2**62"),
     ("None", "{'a': [1.5, (2, 'é')]}"),
     ("()", "decimal.Decimal('1.50')"),
     ("''", "datetime.datetime(2020, 1, 2, tzinfo=datetime.UTC)"),
-    ("1.0", "uuid.UUID(int=7)"),
+    ("1.0", "datetime.timedelta(7)"),
     ("Kind.B", "Kind.A"),
 ]
 _DATACLASS = {
@@ -101,6 +103,8 @@ class Module:
 
     def source(self) -> str:
         options, generic = f"slots={self.has_slots}, frozen={self.is_frozen}", "typing.Generic[T]," * self.is_generic
+        if self.family == "pydantic dataclass" and pydantic.VERSION == "2.0":  # it cannot construct one with slots
+            options = f"frozen={self.is_frozen}"
         extra = "allow" if self.allows_extra else "ignore"
         head = {
             "dataclass": f"@dataclasses.dataclass({options})\nclass Item({generic}):",
@@ -110,7 +114,7 @@ class Module:
             "named tuple": f"class Item(typing.NamedTuple, {generic}):",
         }[self.family]
         fields = sorted(self.fields, key=lambda field: field.role != "required")
-        body = ["kind: Kind", *(_DECLARATIONS[self.family][field.role].format(**vars(field)) for field in fields)]
+        body = ["kind: typing.Any", *(_DECLARATIONS[self.family][field.role].format(**vars(field)) for field in fields)]
         if computed := [field for field in fields if field.role in ("computed", "overwritten")]:
             is_guarded = self.is_frozen and self.family != "model"
             assign = " object.__setattr__(self, {name!r}, {value})" if is_guarded else " self.{name} = {value}"
@@ -122,5 +126,5 @@ class Module:
         given += ["more=1"] * (self.family == "model" and self.allows_extra)
         # Before Python 3.11.9, `Item[int](...)` fails for a frozen dataclass with slots.
         kind = "Item[int]" if self.is_generic and not (self.has_slots and self.is_frozen) else "Item"
-        make = f"def make() -> {kind}: return {kind}(kind=Kind.A, {', '.join(given)})"
+        make = f"def make(kind: Kind = Kind.A) -> {kind}: return {kind}(kind=kind, {', '.join(given)})"
         return "\n".join([_HEAD, self.enum, head, *(f" {line}" for line in body), make])

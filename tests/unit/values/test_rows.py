@@ -12,11 +12,9 @@ from crdtcache.values.format import decode, encode, encode_tree
 from tests.extras import needed
 
 sa, orm, mutable = needed("sqlalchemy"), needed("sqlalchemy.orm"), needed("sqlalchemy.ext.mutable")
-sqlmodel = needed("sqlmodel")
 
 
-class Base(orm.DeclarativeBase):
-    pass
+Base = orm.declarative_base()  # as SQLAlchemy 1.4 has it too
 
 
 class Role(enum.Enum):
@@ -25,41 +23,59 @@ class Role(enum.Enum):
 
 class Team(Base):
     __tablename__ = "team"
-    id = orm.mapped_column(sa.Integer, primary_key=True)
-    title = orm.mapped_column("name", sa.String)
-    history = orm.mapped_column(sa.String, deferred=True)
-    options = orm.mapped_column(mutable.MutableDict.as_mutable(sa.JSON))
+    id = sa.Column(sa.Integer, primary_key=True)
+    title = sa.Column("name", sa.String)
+    history = orm.deferred(sa.Column(sa.String))
+    options = sa.Column(mutable.MutableDict.as_mutable(sa.JSON))
     members = orm.relationship("Member", back_populates="team", order_by="Member.id")
 
 
 class Member(Base):
     __tablename__ = "member"
-    id = orm.mapped_column(sa.Integer, primary_key=True)
-    role = orm.mapped_column(sa.Enum(Role))
-    team_id = orm.mapped_column(sa.ForeignKey("team.id"))
+    id = sa.Column(sa.Integer, primary_key=True)
+    role = sa.Column(sa.Enum(Role))
+    team_id = sa.Column(sa.ForeignKey("team.id"))
     team = orm.relationship(Team, back_populates="members")
 
 
-class Note(orm.MappedAsDataclass, Base):
-    __tablename__ = "note"
-    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
-    text: orm.Mapped[str]
+@Base.registry.mapped
+@dataclasses.dataclass
+class Note:
+    __table__ = sa.Table(
+        "note", Base.metadata, sa.Column("id", sa.Integer, primary_key=True), sa.Column("text", sa.String)
+    )
+    id: int
+    text: str
 
 
-class Product(sqlmodel.SQLModel, table=True):
-    id: int | None = sqlmodel.Field(default=None, primary_key=True)
-    name: str
+RECORDS = [Note]
+if not sa.__version__.startswith("1."):
+    sqlmodel = needed("sqlmodel")
+
+    class Modern(orm.DeclarativeBase):
+        metadata = Base.metadata
+
+    class Memo(orm.MappedAsDataclass, Modern):
+        __tablename__ = "memo"
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+        text: orm.Mapped[str]
+
+    class Product(sqlmodel.SQLModel, table=True):
+        id: int | None = sqlmodel.Field(default=None, primary_key=True)
+        text: str
+
+    RECORDS += [Memo, Product]
 
 
 @pytest.fixture
 def session():
     engine = sa.create_engine("sqlite://")
     Base.metadata.create_all(engine)
-    sqlmodel.SQLModel.metadata.create_all(engine)
+    RECORDS[-1].__table__.create(engine, checkfirst=True)
     with orm.Session(engine) as session:
         members = [Member(id=1, role=Role.ADMIN), Member(id=2)]
         session.add(Team(id=1, title="red", history="long", options={"size": 2}, members=members))
-        session.add_all([Note(1, "hello"), Product(id=1, name="tea")])
+        session.add_all(kind(id=1, text="hello") for kind in RECORDS)
         session.commit()
         session.expunge_all()
         yield session
@@ -74,10 +90,18 @@ def test_rows_and_mappings(session):
     query = sa.select(Team.id, Team.title, Member.id, sa.func.count()).join(Member).where(Member.id == 1)
     row, mapping = session.execute(query).one(), session.execute(query).mappings().one()
     found_row, found_mapping = again([row, mapping])
-    assert (type(found_row), found_row, found_row._fields, found_row.title) == (sa.Row, row, row._fields, "red")
-    assert (type(found_mapping), dict(found_mapping)) == (sa.RowMapping, dict(mapping))
+    assert (type(found_row), found_row, found_row._fields, found_row.title) == (type(row), row, row._fields, "red")
+    assert (type(found_mapping), dict(found_mapping)) == (sa.engine.RowMapping, dict(mapping))
     assert again(session.execute(sa.text("select 1 as a, 2 as a")).one()) == (1, 2)
     assert again(session.execute(sa.select(Team, Note).join(Note, Note.id == Team.id)).one()).Team.title == "red"
+
+
+def test_a_row_of_a_connection_keeps_its_class(session):
+    """That of SQLAlchemy 1.4 is a `LegacyRow`, which also allows `row["a"]`."""
+    row = session.connection().execute(sa.text("select 1 as a")).one()
+    assert (type(again(row)), again(row).a) == (type(row), 1)
+    if type(row) is not sa.engine.Row:
+        assert (again(row)["a"], dict(again(row)), "a" in again(row)) == (1, {"a": 1}, "a" in row)
 
 
 def test_an_object_comes_back_detached_with_its_loaded_relationships(session):
@@ -104,7 +128,7 @@ def test_a_copy_joins_a_session_and_saves_its_changes(session):
     assert session.scalar(sa.select(Team.options)) == {"size": 3}
 
 
-@pytest.mark.parametrize("kind", [Note, Product])
+@pytest.mark.parametrize("kind", RECORDS)
 def test_mapped_dataclasses_and_sqlmodel_tables_in_annotations(session, kind):
     @Node().cached(key="one")
     def load() -> kind | None:
@@ -113,13 +137,14 @@ def test_mapped_dataclasses_and_sqlmodel_tables_in_annotations(session, kind):
     assert register(kind) is kind
     first, second = load(), load()
     assert (load.cache_info().hits, type(second), sa.inspect(second).detached) == (1, kind, True)
-    plain = dataclasses.asdict if kind is Note else kind.model_dump
+    plain = dataclasses.asdict if dataclasses.is_dataclass(kind) else kind.model_dump
     assert plain(first) == plain(second)
 
 
+@pytest.mark.skipif(len(RECORDS) == 1, reason="SQLModel needs SQLAlchemy 2")
 def test_an_object_without_a_row_stays_transient():
-    found = again(Product(name="new"))
-    assert (sa.inspect(found).transient, found.model_dump(exclude_unset=True)) == (True, {"name": "new"})
+    found = again(Product(text="new"))
+    assert (sa.inspect(found).transient, found.model_dump(exclude_unset=True)) == (True, {"text": "new"})
 
 
 def test_expired_and_changed_objects_are_refused(session):
