@@ -55,6 +55,13 @@ def _new_writer(maxsize: int | None, max_bytes: int) -> compiled.MirrorWriter:
         os.close(descriptor)
 
 
+def shrink(table: Table) -> None:
+    """Free the shared memory that a replica's `table` no longer needs, as after a clear. Any thread, without a lock."""
+    while _is_possible(table) and isinstance(mirror := table.mirror, compiled.MirrorWriter):
+        if not mirror.shrink(table.budget.value_bytes):
+            return
+
+
 @cache  # once for each cause, and not for each connection
 def _warn_of_no_mirror(cause: str) -> None:
     _log.warning("workers ask their replica for each value that they do not keep, because %s", cause)

@@ -81,6 +81,7 @@ class Digest(Part):
 class MirrorWriter:
     descriptor: int
     def __init__(self, descriptor: int, most_values: int, most_bytes: int, seed: int, /) -> None: ...
+    def shrink(self, value_bytes: int, /) -> bool: ...
 
 class MirrorReader:
     used: set[Key]

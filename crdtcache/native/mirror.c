@@ -127,6 +127,12 @@ static void free_chunks(Mirror *mirror, uint64_t count)
                   ring_offset(mirror->buckets) + mirror->freed % mirror->capacity, CHUNK);
 }
 
+/* The memory that the ring may take beside a table with so many bytes of values. */
+static uint64_t window_of(const Mirror *mirror, uint64_t value_bytes)
+{
+    return Py_MIN(mirror->capacity, LEAST_WINDOW + value_bytes);
+}
+
 /* The bytes of a stored value. Returns its kind, or -1 if it is not copied. `*owner` holds the bytes. */
 static int describe(PyObject *value, struct iovec *content, uint64_t *number, PyObject **owner)
 {
@@ -188,7 +194,7 @@ void mirror_put(Table *table, Record *record)
     }
     Entry entry;
     record_read(record, &entry);
-    uint64_t number, window = Py_MIN(mirror->capacity, LEAST_WINDOW + (uint64_t)budget_value_bytes(table));
+    uint64_t number, window = window_of(mirror, budget_value_bytes(table));
     PyObject *owner = NULL;
     struct iovec value;
     int kind = describe(entry.value, &value, &number, &owner);
@@ -253,6 +259,20 @@ static PyObject *writer_new(PyTypeObject *type, PyObject *arguments, PyObject *k
     return (PyObject *)mirror;
 }
 
+/* shrink(the bytes of the table's values). Frees some chunks, and returns whether there are more to free. It keeps the GIL,
+ * so it needs no lock. */
+static PyObject *writer_shrink(Mirror *mirror, PyObject *argument)
+{
+    uint64_t window = window_of(mirror, PyLong_AsUnsignedLongLong(argument));
+    if (PyErr_Occurred())
+        return NULL;
+    if (mirror->process != getpid())
+        Py_RETURN_FALSE;
+    raise_floor(mirror, mirror->head > window ? mirror->head - window : 0);
+    free_chunks(mirror, CHUNKS_FREED);
+    return PyBool_FromLong(mirror->freed + CHUNK <= atomic_load(&mirror->header->floor));
+}
+
 /* A mirror that nobody keeps up to date must show nothing. */
 static void writer_free(Mirror *mirror)
 {
@@ -271,6 +291,7 @@ PyTypeObject MirrorWriterType = {
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_new = writer_new,
     .tp_dealloc = (destructor)writer_free,
+    .tp_methods = (PyMethodDef[]){{"shrink", (PyCFunction)writer_shrink, METH_O}, {NULL}},
     .tp_members = (PyMemberDef[]){{"descriptor", T_INT, offsetof(Mirror, descriptor), READONLY}, {NULL}},
 };
 

@@ -115,8 +115,12 @@ def replica_driver(
 ) -> Driver:
     """The driver of a replica. Raises `ConfigError` for errors that show without the network."""
     from crdtcache.network.driver import Driver
+    from crdtcache.runtime.free_memory import MemoryReturn
 
-    def both_ticks() -> None:
+    memory = MemoryReturn(replica)
+
+    def all_ticks() -> None:
+        memory.tick()
         components.tick()
         tick()
 
@@ -135,7 +139,7 @@ def replica_driver(
         parent=parent,
         control=components.control(replica.origin),
         clients=components.clients(),
-        tick=both_ticks,
+        tick=all_ticks,
         waiters=components.state.waiters,
         take_follower=take_follower,
         has_disk=settings.path is not None,

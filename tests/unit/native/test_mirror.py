@@ -148,6 +148,22 @@ def test_many_laps_of_the_ring_show_no_wrong_value_and_give_memory_back():
     assert os.fstat(host.descriptor).st_blocks * 512 < 10_000_000  # of 100 MB that were written
 
 
+@pytest.mark.parametrize("is_cleared", [True, False], ids=["cleared", "deleted"])
+def test_the_memory_of_removed_values_goes_back_without_a_further_copy(is_cleared):
+    host = Host(max_bytes=30_000_000)
+    entries = [host.share(key, bytes(200_000)) for key in range(100)]
+    shared_memory.shrink(host.table)
+    assert [host.read(key) for key in range(100)] == entries
+    if is_cleared:
+        host.table.hide_all()
+    for key in range(0 if is_cleared else 99):
+        host.table.replace(key, None, entries[key])
+    shared_memory.shrink(host.table)
+    assert os.fstat(host.descriptor).st_blocks * 512 < (1_000_000 if is_cleared else 6_000_000)
+    assert host.read(99) == (None if is_cleared else entries[99])
+    assert host.share("next", 1) == host.read("next")
+
+
 def test_a_file_of_another_layout_is_not_read(caplog):
     host, other = Host(), compiled.new_memory_file()
     os.write(other, b"mirror2\0" + bytes(100))

@@ -1,0 +1,94 @@
+"""Returns the memory of removed values to the system, so that `max_bytes` holds for the process.
+
+glibc gives each thread an arena, and reuses freed memory only within that arena. It also keeps all pages below a value
+that stays. So a cache that one thread has filled and another one refills takes twice its limit. `malloc_trim` releases
+the free pages of all arenas. Other C libraries have no such call, and only the shared memory is freed there.
+
+Decision: trim when the process has grown beyond its table, and look for that only while values are being replaced.
+Refused: a trim after a number of freed bytes. One steady writer reuses its memory, and would pay for nothing.
+
+Decision: a thread that lives only meanwhile. A trim can take 20 ms, for which the network must not stall.
+"""
+
+from __future__ import annotations
+
+import mmap
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from crdtcache.core.replica import Replica
+from crdtcache.followers import shared_memory
+from crdtcache.process.platforms import now
+
+_LEAST_BYTES: Final = 4_000_000  # less is not worth a trim
+_SHARE: Final = 16  # the process may grow by this fraction of the table between two trims
+_WATCH_S: Final = 0.25  # longer than the time between two ticks of a busy driver
+_PAUSE_S: Final = 0.01  # between two looks at the size of the process
+
+
+class MemoryReturn:
+    """Watches the memory of one replica's process. The driver calls `tick`, outside the lock."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._table, self._journal = replica.table, replica.report.journal
+        self._bytes, self._changes = 0, self._journal.replaced  # at the last tick
+        self._most_bytes = 0  # of the table, so far
+        self._turnover = 0  # an estimate of the bytes that were stored or removed since the last watch began
+        self._least_surplus = self._surplus()  # since the last trim
+        self._until_s = 0.0
+        self._thread: threading.Thread | None = None
+
+    def tick(self) -> None:
+        """Watch the process for a while, if enough values have come or gone."""
+        size, changes = self._table.budget.bytes, self._journal.replaced
+        replaced = (changes - self._changes) * size // (self._table.budget.live + 1)
+        self._turnover += max(replaced, self._bytes - size)
+        self._bytes, self._changes, self._most_bytes = size, changes, max(size, self._most_bytes)
+        if self._most_bytes < _LEAST_BYTES or 4 * self._turnover < self._slack():
+            return
+        self._turnover, self._until_s = 0, now() + _WATCH_S
+        if self._thread is None or not self._thread.is_alive():
+            self._thread = threading.Thread(target=self._watch, name="crdtcache memory", daemon=True)
+            with suppress(RuntimeError):  # the system refuses a thread; a later tick tries again
+                self._thread.start()
+
+    def _slack(self) -> int:
+        return max(_LEAST_BYTES, self._most_bytes // _SHARE)
+
+    def _surplus(self) -> int:
+        """The private memory of the process beyond the table: that of the application, and free pages."""
+        try:
+            _, resident, shared, *_ = map(int, Path("/proc/self/statm").read_bytes().split())
+        except (OSError, ValueError):
+            resident = shared = 0
+        return (resident - shared) * mmap.PAGESIZE - self._table.budget.bytes
+
+    def _watch(self) -> None:
+        while True:
+            shared_memory.shrink(self._table)
+            surplus = self._surplus()
+            self._least_surplus = min(surplus, self._least_surplus)
+            if surplus - self._least_surplus > self._slack():
+                _malloc_trim()(0)
+                self._least_surplus = min(surplus, self._surplus())
+            if now() > self._until_s:
+                return
+            time.sleep(_PAUSE_S)
+
+
+@cache
+def _malloc_trim() -> Callable[[int], object]:
+    """That function of glibc, which runs without the GIL; or one that does nothing."""
+    try:
+        import ctypes
+
+        trim = ctypes.CDLL(None).malloc_trim
+    except (ImportError, OSError, AttributeError, TypeError):
+        return lambda _: None
+    trim.argtypes = [ctypes.c_size_t]
+    return trim
