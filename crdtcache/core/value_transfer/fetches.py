@@ -5,9 +5,9 @@
     receiver -> source   FETCH(length 0)       the receiver has the value now
 
 If the member that announced the write does not have the value, the nearest other one is asked. A caller may also want
-the value of a ghost that was evicted (`fetch_value`). Then the members of the own region are asked in turn, the nearest
-first, and after them all others at once (L7). If no other one has the value, the slow ones are asked again, with more
-patience.
+the value of a ghost that was evicted (`fetch_value`). Then several members are asked at once, in up to three steps:
+the three likeliest ones, the rest of the own region, the other regions. A caller that can load the value asks only
+those three. If no other member has the value, the slow ones are asked again, with more patience.
 
 A gateway defers a request for a value that has not begun to arrive: it answers with a promise, and withdraws that at
 the first chunk. An open request would fill the receiver's window, and block the values that the gateway does have.
@@ -30,7 +30,7 @@ from crdtcache.core.value_bytes import part_of, value_of
 from crdtcache.core.value_transfer.transfer import Transfer
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Part, Push
-from crdtcache.core.wire.regional import ABSENT, home_of, is_foreign
+from crdtcache.core.wire.regional import ABSENT, is_foreign
 
 PROMISED = 254
 """The kind of a PUSH after which the receiver requests nothing of the value, until one of kind `ABSENT` comes."""
@@ -40,6 +40,7 @@ _MOST_REQUESTS = 1_024  # of one peer that are not answered yet; it loses its li
 _MOST_LOST = 4_096
 _MOST_ABSENT = 16_384
 _ABSENT_NS = 60_000 * MS  # a busy disk may have denied a value that it has
+_LIKELIEST = 3  # members that a caller asks first
 _LEAST_POLL = 256  # bytes that a member is asked for when many are asked at once
 _ROUNDS = 3  # rounds of asking all members, after which an awaited value counts as lost
 _MOST_ROUNDS = 8
@@ -100,8 +101,9 @@ class Fetches:
         """The value of a ghost is wanted. Returns whether a member is being asked for it.
 
         A value that is nearer than any member, such as one on disk, is to be looked up before this call.
-        `announcer`: the link to a member that is known to have it. `within_ms`: a caller waits, and for another region
-        at most so long. Members of other regions with a longer round trip are not asked.
+        `announcer`: the link to a member that is known to have it. `within_ms`: a caller waits, and can load the value
+        in so long a time. Then few members are asked, and none of another region with a longer round trip. With
+        `NEVER`, the caller has no other source, and all members are asked.
         """
         entry = self._map.table.entries.get(key)
         if entry is None or entry[STATE] != GHOST or not self._links or is_foreign(key, self.region):
@@ -150,28 +152,20 @@ class Fetches:
             transfer.source = next(iter(transfer.polled))
             self.due_ns = min(self.due_ns, self._next_ns(transfer))
             return
-        left = transfer.left([link for link in self._links.values() if self._is_in_reach(key, transfer, link)])
+        left = transfer.left(self._sources(key, transfer))
         if not left:
             self._note_absent(key, transfer, now_ns)
             self._pause(key, transfer, now_ns)
             return
 
-        def distance(link: Link) -> tuple[bool, bool, int, int]:
-            remote = link.hello.region != self.region
-            return (
-                link.number != transfer.announcer,
-                remote,
-                self._members.round_trip_ms(link.hello.origin),
-                link.number,
-            )
-
-        link = min(left, key=distance)
+        link = left[0]
         transfer.source, transfer.heard_ns = link.number, now_ns
-        is_far = link.hello.region != self.region
-        if is_far and transfer.far_ns is None:
+        if link.hello.region != self.region and transfer.far_ns is None:
             transfer.far_ns = now_ns
-        able = [each for each in sorted(left, key=distance) if not each.values.pace.owes_many]
-        if is_far and len(able) > 1 and transfer.within_ms is not None and not (transfer.announcer or transfer.got):
+        step = self._step_of(link, transfer)
+        able = [each for each in left if self._step_of(each, transfer) == step and not each.values.pace.owes_many]
+        if len(able) > 1 and transfer.within_ms is not None and not (transfer.announcer or transfer.got):
+            transfer.patient |= len(able) == len(left) and not transfer.slow
             self._poll(key, transfer, able)
         else:
             link.values.fetches[key] = None
@@ -179,6 +173,28 @@ class Fetches:
                 self._request(key, transfer, link, now_ns)  # a caller waits: before the chunks of other values
             self._ask(link, now_ns)
         self.due_ns = min(self.due_ns, self._next_ns(transfer))
+
+    def _sources(self, key: Key, transfer: Transfer) -> list[Link]:
+        """The links on which the value may be asked for, in that order."""
+
+        def distance(link: Link) -> tuple[bool, bool, int, int]:
+            is_far, round_trip_ms = link.hello.region != self.region, self._members.round_trip_ms(link.hello.origin)
+            return link.number != transfer.announcer, is_far, round_trip_ms, link.number
+
+        links = sorted([link for link in self._links.values() if self._is_in_reach(key, transfer, link)], key=distance)
+        if transfer.within_ms is None or transfer.announcer:
+            return links
+        # The writer has used the value, so it evicts it later than members that have only received it (V1).
+        likeliest, writer = [number for number in transfer.likeliest if number in self._links], transfer.version[1]
+        ranked = sorted(links, key=lambda link: (link.hello.origin != writer, not link.is_ready))
+        transfer.likeliest = list(dict.fromkeys([*likeliest, *(link.number for link in ranked)]))[:_LIKELIEST]
+        if transfer.within_ms < NEVER:
+            return [link for link in links if link.number in transfer.likeliest]
+        return sorted(links, key=lambda link: self._step_of(link, transfer))
+
+    def _step_of(self, link: Link, transfer: Transfer) -> int:
+        """L7: in which step of a caller's search the peer is asked."""
+        return 2 if link.hello.region != self.region else int(link.number not in transfer.likeliest)
 
     def _is_in_reach(self, key: Key, transfer: Transfer, link: Link) -> bool:
         """Whether the peer may have the value, and can answer before the callers stop waiting."""
@@ -211,7 +227,7 @@ class Fetches:
         if transfer.slow or transfer.announcer:
             return
         members, writer = self._members, transfer.version[1]
-        asked_all = home_of(key) is not None or self._links.keys() <= transfer.refused.keys()
+        asked_all = all(k.number in transfer.refused or is_foreign(key, k.hello.home) for k in self._links.values())
         if asked_all and (members.has_ended(writer) or members.known[writer].link is not None):
             self._absent[key] = _Denial(transfer.version, NEVER, now_ns + _ABSENT_NS)
         elif transfer.within_ms is not None:

@@ -20,13 +20,14 @@ class Transfer:
         self.kind = 0
         self.announcer = announcer  # the link on which the write came; 0: a caller wants the value
         self.within_ms: int | None = None  # the longest that a caller waits for another region; None: no caller waits
+        self.likeliest: list[int] = []  # the links on which a caller asks first; one that can load asks on no others
         self.polled: dict[int, int] = {}  # link -> bytes, of the first chunks that were requested from all at once
         self.far_ns: int | None = None  # since when the value is awaited from another region
         self.heard_ns = 0  # when the last chunk came, or when a member was selected
         self.source: int | None = None  # the link on which chunks are requested; None: no member has the value now
         self.refused: dict[int, None] = {}  # the links to peers that do not have the value, or did not answer in time
         self.slow: dict[int, None] = {}  # the links in `refused` that did not answer in time
-        self.patient = False  # the slow peers are being asked again, with more time
+        self.patient = False  # the last peers are being asked, or the slow ones again, with more time
         self.rounds = 0  # how often all members have refused, since one was connected
         self.due_ns = 0  # when the members are asked again
         self.upto = 0  # all chunks before this offset were requested once

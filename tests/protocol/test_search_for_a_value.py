@@ -1,0 +1,82 @@
+"""L7: which members are asked for an evicted value, and in how many steps."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from crdtcache.core.clock import NEVER
+from crdtcache.core.entry import Key
+from crdtcache.core.wire.frames import Limits, decode
+from crdtcache.core.wire.messages import Fetch
+from crdtcache.core.wire.regional import regional_key
+from sim.engine.manual import FAST, World
+
+NEAR, FAR, WRITER = "bcdefgh", "xy", "h"
+
+
+def evicted(key: Key = "k", *, but: str = "") -> World:
+    """`a` and the members of two regions. All have evicted the value, except those in `but`."""
+    world = World("", tuning=replace(FAST, context_ms=10_000))
+    for name in f"a{NEAR}{FAR}":
+        world.add(name, region="us" if name in FAR else "eu")
+    world.link_all()
+    world.run(100)
+    world.put(WRITER, key, "value")
+    world.carry()
+    for name in world.nodes.keys() - set(but):
+        world[name].operations.evict(key, world.reading(name))
+    return world
+
+
+def search(world: World, within_ms: int, key: Key = "k") -> list[str]:
+    """The members that `a` asks in each round trip."""
+    steps: list[str] = []
+
+    def watch(source: str, target: str, data: bytes) -> None:
+        messages = decode(data, Limits(1_024, 32_768))[1] if source == "a" else ()
+        steps[-1] += target * sum(isinstance(each, Fetch) and each.length > 0 for each in messages)
+
+    world.watch = watch
+    world["a"].operations.fetch_value(key, world.reading("a"), within_ms)
+    while world["a"].operations.asks(key, world.reading("a")) and len(steps) < 20:
+        steps.append("")
+        world.carry(*(("a", name) for name in NEAR + FAR))
+        world.carry(*((name, "a") for name in NEAR + FAR))
+    return steps
+
+
+@pytest.mark.parametrize("within_ms", [0, 2_500])
+def test_a_caller_that_can_load_asks_the_writer_and_two_others_at_once(within_ms: int) -> None:
+    assert search(evicted(), within_ms) == ["bch"]
+
+
+@pytest.mark.parametrize(
+    ("holder", "steps"), [("h", ["bch"]), ("f", ["bch", "defg"]), ("y", ["bch", "defg", "xy"])], ids=str
+)
+def test_a_fetch_finds_the_only_copy_in_at_most_three_steps(holder: str, steps: list[str]) -> None:
+    world = evicted(but=holder)
+    assert search(world, NEVER) == steps
+    assert world.get("a", "k") == "value"
+
+
+@pytest.mark.parametrize("key", ["k", regional_key("eu", "k")], ids=["plain", "regional"])
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_short_search_does_not_cut_a_fetch_short(key: Key, has_ended: bool) -> None:
+    world = evicted(key, but="f")
+    world["a"].operations.fetch_value(key, world.reading("a"), 0)
+    if has_ended:
+        world.carry()
+        assert world.get("a", key) is None
+    search(world, NEVER, key)
+    assert world.get("a", key) == "value"
+
+
+def test_members_that_answer_late_are_not_asked_twice() -> None:
+    world = evicted(but="c")
+    world["a"].operations.fetch_value("k", world.reading("a"), 0)
+    for _ in range(5):
+        world.step(10)
+    assert search(world, 0) == ["bch"]
+    assert world.get("a", "k") == "value"
