@@ -9,7 +9,20 @@ from itertools import islice
 from typing import Final
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, ORIGIN, STATE, TOUCH, Entry, Key, cleared, expired_entry
+from crdtcache.core.entry import (
+    COUNT,
+    DEAD,
+    EXPIRES,
+    GHOST,
+    LIVE,
+    ORIGIN,
+    STATE,
+    TOUCH,
+    Entry,
+    Key,
+    cleared,
+    expired_entry,
+)
 from crdtcache.core.map import eviction
 from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
@@ -155,10 +168,21 @@ def _settles(lwwmap: LWWMap, key: Key, reading: Reading, cutoff: Cutoff | None) 
     if not 0 < entry[EXPIRES] <= reading.wall_ms:
         _come_back(lwwmap, key, entry, reading)
         return True
-    if cutoff is None or not lwwmap.expired_entries.may_die(entry, reading, cutoff.of(entry)):
+    if cutoff is None or not lwwmap.expired_entries.may_die(entry, reading, _cutoff_ms(lwwmap, entry, cutoff)):
         return False
     lwwmap.replace(key, expired_entry(entry), entry, reading, remote=False, silent=True)
     return True
+
+
+def _cutoff_ms(lwwmap: LWWMap, entry: Entry, cutoff: Cutoff) -> int:
+    """F7: in a memory that is nearly full, the register of a counter waits for no absent member.
+
+    It cannot shrink to a ghost. The ended windows of a rate limiter would push out values, and then be deleted anyway.
+    """
+    budget = lwwmap.table.budget
+    if entry[STATE] == COUNT and budget.max_bytes is not None and 8 * budget.bytes > 7 * budget.max_bytes:
+        return min(cutoff.usual_ms, cutoff.present_ms)
+    return cutoff.of(entry)
 
 
 def _come_back(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
