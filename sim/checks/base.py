@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from sim.checks.history import Span, overlaps
+from sim.checks.history import Call, Span, overlaps
 from sim.engine.timeline import MS, SECOND
 
 if TYPE_CHECKING:
@@ -125,6 +125,9 @@ class Check:
 
     def used(self, node: SimNode, key: Key, *, found: bool) -> None:
         """A read that counts as a use, and whether the value was in memory."""
+
+    def returned(self, call: Call) -> None:
+        """A confirmed `add`, or a wait that skips stalled members, has returned."""
 
     def changed(self, node: SimNode, change: Change) -> None:
         """An event of a replica."""

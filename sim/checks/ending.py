@@ -10,6 +10,7 @@ from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.core.replica import Replica
 from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text_of
 from sim.checks.clients import Clients
+from sim.checks.confirmed import LoggedOut, OneHolder
 from sim.checks.counters import Counted, KeptExpiry
 from sim.checks.excuses import ENDS
 from sim.checks.followers import FOLLOWERS
@@ -419,6 +420,8 @@ ENDING: tuple[type[Check], ...] = (
     NoOlderWrite,
     *FOLLOWERS,
     *SLOW_LINKS,
+    OneHolder,
+    LoggedOut,
     Clients,
 )
 

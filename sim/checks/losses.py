@@ -13,15 +13,20 @@ from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.regional import home_of
 
-__all__ = ["FILLER", "dropped_early", "forgotten", "is_unrecorded", "watch"]
+__all__ = ["CONFIRMED", "FILLER", "LOCK", "dropped_early", "forgotten", "is_unrecorded", "watch"]
 
 FILLER = "page:"
 """Keys that begin so only fill the cache. Each is written once."""
 
+CONFIRMED = "confirmed:"
+"""Keys that begin so are set once and then deleted with a wait, or they are locks (`checks.confirmed`)."""
+
+LOCK = f"{CONFIRMED}lock:"
+
 
 def is_unrecorded(key: Key) -> bool:
-    """Whether the oracle knows no write of `key`: it fills the cache, belongs to a round, or is regional."""
-    return key.startswith(FILLER) if key.__class__ is str else is_note(key) or home_of(key) is not None
+    """Whether the oracle knows no write of `key`: it is a filler, a lock, a note of a round, or regional."""
+    return key.startswith((FILLER, LOCK)) if key.__class__ is str else is_note(key) or home_of(key) is not None
 
 
 def forgotten(lwwmap: LWWMap) -> dict[tuple[int, int], int]:

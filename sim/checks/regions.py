@@ -9,11 +9,11 @@ from collections import deque
 
 from crdtcache.core.entry import DEAD, LIVE, STATE, VALUE
 from crdtcache.core.events import Change
-from crdtcache.core.replica import Replica
 from crdtcache.core.wire.regional import home_of
 from sim.checks.base import Check, Watched, text_of
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
+from sim.engine.released import release_of
 from sim.engine.timeline import MS, SECOND
 
 __all__ = ["REGIONS", "AsksAtOnce", "Detoured", "LagEnds", "StaysHome"]
@@ -31,7 +31,7 @@ class StaysHome(Check):
     def sample(self) -> None:
         """Look at every regional entry."""
         for node in self.world.nodes if self._is_used else ():
-            home = node.machine.region_name if isinstance(node.replica, Replica) else ""
+            home = node.machine.region_name if release_of(node.replica) not in ("0.2.0", "0.3.0") else ""
             for key, entry in node.replica.table.entries.items() if node.replica is not None else ():
                 if home_of(key) not in (None, home) and entry[STATE] != DEAD and entry[VALUE] is not None:
                     raise self.fail(f"holds {entry[VALUE]!r:.40}", node=node.index, key=key)

@@ -31,7 +31,7 @@ from crdtcache.core.wire.regional import regional_key
 from crdtcache.tuning import Tuning
 from sim.checks import losses
 from sim.checks.history import EVICTED, WAIT_MS, Call
-from sim.engine import released
+from sim.engine import confirmed, released
 from sim.engine.clocks import EPOCH_MS, ClockErrors, MachineClock
 from sim.engine.disks import READ_NS, SAVE_NS, SimDisk
 from sim.engine.machines import Machine, address_of, of_next_version, origin_of
@@ -76,6 +76,9 @@ class Observer(Protocol):
 
     def acknowledged(self, origins: list[int], key: Key, at: int) -> None:
         """A wait has returned these members as having the write of `key` that was made at `at` ns."""
+
+    def returned(self, call: Call) -> None:
+        """A confirmed `add`, or a wait that skips stalled members, has returned."""
 
     def gave_away(self, versions: list[tuple[int, int]]) -> None:
         """A full replica has forgotten or refused these versions."""
@@ -159,6 +162,7 @@ class SimNode:
         self._loads: dict[Key, tuple[int, int, int]] = {}  # key -> origin, as of, and true time when a load began
         self.left = False
         self.calls: list[Call] = []  # of all processes on this machine, for the judge
+        self.confirmed = confirmed.ConfirmedCalls(self, observer.returned)
         self.given_away: set[tuple[int, int]] = set()  # versions that its processes have dropped for want of room
         # For the checks: the greatest corrected wall time that was read, and its greatest distance from true time.
         self.most_ms = 0
@@ -201,7 +205,9 @@ class SimNode:
         kind: Callable[..., Replica] = _Stubborn if machine.stubborn else Replica
         max_bytes = machine.max_bytes
         if machine.runs_release(self.engine.now // MS):
-            kind = partial(released.replica, stubborn=machine.stubborn, partial=machine.partial)
+            kind = partial(
+                released.replica, release=machine.release, stubborn=machine.stubborn, partial=machine.partial
+            )
             max_bytes = None  # with a full index it would turn partial and lose writes, which no check excuses
         self.replica = replica = kind(
             origin=origin_of(self._luck, self.index, self.process),
@@ -482,7 +488,7 @@ class SimNode:
         self._dropped.clear()
 
     def served(self, replica: Replica) -> None:
-        """Follows every turn of the upstream."""
+        """Follows every turn of the upstream, or of a waiting caller."""
         self._after(replica)
 
     def _after(self, replica: Replica, *, wake: bool = True, judging: bool = False) -> None:
@@ -565,10 +571,16 @@ class SimNode:
         replica = self.replica
         if replica is None:
             return
-        if kind == "wait":
-            self.operate("put" if value else "delete", key, value, ttl_ms)
+        if kind in confirmed.KINDS:
+            self._key(_LOCAL)
+            self.confirmed.begin(replica, kind, str(key), value, ttl_ms)
+        elif kind == "wait":
+            self._operate_at_once(replica, "put" if value else "delete", key, value, ttl_ms)
             self._wait(Version(replica.map.context.last[replica.origin], replica.origin), key, self.engine.now)
-            return
+        else:
+            self._operate_at_once(replica, kind, key, value, ttl_ms)
+
+    def _operate_at_once(self, replica: Replica, kind: str, key: Key, value: str, ttl_ms: int) -> None:
         self._key(_LOCAL)
         self.engine.events += 1
         reading = self.reading()

@@ -123,8 +123,8 @@ class World:
         for name in names:
             self.add(name, offset_ms=(offsets or {}).get(name, 0))
 
-    def add(self, name: str, *, offset_ms: int = 0, released: bool = False, **arguments: object) -> Replica:
-        """Start a new process; `released`: of release 0.2.0. One of the same name is forgotten with its links."""
+    def add(self, name: str, *, offset_ms: int = 0, released: bool | str = False, **arguments: object) -> Replica:
+        """Start a new process; one of the same name is forgotten. `released`: its release, or True for 0.2.0."""
         for other in list(self.nodes):
             self.cut(name, other)
         self.offset_ms[name] = offset_ms
@@ -134,6 +134,7 @@ class World:
         reading = self.reading(name)
         settings: dict[str, object] = {"maxsize": None, "max_bytes": None, "advertise": f"{name}:2738", "seed": 7}
         settings |= self.arguments | arguments
+        settings |= {"release": released} if isinstance(released, str) else {}
         kind: Callable[..., Replica] = (
             partial(released_replica, stubborn=self.kind is Stubborn) if released else self.kind
         )

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from crdtcache.errors import CrdtCacheError
 from crdtcache.tuning import Tuning
 from sim.engine.machines import Machine
+from sim.engine.thresholds import THRESHOLDS
 
 __all__ = ["Expect", "Fault", "Op", "Plan", "PlanError", "read_plan", "skew_ms"]
 
@@ -74,6 +75,7 @@ class Plan:
     faults: tuple[Fault, ...] = ()
     ops: tuple[Op, ...] = ()
     tuning: Mapping[str, float] = field(default_factory=dict)
+    thresholds: Mapping[str, int] = field(default_factory=dict)  # by the names in `THRESHOLDS`
     matrix_ms: tuple[tuple[float, ...], ...] = ((0.5,),)
     jitter_percent: int = 20
     calm_ms: int = 30_000
@@ -84,6 +86,8 @@ class Plan:
 
     def tuned(self) -> Tuning:
         """The tuning of the replicas."""
+        if unknown := sorted(self.thresholds.keys() - THRESHOLDS.keys()):
+            raise PlanError(f"no threshold {unknown[0]!r}; there are {', '.join(THRESHOLDS)}")
         try:
             return Tuning(**self.tuning)  # type: ignore[arg-type]
         except (TypeError, CrdtCacheError) as error:
@@ -111,6 +115,7 @@ class Plan:
             "jitter_percent": self.jitter_percent,
             "matrix_ms": self.matrix_ms,
             "tuning": dict(self.tuning),
+            "thresholds": dict(self.thresholds),
         }
         parts = [f"  {json.dumps(name)}: {json.dumps(value)}" for name, value in head.items()]
         parts.append(_lines("machines", [asdict(machine) for machine in self.machines]))

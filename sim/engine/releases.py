@@ -16,6 +16,7 @@ __all__ = ["RELEASES", "NoHistory", "archive"]
 RELEASES: Final = {
     "0.2.0": "ef077741f76cb0fd68f53d771d7fa0d7ff924452",
     "0.3.0": "b1f9f9c1a785788a872c888053227e285f2bbe02",
+    "0.4.0": "339e0aa9adb989fe25376047d064f04962b6182e",
 }
 """The commit of each release that newer nodes must work with."""
 

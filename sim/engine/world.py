@@ -46,6 +46,7 @@ class PlannedWorld:
     ) -> None:
         self.plan = plan
         self.engine = engine if engine is not None else Engine()
+        self.engine.thresholds = plan.thresholds
         self.oracle = Oracle()
         luck = Luck(plan.seed)
         self.network = Network(self.engine, luck, plan.matrix_ms, plan.jitter_percent)
@@ -190,6 +191,11 @@ class PlannedWorld:
             if node.replica is not None and node.replica.origin in origins:
                 node.calls.append(Call((node.index, node.process), "ack", str(key), at / MS, self.now / MS))
                 node.record(node.process, "get", key, "", 0, node.replica.operations.entry(key, node.reading()))
+
+    def returned(self, call: Call) -> None:
+        """The end of a confirmed call."""
+        for check in self.checks:
+            check.returned(call)
 
     def gave_away(self, versions: list[tuple[int, int]]) -> None:
         """These writes may be lost from now on."""

@@ -18,6 +18,7 @@ __all__ = ["SCENARIOS", "Scenario", "find", "scenario"]
 _ROOMS = (
     *("named", "loading", "directed", "returners", "adoption", "membership", "spreading", "disks", "large_values"),
     *("full", "followers", "deploys", "partitions", "swarm", "slow_links", "upgrades", "regions", "written_once"),
+    "fleet",
 )
 
 

@@ -1,4 +1,4 @@
-"""Processes of release 0.2.0 beside those of this checkout. These scenarios need the git history."""
+"""Processes of the releases beside those of this checkout. These scenarios need the git history."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from sim.engine.disks import DISKS
 from sim.engine.faults import SHAPES, flapping, halves
 from sim.engine.plan import Fault, Plan
 from sim.engine.released import RELEASE
-from sim.engine.releases import archive
+from sim.engine.releases import RELEASES, archive
 from sim.scenarios import find, scenario
 from sim.scenarios.making import make, rng_of
 
@@ -18,10 +18,16 @@ __all__: list[str] = []
 _NEVER_MS = 1 << 40
 
 
+def _release(seed: int) -> str:
+    """The seeds take the releases in turn. Raises `NoHistory`."""
+    release = list(RELEASES)[seed % len(RELEASES)]
+    archive(release)
+    return release
+
+
 @scenario
 def rolling_upgrade(seed: int, nodes: int | None) -> Plan:
-    """The nodes are upgraded from 0.2.0 one by one, across a partition. Then half of them are rolled back."""
-    archive(RELEASE)
+    """The nodes are upgraded from a release one by one, across a partition. Then half of them are rolled back."""
     rng, count = rng_of("rolling-upgrade", seed), nodes or 4
     faults, machines = [], {}
     for index in range(count):
@@ -29,6 +35,7 @@ def rolling_upgrade(seed: int, nodes: int | None) -> Plan:
         rollback_ms = upgrade_ms + 7_000 if index % 2 else 0
         faults += [Fault("crash", at, at + rng.randrange(100, 900), (index,)) for at in (upgrade_ms, rollback_ms) if at]
         machines[index] = {
+            "release": _release(seed),
             "upgrade_ms": upgrade_ms,
             "rollback_ms": rollback_ms,
             "disk": rng.choice(("", *DISKS)),
@@ -54,13 +61,16 @@ def rolling_upgrade(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def beside_the_release(seed: int, nodes: int | None) -> Plan:
-    """The faults and operations of kitchen-sink, while some nodes run 0.2.0: for good, or until they restart."""
-    archive(RELEASE)
+    """The faults and operations of kitchen-sink, while some nodes run a release: for good, or until they restart."""
     rng, plan = rng_of("beside-the-release", seed), find("kitchen-sink").draw(seed, nodes)
     times = [0, _NEVER_MS, *(rng.choice((0, rng.randrange(plan.calm_ms), _NEVER_MS)) for _ in plan.machines[2:])]
     rng.shuffle(times)
-    machines = tuple(replace(machine, upgrade_ms=ms) for machine, ms in zip(plan.machines, times, strict=False))
-    return plan.but(scenario="beside-the-release", machines=machines)
+    machines = tuple(
+        replace(machine, release=_release(seed), upgrade_ms=ms)
+        for machine, ms in zip(plan.machines, times, strict=False)
+    )
+    thresholds = {name: value for name, value in plan.thresholds.items() if name != "groups"}  # all must agree on it
+    return plan.but(scenario="beside-the-release", machines=machines, thresholds=thresholds)
 
 
 @scenario

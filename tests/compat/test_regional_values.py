@@ -9,7 +9,7 @@ from tests.compat.service import running
 from tests.system.followers.support import address_of
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("each_release", ["0.2.0", "0.3.0"], indirect=True)]
 
 
 def conditions(node: Node) -> str:

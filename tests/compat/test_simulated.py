@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from crdtcache.core.entry import Packed
 from crdtcache.core.replica import Replica
+from sim.checks.confirmed import LoggedOut, OneHolder
 from sim.engine import releases
 from sim.engine.manual import World
-from sim.engine.runs import played
+from sim.engine.runs import played, run
 from sim.engine.world import PlannedWorld
 from sim.scenarios import find
 
 
 @pytest.mark.parametrize(("writer", "reader"), [("old", "new"), ("new", "old")])
-def test_both_cores_exchange_writes_and_repair_each_other(writer, reader):
+@pytest.mark.parametrize("release", releases.RELEASES)
+def test_both_cores_exchange_writes_and_repair_each_other(release, writer, reader):
     world = World(["new"])
-    assert not isinstance(world.add("old", released=True), Replica)
+    assert not isinstance(world.add("old", released=release), Replica)
     world.link_all()
     world.put(writer, "pushed", Packed(b"\x01\x90"))
     world.put(writer, "deleted", 1)
@@ -44,6 +48,24 @@ def test_the_processes_of_a_plan_change_their_version():
         [False, False],
         [False, True],
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, len(releases.RELEASES)))  # the sweep of all scenarios has seed 0
+def test_a_rolling_upgrade_from_each_release_breaks_no_check(seed):
+    assert run(find("rolling-upgrade").draw(seed, None)).violation is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("check", [OneHolder, LoggedOut])
+def test_the_simulator_finds_that_0_4_0_skips_healthy_members_in_a_tree(check):
+    def violation(seed):
+        plan = find("confirmed-writes").draw(seed, None)
+        machines = tuple(replace(machine, release="0.4.0", upgrade_ms=1) for machine in plan.machines)
+        return run(plan.but(machines=machines), [check], until_ms=plan.calm_ms).violation
+
+    releases.archive("0.4.0")
+    assert next(filter(None, map(violation, range(1, 20, 2)))).invariant == check.name
 
 
 def test_a_checkout_without_the_history_says_so(monkeypatch):

@@ -93,7 +93,7 @@ class Topology:
 
     def order(self, region: str, group: int) -> tuple[int, ...]:
         """The members of `region` in the order of `group`. The first is its gateway."""
-        return _orders(self._regions[region])[group]
+        return _orders(self._regions[region], GROUPS)[group]
 
     def gateways(self, region: str, group: int) -> list[int]:
         """The `order` in which other regions try the members. Joiners come last: a bootstrap delays forwarding."""
@@ -183,14 +183,14 @@ def nearest(origins: Sequence[int], origin: int) -> int:
 
 
 @lru_cache(maxsize=64)
-def _orders(origins: tuple[int, ...]) -> tuple[tuple[int, ...], ...]:
+def _orders(origins: tuple[int, ...], groups: int) -> tuple[tuple[int, ...], ...]:
     """The orders of a region, one per group. If it has enough members, none is among the first two of two groups."""
     orders: list[tuple[int, ...]] = []
     leads: dict[int, None] = {}
-    for group in range(GROUPS):
+    for group in range(groups):
         ranked = sorted((hash64(origin.to_bytes(8), group), origin) for origin in origins)
         order = [origin for _, origin in ranked]
-        if len(origins) >= 2 * GROUPS:
+        if len(origins) >= 2 * groups:
             first = [origin for origin in order if origin not in leads][:2]
             leads |= dict.fromkeys(first)
             order = first + [origin for origin in order if origin not in first]

@@ -35,6 +35,8 @@ FOUND_AT_ONCE = (
     "o5-no-dot-for-the-replaced",
     "stall-rule-off",
     "touch-without-base",
+    "w5-ack-overtakes-a-rival",
+    "w7-no-helpers",
     "writer-not-heard-out",
 )
 
