@@ -126,7 +126,9 @@ class Twins:
         key = self.key(rng)
         for view in ("entries", "young", "old", "former"):
             self.same(lambda table, view=view: (getattr(table, view).get(key), key in getattr(table, view)))
-        self.same(lambda table: (table.shown(key), table.is_used(key), table.expiry_of(key), table.with_tags([key])))
+        self.same(lambda table: (table.shown(key), table.is_used(key), table.expiry_of(key)))
+        if key not in self.reference.sums:  # a real sum is a number, unlike the random ones here
+            self.same(lambda table: table.with_tags([key]))
 
     def use(self, rng):
         key, promotes = self.key(rng), rng.random() < 0.3
