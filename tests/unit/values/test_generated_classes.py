@@ -44,7 +44,7 @@ def load(monkeypatch):
         module = ModuleType(name)
         monkeypatch.setitem(sys.modules, name, module)
         print(plan.source())
-        exec(compile(plan.source(), name, "exec", dont_inherit=True), vars(module))
+        exec(compile(plan.source(), f"<{name}>", "exec", dont_inherit=True), vars(module))
         register_result(module.make)
         return module
 
