@@ -7,7 +7,6 @@ that knows only the sample's class.
 from __future__ import annotations
 
 import dataclasses
-import enum
 import functools
 import uuid
 from collections.abc import Callable
@@ -95,5 +94,5 @@ _SAMPLES: Final[dict[int, tuple[str, Callable[[], list[Any]]]]] = {
     ATTRIBUTES: ("dataclasses and attrs classes", _sample_dataclasses),
     MODEL: ("pydantic's models", sample_models),
     NAMED_TUPLE: ("named tuples", lambda: [similar_tuple("crdtcache.Sample", {"x": 1, "y": 2})]),
-    ENUMERATION: ("enums", lambda: list(enum.Enum("Sample", "FIRST SECOND"))),
+    ENUMERATION: ("enums", lambda: list(uuid.SafeUUID)),
 }

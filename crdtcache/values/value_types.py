@@ -135,7 +135,7 @@ def _zone_of_file(path: str | None) -> ZoneInfo | None:
 def has_foreign_zone(part: object) -> bool:
     """Whether `part` is a datetime or a time whose zone has rules, and comes back as an object of another class."""
     zone = part.tzinfo if isinstance(part, (Real.datetime, time)) else None
-    return zone is not None and zone_bytes(zone) is None and not _is_fixed(zone)
+    return zone is not None and not _is_fixed(zone) and zone_bytes(zone) is None
 
 
 def _is_fixed(zone: tzinfo) -> bool:
