@@ -161,13 +161,16 @@ class Store(EvictedValues):
 
     def _reader(self, wake: threading.Event, closing: threading.Event) -> None:
         client = StoreClient(self._url)
-        try:
-            while not closing.is_set():
+        while not closing.is_set():
+            try:
                 self._read_wanted(lambda ghosts: self._read(client, ghosts))
+            except MemoryError as error:
+                self._fails(error)
+                closing.wait(_RETRY_S)
+            else:
                 wake.wait()
                 wake.clear()
-        finally:
-            client.close()
+        client.close()
 
     def _read(self, client: StoreClient, ghosts: Sequence[tuple[Key, Entry]]) -> list[Entry | None]:
         found: list[Entry | None] = [None] * len(ghosts)
@@ -223,14 +226,19 @@ class Store(EvictedValues):
         ended.set()
 
     def _round(self, client: StoreClient) -> None:
-        if self._has_dropped:
-            self._has_dropped = False
+        has_dropped, self._has_dropped = self._has_dropped, False
+        if has_dropped:
             self._report("queue", "takes values more slowly than they are evicted, so some were dropped")
         self._poll_loaded()
         self._follow_notes(client)
         self._confirm_misses(client)
         self._sweep(client)
-        self._write_evicted(client)  # last, because it fails in a full store
+        try:
+            self._write_evicted(client)  # last, because it fails in a full store
+        except Exception:
+            if has_dropped:  # the batch may have a value that the store will never take, and must not block all others
+                self._writing = {}
+            raise
 
     def _last_round(self, client: StoreClient) -> None:
         """If the cache has outgrown the memory, write the values in it too: a successor may lack room for them."""

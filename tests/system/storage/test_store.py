@@ -157,6 +157,17 @@ def test_a_full_store_is_still_read_and_gets_the_waiting_values_later(server):
         assert node.fetch("a") == "late"
 
 
+def test_a_value_that_the_store_refuses_does_not_block_the_later_ones_for_ever(server, monkeypatch):
+    monkeypatch.setattr(evicted_values, "_WAITING_BYTES", 50_000)
+    server.client.config_set("proto-max-bulk-len", "1mb")
+    with lone(server) as node:
+        node.update({"large": bytes(2_000_000), "a": 1, "b": 2})
+        eventually(lambda: says(node, "fails"))
+        node.update(dict.fromkeys(range(100), "x" * 1_000))
+        written(node)
+        assert record_of(server, node, 0)
+
+
 def test_an_emptied_store_gives_misses_and_a_condition(server):
     with lone(server) as node:
         fill(node)
