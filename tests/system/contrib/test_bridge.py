@@ -15,7 +15,7 @@ from flask import Flask
 from flask_caching import Cache
 from redis import RedisError
 
-from crdtcache import ConfigError
+from crdtcache import ConfigError, Node
 from crdtcache.contrib.bridge import copying
 from crdtcache.contrib.bridge.__main__ import copy, report
 from crdtcache.contrib.bridge.django import Bridge
@@ -160,6 +160,21 @@ def test_the_copy_shows_its_progress_and_fails_if_a_value_is_refused(bridge, mon
         assert copy({"default": cache._both}) == 1
     assert f"[{'#' * 15:30}] 100 of 200" in terminal.getvalue()
     assert "199 copied, 1 not storable" in capsys.readouterr().out
+
+
+def test_a_follower_copies_in_both_directions_more_than_its_replica_has_memory_for(bridge, tmp_path):
+    values = {f"key{number}": [number] for number in range(30)}
+    with (
+        Node(listen="127.0.0.1:0", control=False, maxsize=5, path=tmp_path) as replica,
+        Node(peers=[replica.status()["address"]], follow=True, control=False) as follower,
+    ):
+        cache = bridge(node=follower)
+        replica.update({f":1:logged-out{number}": 1 for number in range(10)})
+        cache.old.set_many(values)
+        copy({"default": cache._both})
+        cache.old.clear()
+        copy({"default": bridge("crdtcache", follower)._both}, back=True)
+        assert cache.old.get_many([*values, "logged-out0"]) == values
 
 
 def test_changes_during_the_copy_win(bridge, cluster, after):
