@@ -277,7 +277,7 @@ def setrange(client: Client, args: list[bytes]) -> bytes:
 
 
 def _changed(client: Client, name: bytes, value: bytes) -> bytes:
-    client.space.put(name, value, client.space.expires(name))
+    client.space.amend(name, value)
     return number(len(value))
 
 
@@ -331,7 +331,7 @@ def incrbyfloat(client: Client, args: list[bytes]) -> bytes:
     value = client.space.get(args[1])
     total = _rounded(_decimal(value if value is not None else b"0") + _decimal(args[2]))
     text = _written(total)
-    client.space.put(args[1], text, client.space.expires(args[1]))
+    client.space.amend(args[1], text)
     return bulk(text)
 
 

@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from crdtcache import CounterError, Node
-from crdtcache.testing import LocalCluster
+from crdtcache.testing import FakeClock, LocalCluster
 from tests.ports import free_port
 from tests.system.followers.support import address_of
 from tests.waiting import eventually
@@ -144,3 +144,40 @@ def test_no_list_has_an_invalid_value():
         assert client.keys("row:*") == [*client.scan_iter("row:*")] == [b"row:b"]
         with started(address_of(replica), follow=True, listen=None) as follower:
             assert ("row:a" in dict(follower), dict(follower.namespace("row"))) == (False, {"b": 1})
+
+
+@pytest.mark.parametrize("follows", [False, True])
+def test_redis_commands_that_change_a_value_keep_its_tags_and_an_invalidation_ends_a_watch(follows):
+    port = free_port()
+    with (
+        started() as replica,
+        started(address_of(replica), follow=follows, resp=f"127.0.0.1:{port}") as node,
+        redis.Redis("127.0.0.1", port) as client,
+        client.pipeline() as transaction,
+    ):
+        for key in "abcd":
+            node.set(key, "5", ttl=600, tags=["post"])
+        assert (client.append("a", "0"), client.setrange("b", 1, "1"), client.incrbyfloat("c", 0.5)) == (2, 2, 5.5)
+        assert ([node[key] for key in "abc"], client.ttl("a") > 0) == (["50", "51", "5.5"], True)
+        with pytest.raises(redis.ResponseError, match="has tags"):
+            client.incr("d")
+        assert client.expire("d", 30 * 86_400)
+        assert node.ttl("__tag__:post") > 30 * 86_400
+        transaction.watch("d")
+        node.invalidate_tags("post")
+        assert client.mget(*"abcd") == [None] * 4
+        transaction.multi()
+        with pytest.raises(redis.WatchError):
+            transaction.set("d", "from the old value").execute()
+
+
+def test_setdefault_stores_over_an_evicted_value_that_has_expired_or_is_invalid(tmp_path):
+    clock = FakeClock(running=True)
+    with started(path=tmp_path, maxsize=50, clock=clock) as node:
+        node.set("expired", "old", ttl=2)
+        node.set("invalid", "old", tags=["post"])
+        node.invalidate_tags("post")
+        node.set_many(dict.fromkeys(range(100), "page"))
+        clock.tick(2)
+        for key in "expired", "invalid":
+            assert [node.setdefault(key, value) for value in ("first", "second")] == ["first", "first"]
