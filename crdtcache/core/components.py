@@ -31,7 +31,7 @@ class Components:
         )
         self.forwarding = Forwarding(state, self.outbox.deferral)
         self.acks = AckBook(state, self.forwarding)
-        self.reminders = Reminders(state, self.forwarding, self.acks, self.outbox)
+        self.reminders = Reminders(state, self.forwarding, self.acks, self.outbox.send_context)
         self.sessions = Sessions(state, self.outbox)
         self.rounds = Rounds(state)
         self.memory = MemoryLimits(state, self.rounds, zone)

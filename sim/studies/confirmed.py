@@ -32,7 +32,7 @@ def plan_of(nodes: int, count: int, seed: int = 0, release: str = "") -> Plan:
     """Pauses one after the other. Some end before their links are closed, and some after the members are down."""
     rng, at_ms, pauses, ops = rng_of("confirmed", seed), _SETTLED_MS, [], []
     for done in range(0, count, _PER_PAUSE):
-        step_ms = (30, 80, 30, 80, 240)[len(pauses) % 5]
+        step_ms = (30, 80, 30, 80, 240)[done // _PER_PAUSE % 5]
         times_ms = range(at_ms, at_ms + min(_PER_PAUSE, count - done) * step_ms, step_ms)
         pause, more = trials(rng, nodes, times_ms, _TIMEOUT_MS)
         pauses.append(pause)

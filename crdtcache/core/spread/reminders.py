@@ -16,11 +16,10 @@ Decision: a reminder has no entries. The sender does not know what the member la
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.link_state import Link
-from crdtcache.core.outbox import Outbox
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.acks import AckBook
 from crdtcache.core.spread.forwarding import Forwarding
@@ -30,10 +29,12 @@ _MOST_NAMED = 2_048  # members in each list of a REMIND; a cluster has up to 1,0
 
 
 class Reminders:
-    """Sends the reminders of one replica, and passes on those of others. It has no state of its own."""
+    """Sends the reminders of one replica, and passes on those of others. `gossip` sends the rows on a link."""
 
-    def __init__(self, state: ReplicaState, forwarding: Forwarding, acks: AckBook, outbox: Outbox) -> None:
-        self._state, self._forwarding, self._acks, self._outbox = state, forwarding, acks, outbox
+    def __init__(
+        self, state: ReplicaState, forwarding: Forwarding, acks: AckBook, gossip: Callable[[Link, Reading], None]
+    ) -> None:
+        self._state, self._forwarding, self._acks, self._gossip = state, forwarding, acks, gossip
 
     def remind(self, origin: int, missing: Sequence[MemberRow], reading: Reading) -> None:
         """After `AckBook.ask`: ask those `missing` members again whose request went through another member."""
@@ -77,5 +78,5 @@ class Reminders:
         links = [link for member in members if (link := self._state.link_to(member.origin)) is not None]
         if links:
             link = self._state.rng.choice(links)
-            self._outbox.send_context(link, reading)
+            self._gossip(link, reading)
             self._state.ready[link.number] = None
