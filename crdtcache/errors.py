@@ -13,6 +13,7 @@ __all__ = [
     "EncodeError",
     "JoinRefused",
     "KeyTypeError",
+    "NoAnswer",
     "NotSaved",
     "ValueTooLarge",
     "WouldBlock",
@@ -117,6 +118,17 @@ class KeyTypeError(CrdtCacheError, TypeError):
     Traceback (most recent call last):
         ...
     crdtcache.errors.KeyTypeError: ...
+    """
+
+
+class NoAnswer(CrdtCacheError, TimeoutError):
+    """Fault: the replica's: it was silent, or still being filled, for the whole `OUTAGE_TIMEOUT` of an adapter.
+
+    State: unchanged, and the key may well exist. Do: fail the request, and do not replace the value.
+
+    >>> from crdtcache import NoAnswer
+    >>> issubclass(NoAnswer, TimeoutError)
+    True
     """
 
 

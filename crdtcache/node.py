@@ -41,7 +41,6 @@ from crdtcache.cache import fast_path
 from crdtcache.cache.arguments import several
 from crdtcache.cache.counter import Counter
 from crdtcache.cache.events import Handler, Kind, Prefix, Scope
-from crdtcache.cache.presence import evicted_part
 from crdtcache.cache.reading import Items, Values
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.watch import Watch
@@ -80,13 +79,22 @@ from crdtcache.loading.function_names import Names
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.namespace import Namespace, RegionalNamespace
 from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
-from crdtcache.loading.sync_and_async import add_tags, await_, block
-from crdtcache.loading.write_through import Readers, Target, invalidate_tags, invalidating, writing
+from crdtcache.loading.sync_and_async import add_tags
+from crdtcache.loading.write_through import (
+    Readers,
+    Target,
+    invalidate_tags,
+    invalidate_tags_at_end,
+    invalidating,
+    writing,
+)
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.event_loops import aside, event_loop, in_thread, refuse_loop
 from crdtcache.process.reloads import close_in_supervisor
+from crdtcache.process.steps import await_, block
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.runtime.blocking_calls import as_version
+from crdtcache.runtime.lookups import Patience
 from crdtcache.tuning import Tuning
 from crdtcache.values.custom_codec import Codec
 from crdtcache.values.format import PLAIN
@@ -506,6 +514,7 @@ class Node(MutableMapping[K, V]):
         - `expires_at`: an aware `datetime` or Unix seconds, instead of `ttl`.
         - `if_absent`, `if_present`: store only if the key is missing, or present, on this node; else return None.
         - `keep_ttl`: keep the expiry of the entry that is replaced, if there is one.
+          With any of these three, a follower whose upstream does not answer for the key stores nothing.
         - `tags`: names by which `invalidate_tags` removes the value.
         - `pin`: no replica evicts the value. It needs an expiry.
 
@@ -640,7 +649,7 @@ class Node(MutableMapping[K, V]):
         """The value of `key`. If it is missing, store `default` and return it. `ttl` as in `set`.
 
         If the value was evicted here and another node has it, `default` is returned and not stored. `get` soon finds
-        the value then.
+        the value then. The same holds in a follower whose upstream does not answer.
 
         >>> cache.setdefault("a", 1), cache.setdefault("a", 2)
         (1, 1)
@@ -650,6 +659,8 @@ class Node(MutableMapping[K, V]):
         if self._state.interrupts():
             self.set(key, default, ttl, if_absent=True)
         while value is MISSING and not (self._state.disabled or self._state.interrupts()):
+            if self._loads.is_guess(key):
+                return default
             as_of, is_present = self._loads.began(key), self._reader.present(key) is not None
             value = self.peek(key, MISSING)
             if value is MISSING and is_present and self._loads.begin_fetch(key):
@@ -911,11 +922,27 @@ class Node(MutableMapping[K, V]):
         """
         conditions = {"if_absent": if_absent, "if_present": if_present, "keep_ttl": keep_ttl}
         conditions |= {"pin": True} if pin else {}  # a subclass may override `set` without it
+        tags = list(tags) if isinstance(tags, Iterator) else tags  # they are read twice
         store = partial(self.set, key, value, ttl, expires_at=expires_at, tags=tags, **conditions)
-        asks = self._state.remote.exists and bool(tags or any(conditions.values()))
-        if not asks and any(conditions.values()):
-            asks = evicted_part(self._state.table, self._assembly.forms.as_key(key)) is not None
-        return await in_thread(store) if asks or self._state.saved is not None else store()
+        reads = [*self._assembly.forms.guards(key, tags), *[key] * (if_absent or if_present or keep_ttl)]
+
+        def undo(version: Version | None) -> None:
+            if if_absent:
+                self._waiting.take_back(key, version)
+
+        return await self._waiting.achange(store, reads, pins=pin, undo=undo)
+
+    async def adelete(self, key: K) -> bool:
+        """As `delete`, without blocking trio or asyncio. The key is also deleted if the task is cancelled meanwhile."""
+        return await self._waiting.aremove(partial(self.delete, key), [key])
+
+    async def aincr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
+        """As `incr`, without blocking trio or asyncio while it waits for a disk or an upstream."""
+        return await self._waiting.achange(partial(self.incr, key, delta, ttl), [key])
+
+    async def atouch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
+        """As `touch`, without blocking trio or asyncio while it waits for a disk or an upstream."""
+        return await self._waiting.achange(partial(self.touch, key, ttl), [key])
 
     def add(
         self,
@@ -981,10 +1008,10 @@ class Node(MutableMapping[K, V]):
         'Ada'
         """
         refuse_loop("fetch()", "await node.afetch(...)")
-        if self._waiting.is_behind():
-            timeout = self._waiting.catch_up(timeout)
-        value: object = self.get(key, MISSING)
-        return self._waiting.fetch_missing(key, default, timeout) if value is MISSING else value
+        lookups = self._waiting.lookups
+        if (is_current := not lookups.is_behind()) and (value := self.get(key, MISSING)) is not MISSING:
+            return value
+        return block(lookups.fetch(key, default, Patience(seconds(timeout), seconds(timeout)), missed=is_current))
 
     @overload
     async def afetch(self, key: K, default: None = None, timeout: Seconds = 10.0) -> V | None: ...  # noqa: ASYNC109
@@ -992,10 +1019,10 @@ class Node(MutableMapping[K, V]):
     async def afetch(self, key: K, default: V | D, timeout: Seconds = 10.0) -> V | D: ...  # noqa: ASYNC109
     async def afetch(self, key: K, default: object = None, timeout: Seconds = 10.0) -> object:  # noqa: ASYNC109
         """Get or fetch the value of `key`, without blocking trio or asyncio. See `fetch`."""
-        if self._waiting.is_behind():
-            timeout = await self._waiting.acatch_up(timeout)
-        value: object = self.get(key, MISSING)
-        return await self._waiting.afetch_missing(key, default, timeout) if value is MISSING else value
+        lookups = self._waiting.lookups
+        if (is_local := lookups.is_local(key)) and (value := self.get(key, MISSING)) is not MISSING:
+            return value
+        return await await_(lookups.fetch(key, default, Patience(seconds(timeout), seconds(timeout)), missed=is_local))
 
     def __missing__(self, key: K) -> V:
         """Load a missing key for `[]`. Raises KeyError without a loader, and `WouldBlock` inside an event loop."""
@@ -1274,6 +1301,13 @@ class Node(MutableMapping[K, V]):
         """
         invalidate_tags(self._loads, flattened(tags), keep_stale=keep_stale)
 
+    async def ainvalidate_tags(self, *tags: str | Iterable[str], keep_stale: bool = False) -> None:
+        """As `invalidate_tags`, without blocking trio or asyncio. It is also done if the task is cancelled."""
+        names = flattened(tags)
+        invalidate_tags_at_end(self._loads, names, keep_stale=keep_stale)
+        invalidate = partial(self._loads.invalidate_tags, names, keep_stale=keep_stale)
+        await self._waiting.aremove(invalidate, self._assembly.forms.tag_keys(names))
+
     def add_tags(self, *tags: str | Iterable[str]) -> None:
         """Inside a cached function or a loader: give `tags` to its result. Anywhere else it does nothing.
 
@@ -1349,7 +1383,8 @@ class Node(MutableMapping[K, V]):
 
     async def ahandled(self, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
         """Wait in trio or asyncio until the handlers have run. See `wait_handled`."""
-        self._state.rpc("sync")
+        if self._state.remote.exists:
+            await in_thread(partial(self._state.rpc, "sync"))
         thread = self._state.subscriptions.thread
         return await await_until(thread.caught_up(), seconds(timeout), waiters=thread.waiters)
 

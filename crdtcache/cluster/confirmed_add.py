@@ -20,15 +20,18 @@ is skipped: each side of a split has a winner.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from crdtcache.cache import presence
 from crdtcache.cache.backend import Backend
 from crdtcache.cluster.wait_replicated import AckWait
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, Entry, Key, Value, Version
+from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, VALUE, Entry, Key, Value, Version
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.budget import weight
+from crdtcache.errors import NotSaved
 
 
 class Bid(NamedTuple):
@@ -81,6 +84,27 @@ def bid_count(
     return Bid(key, Version(register[AS_OF], register[ORIGIN]), reading.wall_ms, number, in_register=True)
 
 
+def expire_version(backend: Backend, key: Key, version: Version, reading: Reading) -> bool:
+    """Let the entry of `key` expire now if it has this version. Returns whether it had. Call it under the lock.
+
+    A delete would also remove the write of a rival that is still on its way, and who may have won.
+    """
+    entry = backend.entry(key, reading)
+    return entry is not None and entry[:2] == version and backend.touch(key, reading.wall_ms, reading)
+
+
+def retract(replica: Replica, bid: Bid, reading: Reading) -> bool:
+    """Take back a bid whose candidate has gone, unless others have added to its counter. Call it under the lock."""
+    key, operations = bid.key, replica.operations
+    if not bid.in_register:
+        return key not in replica.table.sums and expire_version(operations, key, bid.version, reading)
+    entry = operations.entry(key, reading)
+    if entry is None or entry[VALUE] != bid.counted:
+        return False
+    is_alone = [*map(_rank, replica.report.summands(key, reading.wall_ms))] == [(True, *bid.version)]
+    return is_alone and operations.touch(key, reading.wall_ms, reading)
+
+
 class Election:
     """The wait of one candidate: call `step` until it returns True or the time is over, then `result`.
 
@@ -94,8 +118,10 @@ class Election:
         acks: Callable[[], AckWait],
         change: Callable[[Callable[[Reading], bool], bool], bool],
     ) -> None:
-        #: The call by which a follower reverts the bid if it gets no reply. Others may have added to a counter since.
-        self.undo = None if bid.counted or bid.in_register else ("withdraw", (bid.key, *bid.version))
+        #: The call by which a follower reverts the bid if its caller gets no reply.
+        self.undo: tuple[str, tuple[object, ...]] = ("withdraw", (bid.key, *bid.version))
+        if bid.counted or bid.in_register:
+            self.undo = ("retract", (bid.key, *bid.version, bid.counted, bid.in_register))
         self._replica = replica
         self._bid = bid
         self._begin_acks = acks
@@ -120,6 +146,11 @@ class Election:
         if self._won is not None:
             return self._won
         return self._decide()
+
+    def cancel(self) -> None:
+        """Take the bid back, because the candidate will not learn whether it has won."""
+        with suppress(NotSaved):  # it must not replace the cancellation
+            self._change(partial(retract, self._replica, self._bid), False)
 
     def _decide(self) -> bool:
         self._won = self._change(self._count_won if self._bid.in_register else self._value_won, False)

@@ -19,7 +19,7 @@ from crdtcache.core.map.internal_keys import text_of
 from crdtcache.core.report import Peer, peer_of
 from crdtcache.errors import JoinRefused
 from crdtcache.followers.connection import Connection
-from crdtcache.followers.protocol.calls import Done, Until, Wait
+from crdtcache.followers.protocol.calls import Done, Until, Wait, cancel
 from crdtcache.followers.protocol.messages import portable_value
 from crdtcache.network.run_phase import Run
 from crdtcache.process.conditions import Condition
@@ -28,7 +28,6 @@ from crdtcache.process.wait import now
 T = TypeVar("T")
 
 _TAKEOVER_S: Final = 3.0  # by then, another replica has taken over from one that has ended
-_UNDO_NS: Final = 60_000_000_000  # how long a late reply to an `add` is still expected
 
 
 class FollowerView:
@@ -298,6 +297,11 @@ class _Asking(Generic[T]):
             if self._is_futile():
                 self._connection.follower.calls.end(self._call.number)
 
+    @property
+    def expects_reply(self) -> bool:
+        """Whether the upstream will probably send its result so far, when the time is over."""
+        return self._next is None and not self._connection.is_stalled()
+
     def _is_futile(self) -> bool:
         return not self._connection.running or (self._skips and self._connection.is_stalled())
 
@@ -312,16 +316,22 @@ class _Asking(Generic[T]):
 
     def result(self) -> T:
         if not self.step() and self._next is None:
-            self._connection.await_last(self._call)
+            self._connection.note_overdue(self._call)
         if self._next is not None:
             return self._next.result()
         call = self._call
         with self._cluster.lock:
             result = call.result
-            if call.sent and call.once and not call.done:
-                call.abandoned, call.until_ns = True, call.until_ns + _UNDO_NS
-            else:
-                self._connection.follower.calls.end(call.number)
+            if not call.done:
+                self._connection.follower.calls.abandon(call)
         if call.error:
             raise ValueError(call.error)
         return self._result(result, call.sent)
+
+    def cancel(self) -> None:
+        if self._next is not None:
+            cancel(self._next)
+            return
+        with self._cluster.lock:
+            self._connection.follower.calls.abandon(self._call)
+        self._connection.flush()

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from crdtcache.cache.listing import Listing
-from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value, has_all_voters
+from crdtcache.cluster.confirmed_add import Bid, Election, bid_count, bid_value, has_all_voters, retract
 from crdtcache.cluster.repair_on_request import Repairing
 from crdtcache.cluster.replica_conditions import isolation_of, pressure_of
 from crdtcache.cluster.view import Trace
@@ -274,6 +274,7 @@ class ReplicaView:
             "repair": lambda _, peer: self.repair(peer if peer != replica.name else None, 0),
             "replicated": self._replicated_for,
             "elect": self._elect_for,
+            "retract": self._retract_for,
             "admits_pin": self._admits_pin_for,
         }
 
@@ -332,6 +333,15 @@ class ReplicaView:
     def _admits_pin_for(self, _served: FollowerState, key: Key, size: int) -> Wait[object]:
         check_numbers(size)
         return Done(self._replica.operations.admits_pin(checked_key(key), size, self._clock.reading()))
+
+    def _retract_for(
+        self, _served: FollowerState, key: Key, stamp: int, origin: int, counted: int, in_register: bool
+    ) -> Wait[object]:
+        check_numbers(stamp, origin, bits=64)
+        bid = Bid(checked_key(key), Version(stamp, origin), 0, counted, in_register)
+        retract(self._replica, bid, self._clock.reading())
+        self._replica.take_events()
+        return Done(True)
 
     def _elect_for(
         self, served: FollowerState, key: Key, value: Value, expires_at: int, counter: bool | None

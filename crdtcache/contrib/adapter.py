@@ -12,11 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final, TypeVar
 
-from crdtcache import ConfigError, CounterError, EncodeError, ValueTooLarge
+from crdtcache import ConfigError, CounterError, EncodeError, Node, ValueTooLarge
 from crdtcache.config.times_and_sizes import MAX_MS, seconds
 from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib.outages import USUAL, strictly
 from crdtcache.node import assembly_of
 from crdtcache.values.pickled import Pickles, in_use
 
@@ -38,12 +40,14 @@ class Adapter:
     """Operations on whole keys, for a backend that sets the attributes below. A `ttl` of None means for ever.
 
     `_pickles`: None to leave pickling to the node. `_wait_s`: the longest wait for the region; None for no waits.
+    `_patience`: how calls that depend on an entry wait for a silent replica (`outages`).
     """
 
     _title = "a cache"  # in the log
     _first_use: FirstUse
     _pickles: Pickles | None = None
     _wait_s: float | None = WAIT_S
+    _patience = USUAL
 
     def _prepared(self, key: str, value: Any) -> Any:  # noqa: ARG002
         """The object to store for `value`."""
@@ -65,21 +69,35 @@ class Adapter:
     def _get(self, key: str, default: Any) -> Any:
         before = in_use.set(self._pickles)  # a `with` would add a third to the time of a hit
         try:
-            return self._first_use.fetch(key, default)
+            return self._first_use.fetch(key, default, self._patience)
         finally:
             in_use.reset(before)
 
     async def _aget(self, key: str, default: Any) -> Any:
         with self._signing():
-            return await self._first_use.afetch(key, default)
+            return await self._first_use.afetch(key, default, self._patience)
 
     def _get_session(self, key: str, default: Any) -> Any:
         with self._signing():
-            return self._first_use.fetch_session(key, default)
+            return self._first_use.fetch(key, default, strictly(self._patience))
 
     async def _aget_session(self, key: str, default: Any) -> Any:
         with self._signing():
-            return await self._first_use.afetch_session(key, default)
+            return await self._first_use.afetch(key, default, strictly(self._patience))
+
+    def _reach(self, key: str) -> Node[str, Any]:
+        """The node, after the end of an outage. It is for a call that depends on the entry of `key`."""
+        return self._first_use.reach([key], self._patience)
+
+    async def _adecide(self, key: str, call: Callable[[], T]) -> T:
+        """In an event loop: wait as `_reach` does, and then make a plain `call` that depends on the entry of `key`."""
+        node = await self._first_use.areach([key], self._patience)
+        return await assembly_of(node).waiting.achange(call, [key])
+
+    async def _awrite(self, write: Callable[[], T], deleted: Iterable[str] = ()) -> T:
+        """In an event loop: make a plain `write` that has no condition. `deleted`: the keys that it deletes."""
+        await self._first_use.aready()
+        return await assembly_of(self._first_use.node()).waiting.aremove(write, deleted)
 
     def _set(self, key: str, value: Any, ttl: float | None, *, if_present: bool = False) -> bool:
         """Store `value`, and return whether that was done. If it cannot be kept, the former value is deleted."""
@@ -115,7 +133,7 @@ class Adapter:
 
         `guards`: it may be a lock, a one-time code or a rate limit. So it is pinned, and 0 and 1 begin a counter.
         """
-        node = self._first_use.node()
+        node = self._reach(key)
         if _is_over(ttl):
             return node.version(key) is None
         with self._storing(key):
@@ -126,10 +144,9 @@ class Adapter:
         return False
 
     async def _aadd(self, key: str, value: Any, ttl: float | None, *, guards: bool = True) -> bool:
-        await self._first_use.aready()
-        if self._wait_s is None or _is_over(ttl):
-            return self._add(key, value, ttl, guards=guards)
-        node, counter = self._first_use.node(), guards and _begins(value)
+        node, counter = await self._first_use.areach([key], self._patience), guards and _begins(value)
+        if _is_over(ttl):
+            return await self._adecide(key, partial(node.version, key)) is None
         with self._storing(key):
             value = self._prepared(key, value)
             won = await assembly_of(node).waiting.aelect(key, value, ttl, self._wait_s, counter=counter, pin=guards)

@@ -1,9 +1,11 @@
 """Django's cache API on a node: `CACHES = {"default": {"BACKEND": "crdtcache.contrib.django.CrdtCache"}}`.
 
     LOCATION       "crdtcache://:secret@10.0.0.1,10.0.0.2/shop?region=eu"; default: the CRDTCACHE_ variables
-    OPTIONS        arguments of `Node`, which override LOCATION: {"maxsize": 50_000}; and these two:
+    OPTIONS        arguments of `Node`, which override LOCATION: {"maxsize": 50_000}; and these:
         PICKLE     False to refuse values that need a pickle; default: they are signed with SECRET_KEY
         WAIT       the longest wait for the region in seconds, or False for no waits; default: 1
+        OUTAGE_TIMEOUT   seconds that calls wait for a replica that is silent or being replaced; default: 20
+        RAISE_ON_OUTAGE  True to raise `NoAnswer` after that for every key; default: only for sessions
     READY_TIMEOUT  seconds that the first use in a process waits for the entries of the peers; default: 10
 
 TIMEOUT, KEY_PREFIX and the other settings are Django's own. Django creates one backend object per alias and thread.
@@ -12,7 +14,7 @@ no port, and each worker of a preforking server is a member of its own. `caches[
 `cached`, events and `status()`.
 
 Decision: the async methods (`aget`, ...) stay in the event loop. Django's own send each call through a thread, because
-other backends block. Here only the waits for the region take time, and the loop goes on meanwhile.
+other backends block. Here only the waits for other processes take time, and the loop goes on meanwhile.
 """
 
 from __future__ import annotations
@@ -39,8 +41,7 @@ from crdtcache.contrib.django_responses import plain_response
 from crdtcache.contrib.django_settings import is_session, node_of, node_options, secret_keys, unknown_session
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.middleware import Writes
-from crdtcache.node import assembly_of
-from crdtcache.process.event_loops import in_thread
+from crdtcache.contrib.outages import patience_of
 from crdtcache.process.fork_hooks import in_children
 from crdtcache.values.pickled import in_use
 
@@ -61,6 +62,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         self._options = node_options(options)
         self._pickles = pickles_of(options, secret_keys)
         self._wait_s = wait_of(options.get("WAIT", True))
+        self._patience = patience_of(options)
         self._ready_timeout = seconds(params.get("READY_TIMEOUT", 10), "READY_TIMEOUT")
 
     @cached_property
@@ -98,7 +100,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
                 return unknown_session(error)
         before = in_use.set(self._pickles)  # as `_get`, without its call
         try:
-            return self._first_use.fetch(own, default)
+            return self._first_use.fetch(own, default, self._patience)
         finally:
             in_use.reset(before)
 
@@ -117,7 +119,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         return default if session is MISSING else session
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
-        """As `get` for each key. All evicted values are requested at once, not one after the other."""
+        """As `get` for each key. The replica is asked once, and so are other nodes for evicted values."""
         keys = list(keys)
         self._first_use.request(self.make_key(key, version) for key in keys)
         found: dict[str, Any] = super().get_many(keys, version)
@@ -126,10 +128,9 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     async def aget_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         """As `get_many`, in an event loop."""
         keys = list(keys)
-        await self._first_use.aready()
-        self._first_use.request(self.make_key(key, version) for key in keys)
-        found: dict[str, Any] = await super().aget_many(keys, version)
-        return found
+        await self._first_use.arequest([self.make_key(key, version) for key in keys])
+        found = {key: await self.aget(key, MISSING, version) for key in keys}
+        return {key: value for key, value in found.items() if value is not MISSING}
 
     # ---- writing --------------------------------------------------------------------------------------------------
 
@@ -150,8 +151,11 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         if nx:
             return self.add(key, value, timeout, version)
         own, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
-        if _must_spread([key], ttl):
-            stored = self._confirmed(partial(self._set, own, value, ttl, if_present=is_save(self, own) or xx))
+        spreads = _must_spread([key], ttl)
+        if if_present := (spreads and is_save(self, own)) or xx:
+            self._reach(own)
+        if spreads:
+            stored = self._confirmed(partial(self._set, own, value, ttl, if_present=if_present))
         else:
             stored = self._set(own, value, ttl, if_present=xx)
         return stored if xx else None
@@ -159,8 +163,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     async def aset(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         """As `set`, in an event loop."""
         if is_session(key) and is_save(self, own := self.make_and_validate_key(key, version)):
-            save = partial(self._set, own, value, self._ttl(timeout), if_present=True)
-            await in_thread(save) if assembly_of(self._first_use.node()).state.remote.exists else save()
+            await self._adecide(own, partial(self._set, own, value, self._ttl(timeout), if_present=True))
             await self._await()
         else:
             await self.aset_many({key: value}, timeout, version)
@@ -178,9 +181,10 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[str]:
         """As `set_many`, in an event loop."""
-        await self._first_use.aready()
-        failed = self._set_all(data, self._ttl(timeout), version)
-        if _must_spread(data, self._ttl(timeout)):
+        ttl = self._ttl(timeout)
+        deleted = [self.make_key(key, version) for key in data] if ttl is not None and ttl <= 0 else []
+        failed = await self._awrite(partial(self._set_all, data, ttl, version), deleted)
+        if _must_spread(data, ttl):
             await self._await()
         return failed
 
@@ -224,7 +228,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         if value is MISSING:
             value = default() if callable(default) else default
             if not await self._aadd(own, value, ttl, guards=False):
-                return self._winner(own, await self._aget(own, MISSING), value, ttl)
+                return await self._adecide(own, partial(self._winner, own, await self._aget(own, MISSING), value, ttl))
         return value
 
     def _winner(self, key: str, found: Any, own: Any, ttl: float | None) -> Any:
@@ -237,17 +241,16 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Give the key a new timeout; whether it exists."""
-        ttl = self._ttl(timeout)
-        exists = self._first_use.node().expire(self.make_and_validate_key(key, version), ttl)
+        own, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
+        exists = self._reach(own).expire(own, ttl)
         if _must_spread([key], ttl):
             self._wait()
         return exists
 
     async def atouch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """As `touch`, in an event loop."""
-        await self._first_use.aready()
-        ttl = self._ttl(timeout)
-        exists = self._first_use.node().expire(self.make_and_validate_key(key, version), ttl)
+        own, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
+        exists = await self._adecide(own, lambda: self._first_use.node().expire(own, ttl))
         if _must_spread([key], ttl):
             await self._await()
         return exists
@@ -259,17 +262,26 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         """
         own = self.make_and_validate_key(key, version)
         value = self._get(own, MISSING)
-        if value is MISSING and not ignore_key_check:
-            raise ValueError(f"Key {own!r} not found")
-        if value is MISSING:
+        if value is MISSING and ignore_key_check:
             return self._incr(own, 0, delta, None)
+        return self._incr_found(own, value, delta)
+
+    def _incr_found(self, own: str, value: Any, delta: Any) -> Any:
+        if value is MISSING:
+            raise ValueError(f"Key {own!r} not found")
         ttl = self._ttl(DEFAULT_TIMEOUT)  # if it expires at this moment
         return self._incr(own, value, delta, ttl if ttl and ttl > 0 else None)
 
     async def aincr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
         """As `incr`, in an event loop."""
-        await self.aget(key, version=version)  # brings an evicted number back
-        return self.incr(key, delta, version)
+        own = self.make_and_validate_key(key, version)
+        value = await self._aget(own, MISSING)  # brings an evicted number back
+
+        def incr() -> Any:
+            with self._signing():  # another task may have changed the number meanwhile
+                return self._incr_found(own, self._first_use.node().peek(own, value), delta)
+
+        return await self._adecide(own, incr)
 
     # ---- deleting: each returns when the processes of the region show it ------------------------------------------
 
@@ -303,11 +315,11 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
 
     async def _adelete_all(self, keys: list[str], version: int | None) -> int | None:
         async def delete(some: list[str]) -> int | None:
-            count = self._delete_all(some, version)
+            own = [self.make_key(key, version) for key in some]
+            count = await self._awrite(partial(self._delete_all, some, version), own)
             await self._await()
             return count
 
-        await self._first_use.aready()
         existed = await delete(keys)
         for sessions in repeated_deletes(keys):
             if not await delete(sessions):
@@ -328,7 +340,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         """As `clear`, in an event loop."""
         await self._first_use.aready()
         forget_lookup()
-        self._first_use.node().clear()
+        await self._awrite(self._first_use.node().clear)
         await self._await()
 
 

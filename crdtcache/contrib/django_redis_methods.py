@@ -51,7 +51,7 @@ class DjangoRedisMethods(Adapter):
         before, found, after = self.key_func("\0", prefix, version).partition("\0")
         if not found:
             raise ValueError("keys cannot be searched, because the KEY_FUNCTION of this cache does not keep their text")
-        node, matches = self._first_use.node(), matcher(pattern.encode())
+        node, matches = self._reach(before), matcher(pattern.encode())
         known: list[Any] = assembly_of(node).reader.known_keys(before)
         named = {
             key: key[len(before) :].removesuffix(after)
@@ -67,8 +67,9 @@ class DjangoRedisMethods(Adapter):
 
     def pttl(self, key: str, version: int | None = None, **_: object) -> int | None:
         """As `ttl`, in milliseconds."""
+        own = self.make_and_validate_key(key, version)
         try:
-            left = self._first_use.node().ttl(self.make_and_validate_key(key, version))
+            left = self._reach(own).ttl(own)
         except KeyError:
             return 0
         return round(left * 1_000) if left is not None else None
@@ -108,5 +109,5 @@ class DjangoRedisMethods(Adapter):
         from crdtcache.contrib.lock import Lock  # it imports redis-py, if that is there
 
         name = self.make_and_validate_key(key, version)
-        waits = {"blocking": blocking, "thread_local": thread_local}
+        waits: dict[str, Any] = {"patience": self._patience, "blocking": blocking, "thread_local": thread_local}
         return Lock(self._first_use, self._wait_s, name, timeout, sleep, blocking_timeout=blocking_timeout, **waits)

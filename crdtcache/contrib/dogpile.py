@@ -6,6 +6,8 @@
     distributed_lock  True to let one process of the region make a missing value; default: one thread of each process
     lock_timeout      seconds after which that lock ends if its holder has died; default: 60
     wait              the longest wait for the region after a delete, in seconds, or False; default: 1
+    outage_timeout    seconds that calls wait for a replica that is silent or being replaced; default: 20
+    raise_on_outage   True to raise `NoAnswer` after that; default: keys miss
 
 All other arguments are those of `Node`. Its `ttl` removes entries; make it longer than `expiration_time`.
 
@@ -29,6 +31,7 @@ from crdtcache.config.times_and_sizes import seconds
 from crdtcache.contrib.adapter import Adapter, wait_of
 from crdtcache.contrib.first_use import given, shared
 from crdtcache.contrib.lock import Lock, LockError
+from crdtcache.contrib.outages import pop_patience
 from crdtcache.values.pickled import Pickles
 
 __all__ = ["CrdtBackend"]
@@ -47,6 +50,7 @@ class CrdtBackend(Adapter, CacheBackend):
         self._locks = bool(options.pop("distributed_lock", False))
         self._lock_s = seconds(options.pop("lock_timeout", None) or 60, "lock_timeout")
         self._wait_s = wait_of(options.pop("wait", True), "wait")
+        self._patience = pop_patience(options)
         if keys := ARGUMENTS["pickle_key"].checked(options.pop("pickle_key", None), "pickle_key"):
             self._pickles = Pickles(keys)
         self._first_use = given(node, url, options, _READY_S) if node is not None else shared(url, options, _READY_S)
@@ -94,8 +98,11 @@ class CrdtBackend(Adapter, CacheBackend):
         """The lock for making the value of `key`; None for dogpile.cache's own, which knows one process."""
         if not self._locks:
             return None
+        name, patience = f"lock:{key}", self._patience
         # An `async_creation_runner` releases it in another thread.
-        return _Mutex(Lock(self._first_use, self._wait_s, f"lock:{key}", self._lock_s, 0.01, thread_local=False))
+        return _Mutex(
+            Lock(self._first_use, self._wait_s, name, self._lock_s, 0.01, thread_local=False, patience=patience)
+        )
 
 
 class _Mutex:

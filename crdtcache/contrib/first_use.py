@@ -21,16 +21,15 @@ from weakref import WeakValueDictionary
 from crdtcache import JoinRefused, Node
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.locations import Location, inherited, moved
+from crdtcache.contrib.outages import USUAL
 from crdtcache.node import assembly_of
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.fork_hooks import noticed_pid, same_process
+from crdtcache.process.steps import await_, block
 from crdtcache.process.wait import await_until
-from crdtcache.values.pickled import sealed
+from crdtcache.runtime.lookups import Patience
 
 __all__ = ["FirstUse", "adapted_nodes", "given", "shared"]
-
-_FETCH_S = 3.0  # the longest that a request waits for an evicted value, or for the next replica of the host
-_SESSION_S = 20.0  # the same for a session; below the 30 s after which gunicorn kills a worker
 
 _adapted: WeakValueDictionary[int, Node[str, Any]] = WeakValueDictionary()
 
@@ -47,7 +46,7 @@ class FirstUse:
 
     def __init__(self, node: Node[str, Any], timeout: float) -> None:
         self._node = node
-        self._is_behind = assembly_of(node).waiting.is_behind
+        self._lookups = assembly_of(node).waiting.lookups
         _adapted[id(node)] = node
         assembly_of(node).roles.adapted = True
         self._timeout = timeout
@@ -94,50 +93,53 @@ class FirstUse:
         if not self._node.running:
             self._end, self._over = None, False
 
-    def fetch(self, key: str, default: object) -> Any:
-        """The value, or `default`. An evicted value is read from the disk, or from another node of this region.
-
-        Another region is not asked: the application's own source is probably quicker.
-        """
+    def fetch(self, key: str, default: object, patience: Patience = USUAL) -> Any:
+        """The value, or `default`. It waits for the end of an outage, and for an evicted value."""
         node = self._node if self._over and same_process[0] and self._process == noticed_pid[0] else self.node()
-        left_s = (
-            assembly_of(node).waiting.catch_up(_FETCH_S) if self._is_behind() and event_loop() is None else _FETCH_S
-        )
-        value = node.get(key, MISSING)
-        if value is not MISSING:
+        reads = not (patience.strict or self._lookups.is_behind())
+        if reads and (value := node.get(key, MISSING)) is not MISSING:
             return value
-        return (
-            assembly_of(node).waiting.fetch_missing(key, default, left_s, far_s=0) if event_loop() is None else default
-        )
+        return block(self._lookups.fetch(key, default, self._in_this_thread(patience), missed=reads))
 
-    def fetch_session(self, key: str, default: object) -> Any:
-        """As `fetch`, for a key whose miss logs a user out. So other regions are asked, too.
-
-        Raises TimeoutError if the replica does not answer.
-        """
-        waiting = assembly_of(self.node()).waiting
-        return waiting.fetch_missing(key, default, _SESSION_S if waiting.can_wait() else 0, strict=True)
-
-    async def afetch_session(self, key: str, default: object) -> Any:
-        """As `fetch_session`, in an event loop."""
-        await self.aready()
-        return await assembly_of(self._node).waiting.afetch_missing(key, default, _SESSION_S, strict=True)
-
-    def request(self, keys: Iterable[str]) -> None:
-        """Begin to fetch the evicted values of `keys`, so that a `fetch` of each waits for one answer in all."""
-        node = self.node()
-        with sealed():  # or each pickle would be loaded twice
-            missing = [key for key in keys if key not in node]
-        for key in missing:
-            assembly_of(node).loads.begin_fetch(key, 0)
-
-    async def afetch(self, key: str, default: object) -> Any:
+    async def afetch(self, key: str, default: object, patience: Patience = USUAL) -> Any:
         """As `fetch`, in an event loop."""
         await self.aready()
-        waiting = assembly_of(self._node).waiting
-        left_s = await waiting.acatch_up(_FETCH_S) if self._is_behind() else _FETCH_S
-        value = self._node.get(key, MISSING)
-        return await waiting.afetch_missing(key, default, left_s, far_s=0) if value is MISSING else value
+        reads = not patience.strict and self._lookups.is_local(key)
+        if reads and (value := self._node.get(key, MISSING)) is not MISSING:
+            return value
+        return await await_(self._lookups.fetch(key, default, patience, missed=reads))
+
+    def reach(self, keys: Iterable[str], patience: Patience) -> Node[str, Any]:
+        """The node, after the end of an outage. It is for a call that depends on the entries of `keys`."""
+        node = self.node()
+        block(self._lookups.reach(keys, self._in_this_thread(patience)))
+        return node
+
+    async def areach(self, keys: Iterable[str], patience: Patience) -> Node[str, Any]:
+        """As `reach`, in an event loop."""
+        await self.aready()
+        await await_(self._lookups.reach(keys, patience))
+        return self._node
+
+    def _in_this_thread(self, patience: Patience) -> Patience:
+        """A plain call blocks an event loop during an outage, as a sync Redis client does, but not for a page."""
+        if not assembly_of(self._node).waiting.can_wait():
+            return patience._replace(outage_s=0, value_s=0)
+        return patience if patience.strict or event_loop() is None else patience._replace(value_s=0)
+
+    def request(self, keys: Iterable[str]) -> None:
+        """Ask for the entries and the evicted values of `keys`, so that a `fetch` of each needs no round trip."""
+        loads = assembly_of(self.node()).loads
+        for key in loads.reader.prefetched(keys):
+            if loads.reader.shown(key) is None:
+                loads.begin_fetch(key, 0)
+
+    async def arequest(self, keys: Sequence[str]) -> None:
+        """As `request`, in an event loop."""
+        await self.aready()
+        with assembly_of(self._node).loads.prefetch(keys, to_read=True) as prefetch:
+            await prefetch.await_()
+            self.request(keys)
 
     def _begin(self) -> None:
         """A forked process waits anew: its parent may have used the cache, as with `gunicorn --preload`."""

@@ -1,8 +1,10 @@
 """Flask-Caching on a node: `Cache(app, config={"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache"})`.
 
-    CACHE_OPTIONS                  arguments of `Node`, or {"node": node} for an existing one; and these two:
+    CACHE_OPTIONS                  arguments of `Node`, or {"node": node} for an existing one; and these:
         PICKLE                     False to refuse values that need a pickle; default: they are signed with SECRET_KEY
         WAIT                       the longest wait for the region in seconds, or False for no waits; default: 1
+        OUTAGE_TIMEOUT             seconds that calls wait for a replica that is silent or being replaced; default: 20
+        RAISE_ON_OUTAGE            True to raise `NoAnswer` after that for every key; default: only for Flask-Session's
     CACHE_CRDTCACHE_URL            "crdtcache://:secret@10.0.0.1,10.0.0.2/shop"; default: the CRDTCACHE_ variables
     CACHE_CRDTCACHE_READY_TIMEOUT  seconds that the first use waits for the entries of the peers; default: 10
     CACHE_KEY_PREFIX               the namespace of this app, if others use the same node or cluster
@@ -31,6 +33,7 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.adapter import Adapter, pickles_of, time_to_live, wait_of
 from crdtcache.contrib.first_use import FirstUse, given, shared
 from crdtcache.contrib.flask_responses import buffered, plain_response
+from crdtcache.contrib.outages import OPTIONS, patience_of
 from crdtcache.core.entry import key_bytes
 from crdtcache.values.subclasses import plain_key
 
@@ -69,7 +72,7 @@ class CrdtCache(Adapter, BaseCache):
         own = ("default_timeout", "ignore_delete_many_errors")
         settings = {name: kwargs.pop(name) for name in own if name in kwargs}
         timeout = float(config.get("CACHE_CRDTCACHE_READY_TIMEOUT", 10))
-        options = {name: value for name, value in kwargs.items() if name not in ("node", "PICKLE", "WAIT")}
+        options = {name: value for name, value in kwargs.items() if name not in ("node", "PICKLE", "WAIT", *OPTIONS)}
         node, url = kwargs.get("node"), config.get("CACHE_CRDTCACHE_URL")
         if node is not None:
             node = given(node, url, options, timeout)
@@ -87,6 +90,7 @@ class CrdtCache(Adapter, BaseCache):
         self._config = config
         self._pickles = pickles_of(options, partial(_keys, config))
         self._wait_s = wait_of(options.get("WAIT", True))
+        self._patience = patience_of(options)
 
     @property
     def node(self) -> Node[str, Any]:
@@ -122,7 +126,7 @@ class CrdtCache(Adapter, BaseCache):
         return (self._get_session if self._is_session(key) else self._get)(self._key(key), None)
 
     def get_many(self, *keys: Any) -> list[Any]:
-        """As `get` for each key. All evicted values are requested at once, not one after the other."""
+        """As `get` for each key. The replica is asked once, and so are other nodes for evicted values."""
         self._first_use.request(map(self._key, keys))
         return [self.get(key) for key in keys]
 

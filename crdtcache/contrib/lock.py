@@ -16,8 +16,10 @@ from typing import Any, Self
 from crdtcache import CrdtCacheError
 from crdtcache.contrib.adapter import time_to_live
 from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib.outages import USUAL, strictly
 from crdtcache.node import assembly_of
 from crdtcache.process.wait import now
+from crdtcache.runtime.lookups import Patience
 
 _Error: Any = ValueError
 _NotOwned: Any = ValueError
@@ -41,6 +43,7 @@ class Lock:
 
     `sleep`: seconds between two attempts. `blocking_timeout`: the longest that `acquire` and `with` try.
     `thread_local`: False if one thread acquires this object and another one releases it.
+    `patience`: that of the adapter, for a silent replica.
     """
 
     def __init__(
@@ -54,6 +57,7 @@ class Lock:
         blocking: bool = True,
         blocking_timeout: float | None = None,
         thread_local: bool = True,
+        patience: Patience = USUAL,
     ) -> None:
         self.name = name
         self.timeout = timeout
@@ -63,6 +67,7 @@ class Lock:
         self.local: Any = threading.local() if thread_local else SimpleNamespace()
         self._first_use = first_use
         self._wait_s = wait_s
+        self._patience = patience
 
     def acquire(
         self,
@@ -89,23 +94,35 @@ class Lock:
 
     def release(self) -> None:
         """Give the lock up. Raises `LockError` if it was not acquired, and `LockNotOwnedError` if it has expired."""
+        node, token = self._first_use.node(), getattr(self.local, "token", None)
         try:
             self._check_owned()
+            node.delete(self.name)
+        except LockError:
+            raise
+        except BaseException:  # the caller is cancelled, or the replica is silent
+            threading.Thread(target=self._release_later, args=(token,), name="crdtcache lock", daemon=True).start()
+            raise
         finally:
             self.local.token = None
-        node = self._first_use.node()
-        node.delete(self.name)
         if self._wait_s is not None:
             assembly_of(node).waiting.wait_region(self._wait_s)
 
+    def _release_later(self, token: object) -> None:
+        with suppress(CrdtCacheError):
+            if self._has(token, USUAL):
+                self._first_use.node().delete(self.name)
+
+    def _has(self, token: object, patience: Patience) -> bool:
+        return token is not None and self._first_use.fetch(self.name, None, strictly(patience)) == token
+
     def locked(self) -> bool:
         """Whether any process holds the lock."""
-        return self._first_use.node().version(self.name) is not None
+        return self._first_use.reach([self.name], self._patience).version(self.name) is not None
 
     def owned(self) -> bool:
-        """Whether this object holds the lock. Raises TimeoutError if the replica does not answer."""
-        token = getattr(self.local, "token", None)
-        return token is not None and self._first_use.fetch_session(self.name, None) == token
+        """Whether this object holds the lock. Raises `NoAnswer` if the replica does not answer."""
+        return self._has(getattr(self.local, "token", None), self._patience)
 
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         """Hold the lock for `additional_time` seconds longer, or with `replace_ttl` for so long from now."""

@@ -208,11 +208,16 @@ def _in_doubt(cache: Loads, begun: _Begun | None, call: Call) -> Iterator[None]:
 
 def invalidate_tags(cache: Loads, tags: list[str], *, keep_stale: bool = False) -> None:
     """Invalidate `tags` now, and again when the caller's transactions end."""
+    invalidate_tags_at_end(cache, tags, keep_stale=keep_stale)
+    cache.invalidate_tags(tags, keep_stale=keep_stale)
+
+
+def invalidate_tags_at_end(cache: Loads, tags: list[str], *, keep_stale: bool) -> None:
+    """Invalidate `tags` when the caller's transactions end."""
     transactions = current()
     for tag in tags:
         again = functools.partial(cache.invalidate_tags, [tag], keep_stale=keep_stale)
         at_end(transactions, cache, cache.forms.tag_keys([tag])[0], again)
-    cache.invalidate_tags(tags, keep_stale=keep_stale)
 
 
 class _Invalidations(NamedTuple):

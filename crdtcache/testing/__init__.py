@@ -254,7 +254,8 @@ class LocalCluster(Sequence[Node[Any, Any]]):
             return False
         # A digest does not tell whether a large value is still on its way, or the delete of a counter.
         last = [assembly_of(node).state.written() for node in running]
-        return all(assembly_of(node).roles.cluster.seen(each, 0).result() for node in running for each in last)
+        parts = [*map(assembly_of, running)]
+        return all(part.waiting.wait(part.roles.cluster.seen(each, 0), 0) for part in parts for each in last)
 
     @overload
     def __getitem__(self, number: int) -> Node[Any, Any]: ...

@@ -35,7 +35,7 @@ LIST = DATA / "surface.txt"
 REQUIRES = " requires "  # the one kind of line that may shrink: a required argument may become optional
 INHERITED = "inherited "  # from a class of another package: it is offered, but not ours to promise
 
-_INTERNAL = {"contrib.first_use"}
+_INTERNAL = {"contrib.first_use", "contrib.outages"}
 _NOT_CONSTRUCTED = {"Namespace", "Subscription", "Watch"}  # a node makes them
 _TOKEN = "kQ2mVx7TbN4cLw9RfZs1HdJ8pYe5GaU3"
 _TEXTS = ("none", "1", "1MB", "true", "0.1", "lru", "fast", _TOKEN)  # each variable accepts at least one of them

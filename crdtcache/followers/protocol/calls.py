@@ -17,6 +17,8 @@ T_co = TypeVar("T_co", covariant=True)
 ASK_NS: Final = 30_000 * MS
 """No caller waits longer for an entry or a value."""
 
+_UNDO_NS: Final = 60_000 * MS  # how long a late reply to an `add` is still expected
+
 
 @dataclass(slots=True, eq=False)
 class Call:
@@ -102,6 +104,19 @@ class Calls:
                 self.begin(*call.undo, 0, NEVER)
         return call
 
+    def abandon(self, call: Call) -> None:
+        """The caller will never see the reply to `call`. A success is reverted, now or when it is reported."""
+        if call.abandoned:
+            return
+        call.abandoned = True
+        if call.done:
+            if call.result and call.undo is not None:
+                self.begin(*call.undo, 0, NEVER)
+        elif call.sent and call.once:
+            call.until_ns += _UNDO_NS
+        else:
+            self.end(call.number)
+
     def limit(self, most: int) -> None:
         """Writes were dropped: only `most` of them can be sent before a call."""
         for call in self.unsent:
@@ -133,6 +148,11 @@ class Wait(Protocol[T_co]):
     def result(self) -> T_co:
         """The result so far."""
         ...
+
+
+def cancel(wait: Wait[Any]) -> None:
+    """End a wait whose caller will not get the result. A wait that must clean up then has a method `cancel`."""
+    getattr(wait, "cancel", lambda: None)()
 
 
 class Done(Generic[T]):

@@ -15,8 +15,6 @@ HANDLER = """
 import asyncio, sys
 from crdtcache import Node
 from crdtcache.contrib.first_use import FirstUse
-from crdtcache.contrib import first_use
-first_use._FETCH_S = 30
 cache = Node([sys.argv[1]], listen=None).start()
 adapter = FirstUse(cache, 30)
 assert adapter.node().wait_ready(30)

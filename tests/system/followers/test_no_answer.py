@@ -49,7 +49,7 @@ import django
 from django.conf import settings
 from flask import Flask
 from flask_caching import Cache
-from crdtcache.contrib import first_use
+from crdtcache.contrib import first_use, outages
 
 url, replica = f"crdtcache://{sys.argv[1]}?follow=true", int(sys.argv[2])
 settings.configure(
@@ -87,7 +87,7 @@ def test_a_lookup_of_a_session_raises_after_its_time_and_waits_until_then(host):
     site(
         host,
         """
-        first_use._SESSION_S = 0.3
+        cache._patience = flask.cache._patience = outages.USUAL._replace(outage_s=0.3)
         session, other = SessionStore(key), SessionStore(key)
         for call in (
             lambda: session.get("user"),
@@ -102,7 +102,7 @@ def test_a_lookup_of_a_session_raises_after_its_time_and_waits_until_then(host):
         assert session.session_key == other.session_key == key and not session.is_empty()
         assert cache.get("page") is None
 
-        first_use._SESSION_S = 100
+        cache._patience = flask.cache._patience = outages.USUAL._replace(outage_s=100)
         threading.Timer(0.5, os.kill, (replica, signal.SIGCONT)).start()
         assert SessionStore(key).get("user") == flask.get("session:1") == "Ada"
         assert SessionStore("x" * 32).get("user") is None

@@ -25,8 +25,8 @@ from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.calls import Calls
 from crdtcache.network.run_phase import Run
 from crdtcache.node import Node, assembly_of
-from crdtcache.runtime.blocking_calls import BlockingCalls
 from crdtcache.runtime.lifecycle import Lifecycle
+from crdtcache.runtime.lookups import Lookups
 from crdtcache.runtime.roles import Roles
 from tests.system.followers.support import Worker, address_of, led
 from tests.waiting import eventually
@@ -98,7 +98,7 @@ def test_wait_ready_goes_on_while_another_thread_closes_the_follower(monkeypatch
 @pytest.mark.parametrize("in_loop", [False, True], ids=["fetch", "afetch"])
 def test_a_fetch_that_is_under_way_outlives_the_full_node(host, monkeypatch, in_loop):
     monkeypatch.setattr(tempfile, "tempdir", str(host))
-    begin_fetch, is_sure = Loads.begin_fetch, BlockingCalls._is_sure
+    begin_fetch, is_sure = Loads.begin_fetch, Lookups.is_sure
 
     def begin_and_kill(loads, key, far_s):
         if first.process.returncode is not None:
@@ -122,7 +122,7 @@ def test_a_fetch_that_is_under_way_outlives_the_full_node(host, monkeypatch, in_
         with Node([far.address], listen="127.0.0.1:0", one_copy_per_host=True) as second:
             assert second.wait_ready(20, min_peers=2)
             monkeypatch.setattr(Loads, "begin_fetch", begin_and_kill)
-            monkeypatch.setattr(BlockingCalls, "_is_sure", fill_if_awaited)
+            monkeypatch.setattr(Lookups, "is_sure", fill_if_awaited)
             value = asyncio.run(second.afetch("session", None, 30)) if in_loop else second.fetch("session", None, 30)
             far.process.send_signal(signal.SIGCONT)
             assert (value, first.process.returncode) == ("Ada", -signal.SIGKILL)

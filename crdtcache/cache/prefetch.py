@@ -1,0 +1,71 @@
+"""Lets a task await the entries that a follower lacks, so that the plain call after it does not block the event loop.
+
+Decision: an async call is a prefetch and then the plain call, without a checkpoint between them. So it is made whole
+or not at all when its task is cancelled, and an outage does not fill the loop's pool of threads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Self
+
+from crdtcache.cache.state import FETCH_ROUNDS, State
+from crdtcache.core.clock import MARKED, STEP
+from crdtcache.core.entry import STAMP, Entry, Key
+from crdtcache.followers.protocol.calls import ASK_NS
+from crdtcache.process.wait import await_until
+from crdtcache.values.tag_envelope import marks_in
+
+
+def must_ask(state: State, key: Key) -> bool:
+    """Whether a lookup of `key` would wait for the upstream, for its entry or for one of its tags."""
+    if not state.remote.exists:
+        return False
+    if state.wall_ms() >= state.remote.lease_ms() or (entry := _local(state, key)) is None:
+        return True
+    return any(_local(state, tag) is None for tag, _, _ in marks_in(entry))
+
+
+def _local(state: State, key: Key) -> Entry | None:
+    """The entry in the follower's cache or in shared memory. A shared value is copied only for its marks."""
+    if (entry := state.table.entries.get(key)) is not None:
+        return entry
+    entry = state.shared(key, with_value=False)
+    return state.shared(key) if entry is not None and entry[STAMP] % STEP == MARKED else entry
+
+
+class Prefetch:
+    """The step that fetches `keys` and the tags of their values. They stay cached until the end of its `with`.
+
+    Afterwards either the entries are here, or the upstream counts as stalled, and then no call waits for it.
+    `to_read`: only lookups follow. Unlike changes, they can use the entries in shared memory.
+    """
+
+    __slots__ = ("_held", "_keys", "_state", "_to_read")
+
+    def __init__(self, state: State, keys: Collection[Key], *, to_read: bool = False) -> None:
+        self._state, self._keys, self._to_read = state, keys, to_read
+        self._held: set[Key] = set()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._held:
+            self._state.remote.release(self._held)
+
+    def block(self) -> None:
+        """Do nothing: in a thread, the plain call may wait by itself."""
+
+    async def await_(self) -> None:
+        """Fetch the entries in one round trip, and then their tags in another."""
+        state = self._state
+        state.use()
+        for _ in range(FETCH_ROUNDS if state.remote.exists and not state.disabled else 0):
+            keys = [key for key in self._keys if not self._to_read or must_ask(state, key)]
+            with state.lock:
+                remote, wall_ms = state.remote, state.wall_ms()
+                unknown = [each for key in keys for each in remote.hold(self._held, (), key, wall_ms)]
+            if not unknown or (has_ended := remote.request(unknown)) is None:
+                return
+            await await_until(has_ended, ASK_NS / 1e9, waiters=state.waiters)

@@ -1,0 +1,47 @@
+"""The options by which an adapter treats an outage: a time in which its replica is silent or being replaced.
+
+Decision: every key waits. An application that gets a miss stores a fresh value, such as an anonymous session or a first
+version, and that write replaces the good one on all hosts. The name of a key does not show whether it is of that kind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from crdtcache import ConfigError
+from crdtcache.config.times_and_sizes import seconds
+from crdtcache.runtime.lookups import Patience
+
+__all__: list[str] = []
+
+OPTIONS: Final = ("OUTAGE_TIMEOUT", "RAISE_ON_OUTAGE")
+"""The names in the settings of Django and Flask."""
+
+ARGUMENTS: Final = ("outage_timeout", "raise_on_outage")
+"""The names for adapters whose options are keyword arguments."""
+
+USUAL: Final = Patience(outage_s=20.0, value_s=3.0, far_s=0)
+"""gunicorn kills a worker after 30 s. Other regions are not asked: the application's source is probably quicker."""
+
+
+def strictly(patience: Patience) -> Patience:
+    """The patience for a key whose miss logs a user out. It asks other regions too, and raises without an answer."""
+    return Patience(patience.outage_s, max(patience.outage_s, patience.value_s), strict=True)
+
+
+def patience_of(options: Mapping[str, Any], names: tuple[str, str] = OPTIONS) -> Patience:
+    """The patience that the options of an adapter ask for. Raises `ConfigError`."""
+    timeout, raises = options.get(names[0], USUAL.outage_s), options.get(names[1], False)
+    if not isinstance(raises, bool):
+        raise ConfigError(f"{names[1]}={raises!r}: True or False")
+    try:
+        patience = USUAL._replace(outage_s=seconds(timeout, names[0]))
+    except (TypeError, ValueError) as error:
+        raise ConfigError(str(error)) from None
+    return strictly(patience) if raises else patience
+
+
+def pop_patience(options: dict[str, Any]) -> Patience:
+    """As `patience_of`, for keyword arguments. They are taken out of `options`, whose rest is for the node."""
+    return patience_of({name: options.pop(name) for name in ARGUMENTS if name in options}, ARGUMENTS)

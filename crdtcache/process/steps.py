@@ -1,0 +1,106 @@
+"""Runs a call that waits, in a thread or in an event loop.
+
+Such a call is a generator of steps. `block` carries them out in a thread, and `await_` in trio or asyncio, so the sync
+and async forms share all their logic. If the caller is cancelled in a step, the generator is closed. So it cleans up
+in the same `except` and `finally` clauses under asyncio, trio, gevent and Ctrl-C.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Generator
+from typing import Generic, Protocol, TypeAlias, TypeVar
+
+from crdtcache.process.event_loops import in_thread
+from crdtcache.process.wait import Waiters, await_until, wait_until
+
+T = TypeVar("T")
+
+
+class Step(Protocol):
+    """Something that takes time. It keeps its outcome in its own fields."""
+
+    def block(self) -> None:
+        """Do it in this thread."""
+
+    async def await_(self) -> None:
+        """Do it in trio or asyncio."""
+
+
+StepsTo: TypeAlias = Generator[Step, None, T]
+"""The steps of a call that returns a `T`."""
+
+
+def block(steps: StepsTo[T]) -> T:
+    """Carry out `steps` in this thread, and return their result."""
+    try:
+        while True:
+            next(steps).block()
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    finally:
+        steps.close()
+
+
+async def await_(steps: StepsTo[T]) -> T:
+    """Carry out `steps` in trio or asyncio, and return their result."""
+    try:
+        while True:
+            await next(steps).await_()
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    finally:
+        steps.close()
+
+
+class Poll:
+    """The step that waits until `done` returns True, or for `most_s`. `is_done` then says which."""
+
+    is_done = False
+
+    def __init__(self, waiters: Waiters, done: Callable[[], bool], most_s: float) -> None:
+        self._waiters, self._done, self._most_s = waiters, done, most_s
+
+    def block(self) -> None:
+        """Wait in this thread."""
+        self.is_done = wait_until(self._done, self._most_s, waiters=self._waiters)
+
+    async def await_(self) -> None:
+        """Wait in trio or asyncio."""
+        self.is_done = await await_until(self._done, self._most_s, waiters=self._waiters)
+
+
+class Blocking(Generic[T]):
+    """The step that makes a call which blocks, such as a write that waits for the disk.
+
+    asyncio cannot stop the worker thread of a cancelled task. So `undo` gets the result that the task never sees.
+    """
+
+    result: T
+
+    def __init__(self, call: Callable[[], T], undo: Callable[[T], object] = lambda _: None) -> None:
+        self._call, self._undo = call, undo
+
+    def block(self) -> None:
+        """Make the call in this thread."""
+        self.result = self._call()
+
+    async def await_(self) -> None:
+        """Make the call in a worker thread."""
+        first = threading.Lock()  # of the call's return and the cancellation, the second one finds it taken
+
+        def undo_if_second() -> None:
+            if not first.acquire(blocking=False):
+                self._undo(self.result)
+
+        def work() -> None:
+            self.block()
+            undo_if_second()
+
+        try:
+            await in_thread(work)
+        except BaseException:
+            undo_if_second()
+            raise

@@ -1,0 +1,166 @@
+"""The lookups that wait: for a node to catch up, for a silent replica, and for an evicted value.
+
+An outage is a time in which the node cannot distinguish a missing key from an unknown one. A call gives up when the
+outage has lasted for its timeout. So a long outage delays the requests of its first seconds, not each one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.prefetch import Prefetch, must_ask
+from crdtcache.cache.state import State
+from crdtcache.cluster.view import Readiness
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.errors import NoAnswer
+from crdtcache.process.log import span
+from crdtcache.process.steps import Poll, StepsTo
+from crdtcache.process.wait import now
+from crdtcache.runtime.roles import Roles
+
+_QUIET_S: Final = 5.0  # a call that comes so long after the last one without an answer begins a new outage
+
+
+class Patience(NamedTuple):
+    """How long a lookup waits, in seconds. The whole call takes at most the longer of the first two."""
+
+    #: For the end of an outage.
+    outage_s: float
+    #: For an evicted value, while the replica answers.
+    value_s: float
+    #: For a value from another region; 0 stays in the own one.
+    far_s: float = inf
+    #: Whether a wrong miss would do harm. The lookup then also waits for the first bootstrap, and raises `NoAnswer`.
+    strict: bool = False
+
+
+class Lookups:
+    """The steps of the lookups of one node, and the state of its outage."""
+
+    def __init__(self, state: State, loads: Loads, roles: Roles) -> None:
+        self._state, self._loads, self._roles = state, loads, roles
+        self._until = partial(Poll, state.waiters)
+        self._outage_s = self._doubted_s = -inf  # when calls first and last found no authoritative replica
+
+    def is_behind(self) -> bool:
+        """Whether local entries may be stale."""
+        return self._roles.cluster.readiness().is_behind
+
+    def is_local(self, key: Any) -> bool:
+        """Whether `get` would answer at once, and with an entry that is current."""
+        state = self._state
+        return not (self.is_behind() or (state.remote.exists and must_ask(state, self._loads.forms.as_key(key))))
+
+    def is_sure(self, *, strict: bool) -> bool:
+        """Whether a lookup now distinguishes a missing key from an unknown one. If not, an outage begins or goes on."""
+        cluster = self._roles.cluster
+        readiness = cluster.readiness()
+        if readiness.is_authoritative:
+            self._doubted_s = -inf
+            return True
+        if not strict and readiness is Readiness.BOOTSTRAPPING and not cluster.can_serve():
+            return True  # the program has chosen not to wait until its node is ready
+        at_s = now()
+        if at_s - self._doubted_s > _QUIET_S:
+            self._outage_s = at_s - self._state.remote.silent_s()
+        self._doubted_s = at_s
+        return False
+
+    def _gives_up(self, patience: Patience, end_s: float) -> bool:
+        is_over = not self.is_sure(strict=patience.strict) and now() - self._outage_s >= patience.outage_s
+        return now() >= end_s or (is_over and (patience.strict or self._roles.cluster.readiness().is_settled))
+
+    def outlast(self, patience: Patience, end_s: float) -> StepsTo[bool]:
+        """Wait for the end of an outage, if there is one. Returns False if the time is over first."""
+        is_sure = partial(self.is_sure, strict=patience.strict)
+        while not is_sure():  # the replica may answer only for a moment
+            if self._gives_up(patience, end_s):
+                return False
+            with span("wait_ready", nested=True):
+                yield self._until(lambda: is_sure() or self._gives_up(patience, end_s), end_s - now())
+        return True
+
+    def _knows(self, key: Any) -> bool:
+        return bool(self._state.disabled) or self._roles.cluster.knows(self._loads.forms.as_key(key))
+
+    def reach(self, keys: Iterable[Any], patience: Patience) -> StepsTo[None]:
+        """Wait until the replica answers for `keys`, before a call that depends on their entries."""
+        end_s, own = now() + patience.outage_s, [*map(self._loads.forms.as_key, keys)]
+        while (yield from self.outlast(patience, end_s)):
+            if not any(map(self._state.remote.lacks, own)):
+                return
+            with Prefetch(self._state, own) as prefetch:
+                yield prefetch
+                for key in own:
+                    self._state.fetch_entry(key)
+            if self.is_sure(strict=patience.strict):
+                return
+        _unanswered(patience, None)
+
+    def fetch(self, key: Any, default: object, patience: Patience, *, missed: bool = False) -> StepsTo[object]:
+        """The value of `key`, or `default`. `missed`: the caller's own `get` has just found nothing."""
+        state, own = self._state, self._loads.forms.as_key(key)
+        if missed and self.is_sure(strict=patience.strict) and state.is_absent(own) and own not in state.table.sums:
+            return default
+        end_s = now() + max(patience.outage_s, patience.value_s)
+        with Prefetch(state, [own], to_read=True) as prefetch:
+            if not missed:
+                if patience.strict and not (yield from self.outlast(patience, end_s)):
+                    return _unanswered(patience, default)
+                if self.is_behind():
+                    with span("wait_ready", nested=True):
+                        yield self._until(
+                            lambda: not self.is_behind() or self._gives_up(patience, end_s), end_s - now()
+                        )
+                yield prefetch
+                if (value := self._loads.mapping.get(key, MISSING)) is not MISSING and not self.is_behind():
+                    return value
+            return (yield from self._after_miss(key, default, patience, end_s, prefetch))
+
+    def _after_miss(
+        self, key: Any, default: object, patience: Patience, end_s: float, prefetch: Prefetch
+    ) -> StepsTo[object]:
+        loads, far_s, is_sure = self._loads, patience.far_s, partial(self.is_sure, strict=patience.strict)
+        asked_s = now()
+
+        def is_known() -> bool:
+            return is_sure() and self._knows(key)
+
+        def gives_up() -> bool:
+            return self._gives_up(patience, end_s) or (now() - asked_s >= patience.value_s and is_known())
+
+        while True:
+            if not is_sure():
+                if not (yield from self.outlast(patience, end_s)) and patience.strict:
+                    break
+                asked_s = now()
+            asked = loads.begin_fetch(key, far_s)
+            with span("fetch" if asked else "") as traced:
+                if asked:
+                    yield self._until(lambda: not loads.is_fetching(key, far_s) or gives_up(), end_s - now())
+                yield prefetch
+                was_known = is_known() and not loads.is_fetching(key, far_s)
+                value = loads.mapping.peek(key, MISSING)  # it may also have come by itself a moment ago
+                if traced is not None:
+                    traced.set_attribute("crdtcache.found", value is not MISSING)
+            if value is not MISSING and (not self.is_behind() or (gives_up() and not patience.strict)):
+                self._state.usage.note_fetch(key)
+                return value
+            if value is MISSING and was_known and is_known():
+                return default
+            if gives_up():
+                break
+            yield self._until(lambda: False, 0.001)  # a pause
+        return _unanswered(patience, default)
+
+
+def _unanswered(patience: Patience, default: object) -> object:
+    if patience.strict:
+        raise NoAnswer(
+            f"the replica of this node is silent or still being filled; waited up to {patience.outage_s:g} s"
+        )
+    return default
