@@ -44,6 +44,14 @@ groups:
           summary: "{{ $labels.instance }} cannot save its cache, or found its file damaged"
           description: Free space, or correct the permissions of path=. `crdtcache status` names the error.
 
+      - alert: CrdtcacheOverflowFailing
+        expr: max by (job, instance) (crdtcache_condition{kind="overflow"}) > 0
+        for: 180s
+        labels: {severity: warning}
+        annotations:
+          summary: "the overflow store of {{ $labels.instance }} is away, full or slow, or has lost values"
+          description: Evicted values may be misses. `crdtcache status` names the fault.
+
       # No `for`: the condition stays for only a minute after the loss.
       - alert: CrdtcacheDroppedWrites
         expr: max by (job, instance) (crdtcache_condition{kind="dropped_writes"}) > 0
