@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from crdtcache.contrib.adapter import Adapter
+from crdtcache.core.entry import VALUE, is_tagged
 from crdtcache.node import assembly_of
 from crdtcache.server.redis.glob import matcher
 
@@ -58,7 +59,12 @@ class DjangoRedisMethods(Adapter):
             for key in known
             if isinstance(key, str) and key.startswith(before) and key.endswith(after)
         }
-        return {key: name for key, name in named.items() if matches(name.encode()) and node.version(key) is not None}
+
+        def exists(key: str) -> bool:  # an evicted value is not fetched for its tags: `delete_pattern` must not miss it
+            entry = assembly_of(node).reader.visible(key)
+            return entry is not None and (not is_tagged(entry[VALUE]) or node.version(key) is not None)
+
+        return {key: name for key, name in named.items() if matches(name.encode()) and exists(key)}
 
     def ttl(self, key: str, version: int | None = None, **_: object) -> int | None:
         """The seconds until `key` expires: None if it never does, and 0 if it is missing."""
