@@ -114,6 +114,9 @@ class ArgumentConverter:
         """The stored form of `value` under `key`. Raises `EncodeError` or `ValueTooLarge`, the caller's fault."""
         if self.regional_prefixes:
             self._warn_if_regional(key)
+        is_plain = (type(value) is str and value.isascii()) or type(value) is bytes
+        if is_plain and self.exact and limit is not None and len(value) <= limit:  # type: ignore[arg-type]
+            return value  # type: ignore[return-value]
         return (in_use.get() or self._pickles).encode(None if self.exact else self.encode, value, limit, key)
 
     def note_regional(self, name: str) -> None:
