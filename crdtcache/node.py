@@ -78,16 +78,10 @@ from crdtcache.loading.failure_backoff import Errors, checked_errors
 from crdtcache.loading.function_names import Names
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.namespace import Namespace, RegionalNamespace
+from crdtcache.loading.readers import Readers
 from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
 from crdtcache.loading.sync_and_async import add_tags
-from crdtcache.loading.write_through import (
-    Readers,
-    Target,
-    invalidate_tags,
-    invalidate_tags_at_end,
-    invalidating,
-    writing,
-)
+from crdtcache.loading.write_through import Target, invalidate_tags, invalidate_tags_at_end, invalidating, writing
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.event_loops import aside, event_loop, in_thread, refuse_loop
 from crdtcache.process.reloads import close_in_supervisor
@@ -1186,7 +1180,7 @@ class Node(MutableMapping[K, V]):
         - `refresh_ahead`: the share of `ttl`, such as 0.8, after which a hit starts a renewal in the background.
         - `soft_timeout`: for how long a caller with a stale result waits for its renewal, which then goes on in the
           background. With this or `refresh_ahead`, a renewal runs outside of the caller's thread or task, and of its
-          transaction.
+          transaction. If it could reach the caller's session there, or has stored nothing there, the caller runs it.
 
         - `regional`: each region loads and keeps its own results, and they never leave it. Invalidations reach all
           regions.
@@ -1258,7 +1252,8 @@ class Node(MutableMapping[K, V]):
         have loaded the old value meanwhile.
 
         `ttl`, `tags`: by default those of the cached function that reads the key. Inside a transaction the key is
-        deleted at once, and the result is stored after the commit.
+        deleted at once, and the result is stored after the commit. If the reader inherits or adds tags, the key is
+        only deleted.
 
         >>> @cache.writes("user:{user_id}")
         ... def rename(user_id, name):
@@ -1635,6 +1630,7 @@ class Node(MutableMapping[K, V]):
         for name in "hits", "misses", "writes":
             own[name] += getattr(self._assembly.port_counts, name)
         own |= {"unstored": self._loads.unstored, "unstored_in_transaction": self._loads.unstored_in_transaction}
+        own |= {"stale_answers": self._loads.stale_answers, "failed_renewals": self._loads.failed_renewals}
         own |= {"handlers_failed": self._state.subscriptions.failed}
         return {**own, **counts}
 

@@ -26,6 +26,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, cast, overload
 
 from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.special_marks import is_shared
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ConfigError
@@ -37,11 +38,13 @@ from crdtcache.loading.loader import Loader
 from crdtcache.loading.miss import Call
 from crdtcache.loading.native_hits import awaiting, native_call
 from crdtcache.loading.results import Load, Rule, Ttl, invalidate, remove
+from crdtcache.loading.shared_marks import SharedMarks
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.sync_and_async import await_, block, inside
 from crdtcache.loading.transactions import at_end, current, entered, is_changing, unseen
 from crdtcache.native import compiled
 from crdtcache.values.registry import register_result
+from crdtcache.values.tag_envelope import marks_in
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -77,6 +80,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
     _cache: Loads
     _call: Callable[..., Any]
     _entry: Callable[..., Any]  # `_call`, or the C code in front of it
+    _learns_tags: Callable[[Cached[Any, Any]], bool]  # set by `Readers.add`
     _loader: Loader
     _native: compiled.CachedCall | None
 
@@ -112,7 +116,12 @@ class Cached(functools.partial[Any], Generic[P, R]):
 
     def peek(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """The cached result of the call with these arguments, or MISSING; nothing is run or counted."""
-        return self._cache.mapping.peek(self.key(*args, **kwargs), MISSING)
+        cache, key = self._cache, self.key(*args, **kwargs)
+        value = cache.mapping.peek(key, MISSING)
+        if value is not MISSING or not any(map(is_shared, marks_in(cache.reader.shown(key)))):
+            return value
+        value, _, is_valid = cache.value_with_marks(key, MISSING, SharedMarks(cache).checked)
+        return value if is_valid else MISSING
 
     @overload
     def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> bool: ...
@@ -137,9 +146,13 @@ class Cached(functools.partial[Any], Generic[P, R]):
         """Store `value` as the result of the call with these arguments.
 
         Inside a transaction the old result is deleted now, `value` is stored after the commit, and None is returned.
+        If the function inherits or adds tags, `value` gets those of the old result. Without one, the key is deleted.
         """
         cache, key, ttl = self._cache, self.key(*args, **kwargs), self.rule.ttl_of(value)
         tags = [*self._tags(args, kwargs), *cache.loaded_with(key)[1]]  # the function may have learned some
+        if cache.reader.shown(key) is None and self._learns_tags(self):
+            invalidate(cache, key, (value, *args, *kwargs.values()))
+            return cast("Version", None)
         transactions = current((value, *args, *kwargs.values()))
         if not transactions:
             unseen.note(cache.mapping.delete, key)

@@ -29,6 +29,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 from crdtcache.cache.loader_api import Loads
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.errors import ConfigError
+from crdtcache.loading import id_spellings
 from crdtcache.loading.cached import Cached, Options, check_function, is_async
 from crdtcache.loading.call_keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
 from crdtcache.loading.loader import Loader
@@ -95,6 +96,8 @@ class _Batch(Call):
         self._ids: dict[Hashable, Hashable] = {}
         #: The values of the keys that have needed no load.
         self._hits: dict[Hashable, Any] = {}
+        #: The rows that the function has returned under other spellings of the ids.
+        self._strays: dict[Hashable, Any] = {}
         ids, key_of, stored_key = function.ids, function.key_of, function.rule.stored_key
         for each in ids.of(args, kwargs):
             key = self._keys[each] = stored_key(key_of(*ids.replaced(args, kwargs, each)))
@@ -136,10 +139,18 @@ class _Batch(Call):
             raise TypeError(f"{name} has returned a {kind}; cached_many needs a mapping, such as {{row.id: row, ...}}")
         # By key: the id "7" from a URL comes back from the database as 7, and must not be stored as missing.
         by_key = {self._keys[each]: value for each, value in result.items() if each in self._keys}
-        for each in result.keys() - self._keys.keys():
+        unasked = dict.fromkeys(each for each in result if each not in self._keys)
+        for each in list(unasked):
             with suppress(Exception):  # nobody has asked for it
                 key = self._function.key_of(*self._function.ids.replaced(self._args, self._kwargs, each))
-                by_key.setdefault(self._function.rule.stored_key(key), result[each])
+                if (key := self._function.rule.stored_key(key)) in self._ids:
+                    by_key.setdefault(key, result[each])
+                    del unasked[each]
+        missing = {self._ids[load.key]: load for load in loads if load.key not in by_key}
+        doubted, strays = id_spellings.match(missing, unasked, result)
+        self._strays.update(strays)
+        for each, row in doubted.items():
+            by_key[missing[each].key], missing[each].is_doubted = row, True
         return [by_key.get(load.key) for load in loads]
 
     def calls(self, produce: functools.partial[Any]) -> list[Any]:
@@ -148,7 +159,7 @@ class _Batch(Call):
     def result(self) -> dict[Any, Any]:
         self.raise_error()
         values = self._hits | {load.key: load.value for load in self.loads}
-        return {each: values[key] for each, key in self._keys.items() if values[key] is not None}
+        return {each: values[key] for each, key in self._keys.items() if values[key] is not None} | self._strays
 
 
 class CachedMany(Cached[P, R]):

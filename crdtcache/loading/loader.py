@@ -7,6 +7,7 @@ involved. They take a short path, which only runs the function and stores its re
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Sequence
+from math import inf
 from typing import Any
 
 from crdtcache.config.times_and_sizes import MISSING
@@ -82,10 +83,11 @@ class Loader(Source):
         return Run(cache, rule.name, produce, [flight], began[1], flight.began_s)
 
     def _end_uncontended(self, load: Load, produce: Callable[[], Any], run: Run) -> Execution | None:
-        """Store the result of `run`. If it has failed, or has met a tag or a transaction, an `Execution` takes over."""
+        """Store the result of `run`. After a failure, a tag, a lag or a transaction, an `Execution` takes over."""
         try:
             self.note_run(load.key, now() - run.began_s)
-            if run.has_returned and not (run.learned or unseen.blocks or current()):
+            is_plain = not run.learned and run.until_ms == inf and not self.rule.lag_ms
+            if run.has_returned and is_plain and not (unseen.blocks or current()):
                 load.value, run.result = run.result, None
                 self.pace.outages.succeeded(load.key)
                 if not store_natively(self.cache, self.rule, load):
@@ -93,7 +95,7 @@ class Loader(Source):
                 return None
             execution = Execution(self, [load], produce)
             execution.finish(execution.loads, run, ())
-            inherit(self.cache, load.marks)
+            inherit(self.cache, load.marks, load.until_ms)
             return execution
         finally:
             if load.flight is not None:

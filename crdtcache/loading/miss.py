@@ -17,11 +17,12 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from math import inf
 from typing import Any
 
+from crdtcache.cache.special_marks import is_shared
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading import caller_state, cluster_single_flight
 from crdtcache.loading.background_refresh import Renewal
@@ -30,6 +31,7 @@ from crdtcache.loading.cluster_single_flight import SLOW_S
 from crdtcache.loading.failure_backoff import is_outage
 from crdtcache.loading.results import Load
 from crdtcache.loading.run_and_store import Execution, Source, arguments_of
+from crdtcache.loading.shared_marks import SharedMarks
 from crdtcache.loading.single_flight import Flight, Flights, Joining
 from crdtcache.loading.sync_and_async import Steps, inherit, running
 from crdtcache.loading.transactions import Transaction, current, has_changed
@@ -80,6 +82,9 @@ class Call(Execution):
         finally:
             for load in self.loads:
                 self._end(load)
+            if self.loads and running():
+                marks = self._shared.expanded(tuple(mark for load in self.loads for mark in load.marks))
+                inherit(self._cache, marks, min(load.until_ms for load in self.loads))
 
     def _end(self, load: Load) -> None:
         self._release(load)
@@ -88,8 +93,6 @@ class Call(Execution):
             if not self._is_detached:
                 self._cache.stale_answers += load.is_overdue and self._error is None
                 self._cache.failed_renewals += bool(load.as_of) and not load.is_stored
-        if load.marks:
-            inherit(self._cache, load.marks)
 
     # ---- what is here ------------------------------------------------------------------------------------------------
 
@@ -100,11 +103,12 @@ class Call(Execution):
             self._read_cached(load, found)
         if transactions:
             tags = [*cache.forms.guards(key, load.tags), *(mark[0] for mark in load.marks or load.old_marks)]
-            if has_changed(cache, (key, source, *tags)):
+            if has_changed(cache, (key, source, *tags)) or self._shared.has_changed(load.marks or load.old_marks):
                 load.value = load.old = MISSING
                 load.marks, load.is_stale, load.is_early = (), False, False
             load.is_private = load.value is MISSING and self._is_private([key, *tags], transactions)
-        if found is not MISSING and (load.value is not MISSING or load.is_early):
+        was_here = found is not MISSING or any(map(is_shared, load.marks or load.old_marks))
+        if was_here and not self._is_detached and (load.value is not MISSING or load.is_early):
             source.hits += 1
         elif not self._is_detached:
             source.misses += 1
@@ -120,11 +124,12 @@ class Call(Execution):
     def _read_cached(self, load: Load, found: object = MISSING) -> None:
         """Give `load` the value that is here now: as its value if that is fresh, and else as its old one."""
         source, cache = self._source, self._cache
-        value, marks, is_valid = cache.value_with_marks(load.key, found)
+        value, marks, is_valid = cache.value_with_marks(load.key, found, self._shared.checked)
+        until_ms = cache.trusted_until_ms(load.key, marks, source.rule.lag_ms) if is_valid else inf
         if is_valid and not (source.renews and source.is_due(load.key)):
-            load.value, load.marks = value, marks
+            load.value, load.marks, load.until_ms = value, marks, until_ms
             return
-        load.old, load.old_marks, load.is_stale = value, marks, is_valid
+        load.old, load.old_marks, load.old_until_ms, load.is_stale = value, marks, until_ms, is_valid
         load.is_early = is_valid and bool(source.rule.refresh_ahead) and cache.is_fresh(load.key, source.rule.stale_ms)
 
     # ---- other callers -----------------------------------------------------------------------------------------------
@@ -174,12 +179,13 @@ class Call(Execution):
         if not flight.ended:
             load.is_alone = True
             return
-        load.flight = None
+        load.flight, load.until_ms = None, flight.until_ms
         if not flight.shared:
             load.is_alone = True
         elif flight.read is not None:
             # Which tags the run would learn was unknown when this caller joined, perhaps after their invalidation.
-            if flight.began_s > load.joined_s or all(cache.reader.accepts(*mark) for mark in flight.learned):
+            learned = self._shared.checked(flight.learned)
+            if flight.began_s > load.joined_s or all(cache.reader.accepts(*mark) for mark in learned):
                 load.value, load.marks = flight.read(), (*(flight.marks or ()), *flight.learned)
         elif (error := flight.error()) is None:
             self._read_cached(load)
@@ -244,7 +250,9 @@ class Call(Execution):
     # ---- in the background -------------------------------------------------------------------------------------------
 
     def _may_detach(self, load: Load) -> bool:
-        return load.is_stale and not self._is_detached
+        """A renewal in the background renews its stale parts by itself, or its result could not be stored."""
+        is_needed_now = not load.is_early and any(run.is_detached for run in running())
+        return load.is_stale and not (self._is_detached or is_needed_now)
 
     def _detach(self, loads: list[Load], most_s: float) -> Steps:
         """Renew `loads` in the background, and wait `most_s` for that. Those without a value are left to the caller."""
@@ -279,7 +287,7 @@ class Call(Execution):
         self._cache.note_once(f"background {name}", f"{name} is not renewed in the background: {why}")
         return None
 
-    def _renew_in_background(self, idle: dict[Load, object], most_s: float) -> Steps:
+    def _renew_in_background(self, idle: Mapping[Load, object], most_s: float) -> Steps:
         """`idle` has the version of each former value. The loads get no values if the renewal cannot start."""
         source, outages, ended = self._source, self._source.pace.outages, Flight(None)
         if (state := self._state_to_carry()) is None:
@@ -287,6 +295,7 @@ class Call(Execution):
                 outages.leave_to_callers(load.key, version)
             return
         twin = copy.copy(self)
+        twin._shared = SharedMarks(source.cache)  # noqa: SLF001 - of this class
         twin.loads, twin._is_detached = [Load(load.key, load.tags) for load in idle], True  # noqa: SLF001 - of this class
 
         def end() -> None:
@@ -312,6 +321,7 @@ class Call(Execution):
             for load, renewed in zip(idle, twin.loads, strict=True):
                 if renewed.value is not MISSING:
                     load.value, load.marks, load.is_overdue = renewed.value, renewed.marks, renewed.is_overdue
+                    load.until_ms = renewed.until_ms
 
     def _background_steps(self) -> Steps:
         """The steps in the background. A key may differ there: by the thread, or by arguments that were changed."""

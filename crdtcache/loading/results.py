@@ -11,9 +11,11 @@ import functools
 import inspect
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from datetime import timedelta
+from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
 from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.special_marks import is_shared
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.map.source_lag import SourceLag
@@ -87,16 +89,22 @@ class Load:
     value: Any = MISSING
     #: The marks of that value. Before, those that the tags had when the function began.
     marks: Marks = ()
+    #: When that value, and each result that is built from it, expires at the latest, in Unix ms. It is the end of the
+    #: `source_lag` for a value from within one, and 0 for a stale value. An ordinary TTL sets no such limit.
+    until_ms = inf
     #: The former value, which stands in if the source fails.
     old: Any = MISSING
     #: The marks of the former value, also if a tag hides it.
     old_marks: Marks = ()
+    old_until_ms = inf
     #: Whether the former value is stale and not invalidated. Then it is served while another caller renews it.
     is_stale = False
     #: Whether the former value is still fresh, and only due for `refresh_ahead`.
     is_early = False
     #: Whether the caller's transaction may see other rows than others do. Then the result is neither shared nor stored.
     is_private = False
+    #: Whether a batch may have found the id under another spelling. Then the result is neither shared nor stored.
+    is_doubted = False
     #: Whether the caller runs the function without waiting for any other.
     is_alone = False
     #: The flight that the caller leads, or waits for. Its own result ends it in either case.
@@ -122,6 +130,7 @@ class Load:
     def serve_old(self) -> None:
         """Give the caller the former value."""
         self.value, self.marks, self.is_overdue = self.old, self.old_marks, not self.is_early
+        self.until_ms = 0 if self.is_overdue else self.old_until_ms
 
 
 def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
@@ -135,7 +144,13 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
     except Exception as error:  # noqa: BLE001 - the function has succeeded, and its caller gets the result
         wanted, ttl = False, None
         _refuse(cache, rule, load, ConfigError(f"its ttl= or cache_if= failed: {error!r}"))
-    if load.marks and wanted and home_of(key) is None and not all(is_tag(mark[0]) for mark in load.marks):
+    wanted = wanted and load.until_ms > began_ms
+    if (
+        load.marks
+        and wanted
+        and home_of(key) is None
+        and not all(is_tag(mark[0]) or is_shared(mark) for mark in load.marks)
+    ):
         wanted = False
         cache.not_stored(rule.name, key, ConfigError(_NOT_REGIONAL))
         cache.note_result(rule.name, _NOT_REGIONAL)
@@ -154,11 +169,13 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
     try:
         if wanted:
             lag = SourceLag(rule.lag_ms, began_ms) if rule.lag_ms else None
-            version = cache.put_loaded(key, stored, ttl, load.as_of, rule.stale_ms, marks=load.marks, lag=lag)
+            version = cache.put_loaded(
+                key, stored, ttl, load.as_of, rule.stale_ms, marks=load.marks, lag=lag, until_ms=load.until_ms
+            )
             load.is_stored = version is not None
             if result is not None:
                 cache.note_result(rule.name, "")
-        elif load.old is MISSING and key in cache.mapping and cache.latest(key) < load.as_of:
+        elif load.old is MISSING and cache.version_of(key) is not None and cache.latest(key) < load.as_of:
             cache.mapping.delete(key)
     except NotSaved:
         with suppress_not_saved(cache, rule.name):

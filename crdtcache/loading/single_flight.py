@@ -60,6 +60,8 @@ class Flight:
     marks: Marks | None = None
     #: The marks that the run has learned, once it has ended.
     learned: Marks = ()
+    #: `Load.until_ms` of the result.
+    until_ms = inf
     #: Gives each waiter a copy of the value, if the flight has ended with one.
     read: Callable[[], object] | None = None
     leader: weakref.ref[object] | None = None

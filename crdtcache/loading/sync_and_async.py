@@ -9,8 +9,10 @@ the user's function, and the function's stack stays as shallow as the caller's.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar, Token
+from math import inf
 from typing import Any, Final, Protocol, TypeAlias
 
 from crdtcache.cache.loader_api import Loads, Moment
@@ -82,10 +84,15 @@ class Run:
     has_returned = False
     #: The marks that the run has inherited from cached calls or got from `add_tags`, as an ordered set.
     learned: dict[Any, None] | None = None
-    #: The marks, taken before the run, of the tags that the former result had. The run will probably add them again.
-    expected: Marks = ()
+    #: The marks that `add_tags` may use, by their tags: the learned ones, and those of the tags of the former result,
+    #: which were taken before the run.
+    known: dict[Any, Any] | None = None
     #: If an old value may stand in for the result, the `Failures` that say whether it must not.
     failures: Any = None
+    #: When the result expires at the latest, because of the parts that it has used. As `Load.until_ms`.
+    until_ms = inf
+    #: Whether it runs in the background.
+    is_detached = False
 
     def __init__(
         self, cache: Loads, name: str, produce: Callable[[], Any], flights: list[Any], began: Moment, began_s: float
@@ -136,6 +143,13 @@ class Run:
         if self.learned is None:
             self.learned = {}
         self.learned.update(dict.fromkeys(marks))
+        self.know(marks)
+
+    def know(self, marks: Marks) -> None:
+        """Add `marks` to `known`."""
+        if self.known is None:
+            self.known = {}
+        self.known.update({mark[0]: mark for mark in marks})
 
 
 def running() -> tuple[Run, ...]:
@@ -151,10 +165,24 @@ def _innermost(cache: Loads) -> Run | None:
     return next((run for run in reversed(running()) if run.cache is cache), None)
 
 
-def inherit(cache: Loads, marks: Marks) -> None:
-    """The caller has used a value with `marks`. If a cached function is running, its result gets them too."""
-    if marks and (run := _innermost(cache)) is not None:
+def inherit(cache: Loads, marks: Marks, until_ms: float) -> None:
+    """The caller has used a value with `marks` and `until_ms`. If a function is running, its result gets both."""
+    if (run := _innermost(cache)) is not None:
         run.learn(marks)
+        if until_ms < run.until_ms:
+            run.until_ms = until_ms
+
+
+@contextmanager
+def learning(cache: Loads) -> Iterator[Run]:
+    """Collect what a block inherits or adds, as for the function of a load. A load around it inherits that too."""
+    run = Run(cache, "", bool, [], cache.moment(), 0.0)
+    token = inside.set((*running(), run))
+    try:
+        yield run
+    finally:
+        run._end(token)  # noqa: SLF001 - of this module
+        inherit(cache, tuple(run.learned or ()), run.until_ms)
 
 
 def add_tags(cache: Loads, tags: list[str]) -> None:
@@ -162,7 +190,7 @@ def add_tags(cache: Loads, tags: list[str]) -> None:
     keys, run = cache.forms.tag_keys(tags), _innermost(cache)
     if run is None:
         return
-    known = {mark[0]: mark for mark in (*run.expected, *(run.learned or ()))}
+    known = run.known or {}
     new = [key for key in keys if key not in known]
     run.learn(tuple(known[key] for key in keys if key in known))
     run.learn((VOID,) if any(cache.may_have_changed(key, run.began) for key in new) else cache.marks_now(new))

@@ -5,10 +5,12 @@
 - The result cannot be stored.
 - It is None: most functions that save something return nothing, and None in the cache would say that there is nothing.
 - The key was changed while the function ran: of two saves that overlap, nothing says which one the database has kept.
-- Its reader is regional.
+- Its reader is regional, or has tags that the writer cannot know.
+- It was built from a cached result that is stale, or from within a `source_lag`.
 - The function raised: part of its changes may have been made. So `invalidates` deletes then, too.
 
-A value is stored as the function that reads its key would store it, with its time to live and its tags (`Readers`).
+A value is stored as the function that reads its key would store it, with its time to live and its tags (`readers`). It
+also gets the tags that the writer has inherited or added.
 
 Decision: both return a function of the same type, without methods of its own. Such functions are called for their
 effect, and may be decorated twice. Keys are made from arguments exactly as `cached` makes them.
@@ -19,31 +21,29 @@ from __future__ import annotations
 import functools
 import inspect
 import warnings
-import weakref
 from collections.abc import Awaitable, Callable, Hashable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from math import inf
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from crdtcache.cache.loader_api import Loads
 from crdtcache.config.times_and_sizes import DEFAULT, Default, Seconds, milliseconds
+from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.after_commit import Saving
 from crdtcache.loading.cached import Cached, check_function
 from crdtcache.loading.cached_many import CachedMany
-from crdtcache.loading.call_keys import Call, KeyOf, Tags, TagsOf, Variants, by_name, explicit_key, tag_maker
+from crdtcache.loading.call_keys import Call, KeyOf, Tags, TagsOf, Variants, explicit_key, tag_maker
 from crdtcache.loading.django_transactions import follow_django
+from crdtcache.loading.readers import Readers, StoreOptions
 from crdtcache.loading.results import Rule, invalidate, remove, suppress_not_saved
+from crdtcache.loading.sync_and_async import Run, learning
 from crdtcache.loading.transactions import at_end, current
 from crdtcache.values.registry import register_result
 from crdtcache.values.type_hints import signature
 
 Target: TypeAlias = "Cached[Any, Any] | str | Callable[..., Hashable]"
 """A target of `invalidates`: the result of a cached function, or a key made like that of `cached(key=)`."""
-
-C = TypeVar("C", bound=Cached[Any, Any])
-
-_MOST_NAMESPACES = 1_000
 
 
 class _Begun(NamedTuple):
@@ -76,7 +76,7 @@ def writing(
         except Exception:  # noqa: BLE001 - what is really wrong is raised when the function has run
             return None
 
-    def store(call: Call, result: Any, begun: _Begun | None) -> None:
+    def store(call: Call, result: Any, begun: _Begun | None, run: Run) -> None:
         at, arguments = _key_after(key_of, call, begun), (*_arguments(call), result)
         with suppress_not_saved(cache, key_of.name):
             if begun is None or begun.saving.key != at:
@@ -87,13 +87,13 @@ def writing(
                 except Exception:
                     invalidate(cache, at, arguments)
                     raise
-            if result is None or not _save(cache, begun, result, arguments):
+            if result is None or not _save(cache, begun, run, result, arguments):
                 invalidate(cache, at, arguments)
 
     async def finish(running: Awaitable[Any], call: Call, begun: _Begun | None) -> Any:
-        with _in_doubt(cache, begun, call):
+        with _in_doubt(cache, begun, call), learning(cache) as run:
             result = await running
-        store(call, result, begun)
+        store(call, result, begun, run)
         return result
 
     if inspect.iscoroutinefunction(function):
@@ -108,11 +108,11 @@ def writing(
     @functools.wraps(function)
     def writer(*args: Any, **kwargs: Any) -> Any:
         begun = begin((args, kwargs))
-        with _in_doubt(cache, begun, (args, kwargs)):
+        with _in_doubt(cache, begun, (args, kwargs)), learning(cache) as run:
             result = function(*args, **kwargs)
         if inspect.iscoroutine(result):  # a plain decorator is around a coroutine function
             return finish(result, (args, kwargs), begun)
-        store((args, kwargs), result, begun)
+        store((args, kwargs), result, begun, run)
         return result
 
     return writer
@@ -132,6 +132,8 @@ def _begin_at(
     found = readers.of(at, key_of, call) or [replaced]
     if cache.is_guard(at) or any(each.rule.home is not None for each in found):
         marks = None  # a value under the plain key would cross to all regions
+    elif any(each.learns_tags or each.rule.name in cache.learning for each in found):
+        marks = None  # even those of the replaced value may be wrong now, as for a user who has changed teams
     elif tags_of is not None:
         marks = cache.writer.marks(tags_of(*call))
     elif any(each.tags is None for each in found):
@@ -148,9 +150,13 @@ def _as_replaced(cache: Loads, key: Hashable) -> StoreOptions:
     return StoreOptions(Rule("writes", ttl), tags)
 
 
-def _save(cache: Loads, begun: _Begun, result: object, arguments: tuple[object, ...]) -> bool:
+def _save(cache: Loads, begun: _Begun, run: Run, result: object, arguments: tuple[object, ...]) -> bool:
     """Store `result` for the shortest time that a reader gives it. Returns False if it is not to be stored."""
-    saving = begun.saving
+    saving, learned = begun.saving, tuple(run.learned or ())
+    if run.until_ms < inf or not all(is_tag(mark[0]) for mark in learned):  # the latter: it has a regional part
+        return False
+    if saving.marks is not None:
+        saving.marks = tuple(dict.fromkeys((*saving.marks, *learned)))
     try:
         verdicts = [(*rule.verdict(result), rule.stale_ms) for rule in begun.rules]
     except Exception as error:  # noqa: BLE001 - the function has succeeded, and its caller gets the result
@@ -348,56 +354,3 @@ def _aim(function: Any, target: Target) -> Callable[[Call, _Invalidations], None
                 gone.variants.append((target, target.key_of.variants(each, free)))
 
     return aim
-
-
-class StoreOptions(NamedTuple):
-    """How one reader stores its results. `tags`: None if it has tags that the call of the writer does not tell."""
-
-    rule: Rule
-    tags: list[str] | None
-
-
-class Readers:
-    """The readers of one node. It does not keep a cached function alive.
-
-    A reader is found by its key. Its parameters are taken by name from the call of the writer, and if that gives the
-    same key, it also gives the reader's tags. Otherwise the key must fit the reader's template.
-    """
-
-    def __init__(self) -> None:
-        self._functions: dict[int, weakref.ref[Cached[Any, Any]]] = {}
-        self._namespaces: dict[str, Rule] = {}
-
-    def add(self, function: C) -> C:
-        """Note a cached function, and return it."""
-        number = id(function)
-        self._functions[number] = weakref.ref(function, lambda _: self._functions.pop(number, None))
-        return function
-
-    def add_namespace(self, name: str, rule: Rule) -> None:
-        """Note a namespace, if it is regional, or has a time to live or a stale time of its own."""
-        has_times = rule.stale_ms or not isinstance(rule.ttl, Default)
-        if rule.home is not None or (has_times and len(self._namespaces) < _MOST_NAMESPACES):
-            self._namespaces[name] = rule
-
-    def of(self, key: Hashable, writer: KeyOf, call: Call) -> list[StoreOptions]:
-        """The options of the functions that read `key`, which `writer` made of `call`; else those of its namespace."""
-        return list(self._of_functions(key, writer, call)) or list(self._of_namespaces(key))
-
-    def _of_functions(self, key: Hashable, writer: KeyOf, call: Call) -> Iterator[StoreOptions]:
-        for reference in list(self._functions.values()):
-            reader = reference()
-            if reader is None or not reader.key_of.may_make(key):
-                continue
-            tags, is_same = None, False
-            with suppress(Exception):  # a function of the user, with arguments that may not be meant for it
-                theirs = by_name(reader.key_of, writer.bound(*call))
-                is_same = reader.key_of(*theirs) == key
-                tags = reader.tags_of(*theirs) if is_same and reader.tags_of else None
-            if is_same or reader.key_of.fits(key, writer):
-                yield StoreOptions(reader.rule, tags if reader.tags_of else [])
-
-    def _of_namespaces(self, key: Hashable) -> Iterator[StoreOptions]:
-        for name, rule in list(self._namespaces.items()):
-            if key.startswith(f"{name}:") if isinstance(key, str) else isinstance(key, tuple) and key[:-1] == (name,):
-                yield StoreOptions(rule, [])

@@ -32,6 +32,8 @@ _COUNTERS: Final = {
     "unreadable": "Reads of values that cannot be decoded here",
     "unstored": "Results of functions that could not be stored",
     "unstored_in_transaction": "Results that were not stored because of the transaction of their caller",
+    "stale_answers": "Old results that were served during a renewal or an outage",
+    "failed_renewals": "Renewals that stored no result",
     "handlers_failed": "Event handlers that raised",
     "begun_anew": "New origins after a clock was set back",
     "compared_unequal": "Comparisons started because digests differed",

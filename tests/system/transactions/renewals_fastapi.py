@@ -71,7 +71,7 @@ async def main():
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://localhost") as client:
         await asyncio.gather(*[visit(client, numbers) for _ in range(8)])
     await aeventually(cache._flights.background.is_idle)
-    print(json.dumps({**report, "open": engine.pool.checkedout(), "failed": cache._loads.failed_renewals}))
+    print(json.dumps({**report, "open": engine.pool.checkedout(), "failed": cache.stats()["failed_renewals"]}))
     await engine.dispose()
 
 

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from uuid import UUID
 
 import pytest
 import trio
@@ -184,3 +185,33 @@ def test_a_function_that_invalidates_gets_the_ids_of_an_iterator():
     load([1, 2, 3, 4])
     assert (delete(map(int, "12")), delete(ids=iter([3]))) == ([1, 2], [3])
     assert list(cache) == ["user:4"]
+
+
+ROW = UUID("0b5e7c1a-93d4-4f6e-8a21-c7d90e4fab35")
+
+
+@pytest.mark.parametrize(
+    ("asked", "returned", "named"),
+    [
+        (str(ROW).upper(), ROW, str(ROW).upper()),
+        (ROW.hex, str(ROW), ROW.hex),
+        ("Café ", "cafe", "cafe"),
+        ("007", 7, 7),
+        ("former name", "name", "name"),
+    ],
+)
+def test_a_row_under_another_spelling_is_returned_and_not_stored_as_missing(asked, returned, named):
+    load = Node().cached_many(key="row:{}")(lambda ids: {returned: "row"})
+    assert load([asked, "none"]) == load([asked]) == {named: "row"}
+    assert load.peek(asked) is MISSING
+
+
+def test_of_two_spellings_in_one_call_neither_is_stored_as_missing():
+    load = Node().cached_many(key="row:{}")(lambda ids: {"tea": 3})
+    assert load(["TEA", "tea", "rum"]) == load(["TEA"]) == {"tea": 3}
+    assert load.peek("rum") is None
+
+
+def test_further_rows_are_no_spellings():
+    load = Node().cached_many(key="row:{}")(lambda ids: {"tea": 3, "gin": 4, "ale": 5})
+    assert (load(["tea", "rum"]), load.peek("rum")) == ({"tea": 3}, None)

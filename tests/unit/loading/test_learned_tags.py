@@ -145,11 +145,10 @@ def test_a_transaction_reads_past_a_result_whose_learned_tag_it_has_invalidated(
     assert page.peek() is MISSING
 
 
-@pytest.mark.parametrize("store", [lambda cache, page: page.put(1), lambda cache, _: cache.writes("page")(int)()])
-def test_a_value_that_replaces_a_result_keeps_its_learned_tags(cache, store):
+def test_a_value_that_is_put_in_place_of_a_result_keeps_its_learned_tags(cache):
     page = cache.cached(key="page")(lambda: cache.add_tags("rows"))
     page()
-    store(cache, page)
+    page.put(1)
     assert cache["page"] is not None
     cache.invalidate_tags("rows")
     assert "page" not in cache

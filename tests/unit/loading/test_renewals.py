@@ -433,7 +433,7 @@ def test_a_renewal_stores_no_result_of_arguments_that_the_caller_has_changed(has
 
 
 def counts(cache):
-    return cache._loads.stale_answers, cache._loads.failed_renewals
+    return cache.stats()["stale_answers"], cache.stats()["failed_renewals"]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,27 @@
+"""Two marks that loads give to their results, beside those of the tags that users name."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtcache.core.entry import Key
+from crdtcache.core.map.internal_keys import TAG
+
+PROVISIONAL: Final = TAG + "__provisional__"
+"""The tag of a result that expires early, because one of its parts was loaded within a `source_lag`.
+
+Nothing invalidates it. It tells a function that uses the result, in any process, to take over the expiry.
+"""
+
+SHARED: Final = "__marks__"
+"""The key in a mark that stands for a whole list of marks (`loading.shared_marks`). No lookup accepts such a mark."""
+
+
+def is_shared(mark: tuple[Key, int, int]) -> bool:
+    """Whether `mark` stands for a list. It has no stamp, and the list's digest in place of an origin."""
+    return not mark[1] and mark[0] == SHARED
+
+
+def list_key(mark: tuple[Key, int, int]) -> str:
+    """The key of the entry that has the list of the shared `mark`."""
+    return f"{SHARED}:{mark[2]:x}"

@@ -1,0 +1,96 @@
+"""Finds the cached functions and namespaces that read a key, so that a writer can store it as they would."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Hashable, Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple, TypeVar
+
+from crdtcache.config.times_and_sizes import Default
+from crdtcache.loading.cached import Cached
+from crdtcache.loading.call_keys import Call, KeyOf, by_name
+from crdtcache.loading.named_in_code import named_by
+from crdtcache.loading.results import Rule
+
+C = TypeVar("C", bound=Cached[Any, Any])
+
+_MOST_NAMESPACES = 1_000
+
+
+class StoreOptions(NamedTuple):
+    """How one reader stores its results. `tags`: None if it has tags that the call of the writer does not tell."""
+
+    rule: Rule
+    tags: list[str] | None
+    #: Whether it inherits or adds tags. Those follow from the data, so only a run of the reader can tell them.
+    learns_tags: bool = False
+
+
+class Readers:
+    """The readers of one node. It does not keep a cached function alive.
+
+    A reader is found by its key. Its parameters are taken by name from the call of the writer, and if that gives the
+    same key, it also gives the reader's tags. Otherwise the key must fit the reader's template.
+    """
+
+    def __init__(self) -> None:
+        self._functions: dict[int, weakref.ref[Cached[Any, Any]]] = {}
+        self._namespaces: dict[str, Rule] = {}
+        self._names_tags: dict[KeyOf, bool] = {}  # the results of `_search`, until a function is added
+
+    def add(self, function: C) -> C:
+        """Note a cached function, and return it."""
+        number = id(function)
+        self._functions[number] = weakref.ref(function, lambda _: self._functions.pop(number, None))
+        self._names_tags = {}
+        function._learns_tags = self.learns_tags  # noqa: SLF001
+        return function
+
+    def learns_tags(self, reader: Cached[Any, Any]) -> bool:
+        """Whether `reader` inherits or adds tags. It may never run in this process, so its code is searched too."""
+        known = self._names_tags
+        if reader.key_of not in known:
+            known[reader.key_of] = self._search(reader)
+        return known[reader.key_of] or reader.rule.name in reader._cache.learning  # noqa: SLF001
+
+    def _search(self, reader: Cached[Any, Any]) -> bool:
+        """Whether `reader` names `add_tags` or a function with tags, also through other cached functions."""
+        functions = [each for reference in list(self._functions.values()) if (each := reference()) is not None]
+        others, reached = [each for each in functions if each.key_of is not reader.key_of], [reader]
+        for function in reached:
+            found = list(named_by(function))
+            names, objects = {name for name, _ in found}, {id(value) for _, value in found}
+            used = [each for each in others if id(each) in objects or getattr(each, "__name__", None) in names]
+            if "add_tags" in names or any(each.tags_of for each in used):
+                return True
+            reached += [each for each in used if each not in reached]
+        return False
+
+    def add_namespace(self, name: str, rule: Rule) -> None:
+        """Note a namespace, if it is regional, or has a time to live or a stale time of its own."""
+        has_times = rule.stale_ms or not isinstance(rule.ttl, Default)
+        if rule.home is not None or (has_times and len(self._namespaces) < _MOST_NAMESPACES):
+            self._namespaces[name] = rule
+
+    def of(self, key: Hashable, writer: KeyOf, call: Call) -> list[StoreOptions]:
+        """The options of the functions that read `key`, which `writer` made of `call`; else those of its namespace."""
+        return list(self._of_functions(key, writer, call)) or list(self._of_namespaces(key))
+
+    def _of_functions(self, key: Hashable, writer: KeyOf, call: Call) -> Iterator[StoreOptions]:
+        for reference in list(self._functions.values()):
+            reader = reference()
+            if reader is None or not reader.key_of.may_make(key):
+                continue
+            tags, is_same = None, False
+            with suppress(Exception):  # a function of the user, with arguments that may not be meant for it
+                theirs = by_name(reader.key_of, writer.bound(*call))
+                is_same = reader.key_of(*theirs) == key
+                tags = reader.tags_of(*theirs) if is_same and reader.tags_of else None
+            if is_same or reader.key_of.fits(key, writer):
+                yield StoreOptions(reader.rule, tags if reader.tags_of else [], self.learns_tags(reader))
+
+    def _of_namespaces(self, key: Hashable) -> Iterator[StoreOptions]:
+        for name, rule in list(self._namespaces.items()):
+            if key.startswith(f"{name}:") if isinstance(key, str) else isinstance(key, tuple) and key[:-1] == (name,):
+                yield StoreOptions(rule, [])

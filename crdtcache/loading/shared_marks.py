@@ -1,0 +1,100 @@
+"""The marks that a large batch has learned are stored once, and checked once in each call.
+
+Any result of a batch may depend on anything that its function used, so each needs all the marks. With a tag for each
+id, a copy in each result would be quadratic: 6 MB for 400 tiny values. So the marks go into one hidden entry, the list,
+and each result gets one shared mark that names it. If the list is lost, the results are misses.
+
+Decision: only loads follow a shared mark. To plain lookups and to earlier releases it is an invalid mark, so they have
+a miss. They check each key by itself, some under the node's lock, and would be quadratic again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from operator import itemgetter
+from typing import Final
+
+import xxhash
+
+from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.special_marks import SHARED, is_shared, list_key
+from crdtcache.cache.tags import VOID
+from crdtcache.core.entry import Key
+from crdtcache.errors import ValueTooLarge
+from crdtcache.loading.results import suppress_not_saved
+from crdtcache.loading.transactions import has_changed
+from crdtcache.values.tag_envelope import Marks
+
+MOST_COPIED: Final = 32  # a batch shares its marks if it has more ids than this, and more marks
+_SPARE_MS: Final = 60_000  # a list outlives the TTL of its results, which are stored after it
+
+Mark = tuple[Key, int, int]
+
+
+class SharedMarks:
+    """The lists that one call has met."""
+
+    __slots__ = ("_cache", "_changed", "_lists", "_verdicts")
+
+    def __init__(self, cache: Loads) -> None:
+        self._cache = cache
+        self._lists: dict[Mark, Marks] = {}
+        self._verdicts: dict[Mark, Marks] = {}
+        self._changed: dict[Mark, bool] = {}
+
+    def share(self, name: str, marks: Marks) -> Mark:
+        """The shared mark for the `marks` of the function `name`. Equal lists have one entry."""
+        mark = SHARED, 0, xxhash.xxh3_64_intdigest(ascii((name, marks)).encode()) >> 1
+        self._lists[mark] = marks
+        return mark
+
+    def store(self, name: str, mark: Mark, lasting_ms: int | None) -> bool:
+        """Store the list of `mark` for results that last so long, or for ever. Returns whether they may be stored.
+
+        The lists that this call has found invalid are deleted, or each invalidation would leave one behind.
+        """
+        cache, key, marks = self._cache, list_key(mark), (mark, *self._lists[mark])  # its own mark hides it
+        try:
+            stored = cache.forms.encoded(None, key=key, marks=marks)
+        except ValueTooLarge as error:
+            cache.not_stored(name, key, error)
+            return False
+        with suppress_not_saved(cache, name):
+            for each, verdict in self._verdicts.items():
+                if verdict == (each,):
+                    cache.mapping.delete(list_key(each))
+            ttl, extra_ms = (None, 0) if lasting_ms is None else (1, lasting_ms + _SPARE_MS)  # jitter shortens a ttl
+            return cache.put_loaded(key, stored, ttl, cache.began(key), extra_ms, marks=marks) is not None
+        return False
+
+    def expanded(self, marks: Marks) -> Marks:
+        """`marks` with their lists in place of the shared ones. A list that is lost becomes a void mark."""
+        lists = [self._list(mark) or (VOID,) if is_shared(mark) else (mark,) for mark in dict.fromkeys(marks)]
+        return tuple(mark for each in lists for mark in each)
+
+    def checked(self, marks: Marks) -> Marks:
+        """`marks` without the shared ones that are valid, and with a void mark for those that `keep_stale` has kept."""
+        return tuple(each for mark in marks for each in (self._verdict(mark) if is_shared(mark) else (mark,)))
+
+    def has_changed(self, marks: Marks) -> bool:
+        """Whether a transaction of the caller has invalidated a tag in one of the lists of `marks`."""
+        for mark in filter(is_shared, marks):
+            if mark not in self._changed:
+                tags: list[Hashable] = [each[0] for each in self._list(mark)]
+                self._changed[mark] = has_changed(self._cache, tags)
+            if self._changed[mark]:
+                return True
+        return False
+
+    def _list(self, mark: Mark) -> Marks:
+        if not self._lists.get(mark):  # a missing list may arrive while the call waits for another node
+            self._lists[mark] = self._cache.list_of(mark)
+        return self._lists[mark]
+
+    def _verdict(self, mark: Mark) -> Marks:
+        if mark not in self._verdicts and (marks := self._list(mark)):
+            reader = self._cache.reader
+            invalid = (each for each in reader.prefetched(marks, itemgetter(0)) if not reader.accepts(*each))
+            kept = set(map(self._cache.is_kept, invalid))
+            self._verdicts[mark] = () if not kept else (VOID,) if all(kept) else (mark,)
+        return self._verdicts.get(mark, (mark,))

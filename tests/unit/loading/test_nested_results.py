@@ -1,0 +1,149 @@
+"""A result is never fresher than its parts, whether a load or a writer stores it."""
+
+from __future__ import annotations
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+import trio
+
+from crdtcache import MISSING, Node
+from crdtcache.testing import FakeClock
+from tests.memory import MemoryCluster
+from tests.waiting import eventually
+
+
+class Shop:
+    """A page shows a box, which shows a price."""
+
+    def __init__(self, cache=None, **options):
+        self.clock, self.rows, self.during = FakeClock(), {"tea": 10}, bool
+        self.cache = cache = Node(clock=self.clock) if cache is None else cache
+        self.price = cache.cached(**{"key": "price", "ttl": 60, **options})(
+            lambda: (self.rows["tea"], self.during())[0]
+        )
+        self.box = cache.cached(key="box", ttl="1h")(lambda: [self.price()])
+        self.page = cache.cached(key="page", ttl="1h")(lambda: [self.box()])
+        self.clock.tick(100)
+
+
+@pytest.mark.parametrize("first", ["price", "box", "page"])
+@pytest.mark.parametrize("tags", [[], ["tea"]])
+def test_a_page_expires_with_the_lag_of_its_price(first, tags):
+    shop = Shop(source_lag=5, tags=tags)
+    shop.price()
+    shop.cache.invalidate_tags("tea") if tags else shop.price.invalidate()
+    shop.clock.tick(1)
+    getattr(shop, first)()
+    assert (shop.page(), shop.cache.ttl("page")) == ([[10]], 4)
+    shop.rows["tea"] = 12
+    shop.clock.tick(4)
+    getattr(shop, first)()
+    assert (shop.page(), shop.cache.ttl("page")) == ([[12]], 3_600)
+
+
+def test_the_end_of_the_lag_reaches_a_page_of_another_node():
+    with MemoryCluster(2) as cluster:
+        here, there = Shop(cluster[0], source_lag=5), Shop(cluster[1])
+        here.price.invalidate()
+        here.box()
+        cluster.advance("1s")
+        there.rows["tea"] = 12
+        assert there.page() == [[10]]
+        cluster.advance("5s")
+        assert there.page() == [[12]]
+
+
+def test_a_caller_that_waits_for_the_price_inherits_its_lag():
+    shop, gate = Shop(source_lag=5), threading.Event()
+    shop.during = lambda: gate.wait(60)
+    shop.price.invalidate()
+    with ThreadPoolExecutor(2) as pool:
+        pool.submit(shop.price)
+        eventually(lambda: shop.cache._flights.find("price"))
+        pool.submit(shop.page)
+        eventually(lambda: shop.cache._flights.find("price").wakers)
+        gate.set()
+    assert shop.cache.ttl("page") == 5
+
+
+def test_a_row_that_the_replica_still_lacks_is_not_missing_for_long():
+    shop = Shop(source_lag=5)
+
+    def page():
+        with suppress(KeyError):
+            return shop.price()
+
+    shop.rows.clear()
+    shop.price.invalidate()
+    assert (shop.cache.get_or_set("page", page, ttl="1h"), shop.cache.ttl("page")) == (None, 5)
+
+
+def test_nothing_is_stored_that_shows_a_stale_price():
+    shop = Shop(stale_ttl="1d")
+    shop.price()
+    shop.rows.clear()
+    shop.clock.tick(61)
+    assert shop.page() == shop.cache.writes("page")(lambda: [shop.box()])() == [[10]]
+    shop.rows["tea"] = 12
+    shop.clock.tick(1)
+    assert (shop.page(), shop.cache.ttl("page")) == ([[12]], 3_600)
+
+
+def test_a_renewal_in_the_background_renews_its_stale_parts():
+    shop = Shop(stale_ttl="1d", refresh_ahead=0.8)
+    page = shop.cache.cached(key="page", ttl=100, refresh_ahead=0.8)(lambda: [shop.price()])
+    page()
+    shop.rows["tea"] = 12
+    shop.clock.tick(90)
+    assert page() == [10]
+    eventually(shop.cache._flights.background.is_idle)
+    assert page.peek() == [12]
+
+
+@pytest.mark.parametrize("loaded", [[], ["ada"], ["bob"]])
+@pytest.mark.parametrize("tags", [(), ["users"]])
+def test_a_saved_user_keeps_no_right_that_the_new_team_has_lost(loaded, tags):
+    cache, granted, teams = Node(), {7: "read", 8: "refund"}, {"ada": 7, "bob": 7}
+
+    @cache.cached(tags=["team:{team}"])
+    def rights(team):
+        return granted[team]
+
+    @cache.cached(key="user:{name}")
+    def user(name):
+        return rights(teams[name])
+
+    @cache.writes("user:{name}", tags=tags)
+    def move(name, team):
+        teams[name] = team
+        return granted[team]
+
+    list(map(user, loaded))
+    move("ada", 8)
+    granted[8] = "read"
+    cache.invalidate_tags("team:8")
+    assert user("ada") == "read"
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_writer_without_a_reader_stores_the_tags_that_it_has_learned(is_async):
+    shop = Shop(tags=["tea"])
+
+    async def save():
+        return shop.box()
+
+    writes = shop.cache.writes("order")
+    trio.run(writes(save)) if is_async else writes(lambda: [shop.price()])()
+    assert shop.cache["order"] == [10]
+    shop.cache.invalidate_tags("tea")
+    assert "order" not in shop.cache
+
+
+def test_put_stores_nothing_if_no_former_result_tells_the_tags():
+    shop = Shop(tags=["tea"])
+    shop.page()
+    shop.page.invalidate()
+    assert (shop.page.put("by hand"), shop.page.peek()) == (None, MISSING)
