@@ -1005,6 +1005,8 @@ class Node(MutableMapping[K, V]):
         lookups = self._waiting.lookups
         if (is_current := not lookups.is_behind()) and (value := self.get(key, MISSING)) is not MISSING:
             return value
+        if is_current and timeout and (value := lookups.from_disk(key)) is not MISSING:
+            return value
         return block(lookups.fetch(key, default, Patience(seconds(timeout), seconds(timeout)), missed=is_current))
 
     @overload

@@ -99,7 +99,10 @@ class FirstUse:
         reads = not (patience.strict or self._lookups.is_behind())
         if reads and (value := node.get(key, MISSING)) is not MISSING:
             return value
-        return block(self._lookups.fetch(key, default, self._in_this_thread(patience), missed=reads))
+        patience = self._in_this_thread(patience)
+        if reads and patience.value_s and (value := self._lookups.from_disk(key)) is not MISSING:
+            return value
+        return block(self._lookups.fetch(key, default, patience, missed=reads))
 
     async def afetch(self, key: str, default: object, patience: Patience = USUAL) -> Any:
         """As `fetch`, in an event loop."""

@@ -121,6 +121,20 @@ class Lookups:
                     return value
             return (yield from self._after_miss(key, default, patience, end_s, prefetch))
 
+    def from_disk(self, key: Any) -> object:
+        """An evicted value that this thread can read from the disk at once, or MISSING.
+
+        It is a short cut before `fetch`, for a caller outside an event loop whose own `get` has just missed.
+        """
+        disk, state = self._roles.disk, self._state
+        if disk is None or state.disabled or state.interrupts():
+            return MISSING
+        if not disk.overflow.read_now(self._loads.forms.as_key(key)):
+            return MISSING
+        if (value := self._loads.reader.peek(key)) is not MISSING:
+            state.usage.note_fetch(key)
+        return value
+
     def _after_miss(
         self, key: Any, default: object, patience: Patience, end_s: float, prefetch: Prefetch
     ) -> StepsTo[object]:

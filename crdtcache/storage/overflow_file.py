@@ -80,11 +80,11 @@ class ValueFile(SqliteFile):
 
     # ---- reading and writing --------------------------------------------------------------------------------------
 
-    def read(self, key: Key, entry: Entry) -> Entry | None:
-        """`entry` with its value, or None if the value is not here."""
+    def read(self, key: Key, entry: Entry, *, small_only: bool = False) -> Entry | None:
+        """`entry` with its value, or None if the value is not here. With `small_only`, any thread may call it."""
         number = _id(key, entry)
         for proof, kind, value in self._run("SELECT proof, kind, value FROM evicted WHERE id = ?", number):
-            content = self._read_large(number) if value is None and number in self._sizes else value
+            content = self._read_large(number) if value is None and not small_only and number in self._sizes else value
             if content is not None and _hash(content, kind) == proof:
                 return (*entry[:VALUE], value_of(kind, content, 0))
         return None

@@ -2,6 +2,9 @@
 
 Decision: a thread and a file of its own. Values here may be lost, so nothing waits until the disk has them. In one file
 with the entries, a read would wait for each `fsync` of theirs.
+
+Decision: a blocking `fetch` reads a small value itself (`read_now`). With the hand-over to this thread and back, 1 kB
+took 14 times the CPU of diskcache. The price is that a disk that hangs can hold one caller beyond its timeout.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import shutil
+import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -66,8 +70,35 @@ class Overflow(EvictedValues):
         self._room_wanted = False  # the entries wait for room
         self._files = threading.Lock()  # held by the thread that uses the files of the values
         self._forgets = True  # whether keys were forgotten with the last values that were dropped
+        self._file: ValueFile | None = None  # for `read_now`
+        #: The versions that `read_now` has found since values were last dropped. They need not be written again.
+        self._on_disk: dict[Key, tuple[int, int]] = {}
+
+    def read_now(self, key: Key) -> bool:
+        """Take a small value back in the caller's thread, unless the file is busy. Returns whether that was done."""
+        ghost, file, replica = self._ghost(key), self._file, self._replica
+        if ghost is None or file is None or not self._open or key in self._wanted:
+            return False
+        try:  # it includes the `acquire`, because a signal handler may raise right after that
+            if not self.fork_lock.acquire(blocking=False) or (saved := file.read(key, ghost, small_only=True)) is None:
+                return False
+            self._on_disk[key] = ghost[:2]
+        except (sqlite3.Error, ValueError, TypeError):  # the thread will meet the same fault, and deal with it
+            return False
+        finally:
+            try:  # noqa: SIM105 - a signal handler could run inside `suppress`, before the release
+                self.fork_lock.release()
+            except RuntimeError:
+                pass  # the file was busy
+        with self._lock:
+            found = replica.persistence.take_back(key, saved, self._clock.reading())
+        if (journal := replica.report.journal).listening or journal.watched:  # only handlers and followers hear of it
+            self._changed()
+        return found
 
     def _keep(self, key: Key, entry: Entry) -> bool:
+        if self._on_disk.pop(key, None) == entry[:2]:
+            return True
         kept = self._evicted.add(key, entry)
         if self._evicted.many:
             self._wake.set()
@@ -169,7 +200,7 @@ class Overflow(EvictedValues):
         """Read and write until `closing`, and then write once more."""
         with self._lock:
             self._replica.persistence.keep_evicted(self._keep, self._request)
-        self._open = True
+        self._file, self._on_disk, self._open = file, {}, True
         begun.set()
         self._forgets = True
         last, due_s = False, 0.0
@@ -190,6 +221,8 @@ class Overflow(EvictedValues):
     def _write(self, file: ValueFile) -> None:
         with self._lock:
             self._writing = self._evicted.take()
+            if len(self._on_disk) > 2 * self._replica.table.budget.live:  # most were deleted, and not evicted again
+                self._on_disk = {}
         self._make_room(file)  # others may have filled the disk
         for some in portions(self._writing.items(), self._replica.tuning.step_entries):
             # Rows take up to twice the size of their values, because few of them may fit into a page.
@@ -214,6 +247,7 @@ class Overflow(EvictedValues):
 
         while (full := file.is_full(left)) or (self._forgets and self._replica.persistence.has_many_ghosts()):
             dropped = file.drop_oldest(self._current)
+            self._on_disk = {}
             if dropped is None:
                 return left() >= 0
             with self._lock:

@@ -34,7 +34,7 @@ class Foreign(Exception):
 
 
 class SqliteFile:
-    """The file at `path`. Only the thread that made this object may use it.
+    """The file at `path`. Only the thread that made this object may change it.
 
     `fork_lock` is held during each call of SQLite, and while the process forks. Otherwise a child might inherit a
     locked mutex of SQLite. `writes`: False for a folder that is read-only. Raises BlockingIOError if another process
@@ -51,7 +51,9 @@ class SqliteFile:
             if writes:
                 lock_for_process(self._file)
             with fork_lock:
-                self._connection = sqlite3.connect(source, uri=True, isolation_level=None, timeout=0)
+                self._connection = sqlite3.connect(
+                    source, uri=True, isolation_level=None, timeout=0, check_same_thread=False
+                )
         except BaseException:
             self._unlock()
             raise

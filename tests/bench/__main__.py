@@ -30,6 +30,7 @@ SECTIONS = {
     "links": "two regions, 160 ms apart",
     "frameworks": "Django's cache with two workers",
     "hits": "lookups that miss, with room for some of 20,000 keys",
+    "overflow": "CPU time of reading evicted values",
     "tags": "hits with three tags, and invalidations",
 }
 HEADLINE = ("calls", "replication", "bootstrap", "memory", "features", "fallback")

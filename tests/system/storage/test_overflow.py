@@ -62,3 +62,15 @@ def test_another_node_gets_a_value_that_is_only_on_disk_here(tmp_path):
             assert new.wait_ready(30)
             assert [new.fetch(f"key {number}") for number in range(_COUNT)] == list(range(_COUNT))
             assert new.fetch("large") == large
+
+
+def test_a_node_that_leaves_a_cluster_warns_of_the_values_on_its_disk(tmp_path, caplog):
+    filled(tmp_path / "lone").close()
+    assert "evicted values" not in caplog.text
+    with (
+        filled(tmp_path / "old", listen="127.0.0.1:0") as old,
+        Node(peers=[old.status()["address"]], **_SMALL) as new,
+    ):
+        assert new.wait_ready(60)
+        old.close()
+    assert f"closing with up to 250 evicted values only in {tmp_path / 'old'}" in caplog.text

@@ -6,6 +6,7 @@ import asyncio
 import os
 import shutil
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.core.entry import live_entry
+from crdtcache.node import assembly_of
 from crdtcache.storage import overflow_thread
 from crdtcache.storage.overflow_file import ValueFile
 from tests.node_clock import FakeClock
@@ -177,3 +179,13 @@ def test_a_node_may_keep_no_evicted_values_on_disk(tmp_path):
 @pytest.mark.parametrize("size", ["1GB", None, 0])
 def test_the_room_is_a_size(tmp_path, size):
     assert Node(path=tmp_path, max_disk_bytes=size).status()["settings"]["max_disk_bytes"] is not None
+
+
+def test_a_fetch_reads_a_small_value_itself_but_does_not_wait_for_a_busy_file(tmp_path):
+    filled(tmp_path).close()
+    with Node(path=tmp_path, **_SMALL) as node, ThreadPoolExecutor(1) as other:
+        overflow = assembly_of(node).roles.disk.overflow
+        with overflow.fork_lock:  # the thread of the file can read nothing now
+            assert [node.fetch(f"key {n % 100}") for n in range(200)] == [f"value {n % 100}" for n in range(200)]
+            assert "key 0" not in overflow.waiting()[0]  # it was evicted again, and the disk still has it
+            assert other.submit(node.fetch, "key 0", "late", 0.01).result(60) == "late"
