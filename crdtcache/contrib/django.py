@@ -31,6 +31,8 @@ try:
     from django.utils.functional import Promise
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.django needs Django ({error}): pip install django") from error
+if not hasattr(BaseCache, "make_and_validate_key"):  # Django 4.0 has added it
+    raise ImportError("crdtcache.contrib.django needs Django 4.2 or later: pip install --upgrade django")
 
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import MISSING, seconds

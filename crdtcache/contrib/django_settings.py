@@ -34,7 +34,7 @@ _prefixes: dict[str, tuple[str, ...]] = {}  # of session keys, by engine
 def secret_keys() -> list[str | bytes]:
     """SECRET_KEY and its fallbacks, as they are now; none if the site has no key."""
     try:
-        return [settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS]
+        return [settings.SECRET_KEY, *getattr(settings, "SECRET_KEY_FALLBACKS", ())]  # from Django 4.1
     except ImproperlyConfigured:
         return []
 
