@@ -32,6 +32,7 @@ SECTIONS = {
     "hits": "lookups that miss, with room for some of 20,000 keys",
     "overflow": "CPU time of reading evicted values",
     "tags": "hits with three tags, and invalidations",
+    "nested_batches": "a batch around a tagged batch, of 4,000 ids and of 400",
 }
 HEADLINE = ("calls", "replication", "bootstrap", "memory", "features", "fallback")
 PEERS = ("cachebox", "cachetools", "diskcache", "libcachesim", "moka-py", "nats-py", "pysyncobj", "redis", "theine")
