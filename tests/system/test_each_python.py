@@ -14,7 +14,7 @@ from crdtcache.native import extension
 from tests.system.followers import support
 from tests.system.followers.support import Worker, eventually, replicas_in
 
-pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the test finds replicas in /proc"), pytest.mark.slow]
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the test finds replicas in /proc")
 
 ACCOUNT = """
 import dataclasses, crdtcache

@@ -33,6 +33,7 @@ class Clears:
         self.latest = 0  # no mark has a greater stamp
         self.fresh: dict[str, None] = {}  # namespaces that were cleared; a lookup may still find their keys
         self.pending: list[Key] = []  # keys that `forgetting.clear_step` has not checked yet
+        self._has_scanned = False  # a namespace of a large table was cleared, so more such clears are likely
         self._all = False  # every key is pending, whatever `pending` lists
         self._unlisted: Iterator[Key] | None = None  # further pending keys, which come before those of `pending`
 
@@ -89,11 +90,12 @@ class Clears:
         table, names, self.fresh = self._table, [name for name in self.fresh if name in self.marks], {}
         is_large = len(table.entries) > table.scans_above
         are_many = len(names) + table.scans > (_MOST_STEPPED_SCANS if is_large else _MOST_SCANS)
-        if are_many or not is_large:
+        if are_many or self._has_scanned or not is_large:
             for name in names:
                 table.prefixes.prepare(f"{name}:")
-        if are_many and table.prefixes.waiting:
-            table.prefixes.step(len(table.prefixes.waiting))
+        if are_many:
+            table.prefixes.step(None)
+        self._has_scanned = self._has_scanned or (is_large and bool(names))
         counters: list[Key] = []
         for name in names:
             belongs = partial(_belongs, name)

@@ -67,6 +67,9 @@ class _Prefixes(Prefixes):
         super().__init__(table.entries, table.budget, text_of)
         self._table, self.levels = table, table._levels  # noqa: SLF001
 
+    def _snapshot(self) -> Iterator[Key]:
+        return self._table.snapshot()
+
     def add(self, keys: list[Key]) -> None:
         self._table._index(keys)  # noqa: SLF001
 
@@ -117,7 +120,7 @@ class NativeTable(compiled.Table, Table):
 
     def rebuild(self, shows: Callable[[Key, Entry], bool] | None) -> None:
         self.prefixes.levels.clear()
-        self.prefixes.waiting = []
+        self.prefixes.waiting = None
         self._rebuild(shows is None)
         self._sums.clear()
         for key, entry in self.entries.items():

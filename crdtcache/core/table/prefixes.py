@@ -9,7 +9,8 @@ Refused: a dict for each name. With keys such as "user:42:cart", that would be a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from itertools import islice
 from typing import Final
 
 from crdtcache.core.entry import Entry, Key
@@ -40,20 +41,25 @@ class Prefixes:
         self._budget = budget
         self._text_of = text_of
         self.levels: dict[int, Buckets] = {}
-        self.waiting: list[Key] = []  # keys that a new level lacks; `step` adds them
+        #: The keys that a new level lacks, which `step` adds. None if all levels are complete.
+        self.waiting: Iterator[Key] | None = None
 
     def prepare(self, begin: str) -> None:
         """Begin to build the level for `begin`, unless it is there."""
         depth = min(begin.count(":"), _DEEPEST)
         if depth and depth not in self.levels:
-            self.waiting = list(self._entries)
-            self.waiting.reverse()
+            self.waiting = self._snapshot() if self._entries else None
             self.levels[depth] = Buckets()
 
-    def step(self, count: int) -> None:
-        """Add the next `count` keys that wait."""
-        self.add([key for key in reversed(self.waiting[-count:]) if key in self._entries])
-        del self.waiting[-count:]
+    def _snapshot(self) -> Iterator[Key]:
+        return iter(list(self._entries))
+
+    def step(self, count: int | None) -> None:
+        """Add the next `count` keys that wait; with None, all of them."""
+        keys = list(islice(self.waiting or (), count))
+        self.add([key for key in keys if key in self._entries])
+        if len(keys) != count:
+            self.waiting = None
 
     def below(self, begin: str) -> list[Key]:
         """The keys of all entries whose text begins with `begin`. Without a colon in it, this scans all keys."""

@@ -151,7 +151,7 @@ class PythonTable(Table):
         if shows is None:
             self._entries.clear()
         self.expiring = Wheel()
-        self.prefixes.levels, self.prefixes.waiting = {}, []
+        self.prefixes.levels, self.prefixes.waiting = {}, None
         self.budget.reset()
         for key, entry in self._entries.items():
             self.budget.count(entry[STATE], self.budget.size_of(key, entry))

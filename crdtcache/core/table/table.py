@@ -74,7 +74,7 @@ class Table(ABC):
     budget: Budget
     expiring: Expiring
     prefixes: Prefixes
-    #: With more entries, a clear builds no index: that would hold the lock for longer than a scan does.
+    #: With more entries, only a second clear builds the index, which costs as much as many scans.
     scans_above = sys.maxsize
     #: The number of clears whose keys `scan_step` has yet to return. The budget counts these keys as shown until then.
     scans = 0

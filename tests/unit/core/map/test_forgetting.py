@@ -50,7 +50,7 @@ def test_a_key_that_is_written_during_a_clear_gets_one_event():
 
 
 @pytest.mark.parametrize(("scans_above", "is_indexed"), [(1_000, True), (10, False)])
-def test_the_clear_of_a_namespace_builds_an_index_only_in_a_small_map(monkeypatch, scans_above, is_indexed):
+def test_in_a_large_map_only_the_second_clear_of_a_namespace_builds_an_index(monkeypatch, scans_above, is_indexed):
     world, prepared = World("a"), []
     table = world["a"].table
     for number in range(100):
@@ -59,6 +59,8 @@ def test_the_clear_of_a_namespace_builds_an_index_only_in_a_small_map(monkeypatc
     monkeypatch.setattr(type(table.prefixes), "prepare", lambda _, begin: prepared.append(begin))
     world["a"].operations.clear_space("page", world.reading("a"))
     assert bool(prepared) is is_indexed
+    world["a"].operations.clear_space("cart", world.reading("a"))
+    assert "cart:" in prepared
 
 
 def test_a_writer_begins_a_round_before_its_memory_is_full_even_if_no_timer_runs():
