@@ -22,7 +22,7 @@ _FAILED_IN_LIBPQ: Final = (3, 4)  # PQTRANS_INERROR, and PQTRANS_UNKNOWN of a lo
 
 
 def _in_transaction(connection: Any) -> bool:
-    blocks = connection.atomic_blocks
+    blocks = getattr(connection, "atomic_blocks", None)  # from Django 4.1, as is `initialized_only` below
     if blocks:
         return not getattr(blocks[-1], "_from_testcase", False)
     return connection.connection is not None and not connection.autocommit
@@ -127,8 +127,9 @@ def follow_django(_arguments: object = ()) -> None:
         __import__("django.db.backends.signals")
     _listen()
     if "settings" in vars(connections):  # otherwise there is no connection, and Django may not be configured yet
-        for connection in connections.all(initialized_only=True):
-            if hasattr(connection, "atomic_blocks") and (transaction := _follower(connection).transaction()):
+        is_old = sys.modules["django"].VERSION < (4, 1)
+        for connection in connections.all() if is_old else connections.all(initialized_only=True):
+            if hasattr(connection, "in_atomic_block") and (transaction := _follower(connection).transaction()):
                 transaction.enter()
 
 
