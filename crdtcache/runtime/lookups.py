@@ -121,7 +121,7 @@ class Lookups:
                     return value
             return (yield from self._after_miss(key, default, patience, end_s, prefetch))
 
-    def from_disk(self, key: Any) -> object:
+    def from_disk(self, key: Any) -> Any:
         """An evicted value that this thread can read from the disk at once, or MISSING.
 
         It is a short cut before `fetch`, for a caller outside an event loop whose own `get` has just missed.
