@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from crdtcache import ConfigError
-from crdtcache.config.times_and_sizes import seconds
+from crdtcache.config.times_and_sizes import span_ms
 from crdtcache.runtime.lookups import Patience
 
 __all__: list[str] = []
@@ -36,7 +36,7 @@ def patience_of(options: Mapping[str, Any], names: tuple[str, str] = OPTIONS) ->
     if not isinstance(raises, bool):
         raise ConfigError(f"{names[1]}={raises!r}: True or False")
     try:
-        patience = USUAL._replace(outage_s=seconds(timeout, names[0]))
+        patience = USUAL._replace(outage_s=span_ms(timeout, names[0]) / 1_000)
     except (TypeError, ValueError) as error:
         raise ConfigError(str(error)) from None
     return strictly(patience) if raises else patience

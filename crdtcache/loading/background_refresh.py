@@ -16,8 +16,9 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Final
 
 from crdtcache.loading import caller_state
-from crdtcache.loading.sync_and_async import Steps, Until, await_, block
+from crdtcache.loading.sync_and_async import Steps, Until
 from crdtcache.process.event_loops import event_loop
+from crdtcache.process.steps import await_, block
 from crdtcache.process.wait import Waiters
 
 log = logging.getLogger("crdtcache")

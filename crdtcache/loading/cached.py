@@ -40,9 +40,10 @@ from crdtcache.loading.native_hits import awaiting, native_call
 from crdtcache.loading.results import Load, Rule, Ttl, invalidate, remove
 from crdtcache.loading.shared_marks import SharedMarks
 from crdtcache.loading.single_flight import Flights
-from crdtcache.loading.sync_and_async import await_, block, inside
+from crdtcache.loading.sync_and_async import inside
 from crdtcache.loading.transactions import at_end, current, entered, is_changing, unseen
 from crdtcache.native import compiled
+from crdtcache.process.steps import await_, block
 from crdtcache.values.registry import register_result
 from crdtcache.values.tag_envelope import marks_in
 
@@ -285,7 +286,7 @@ def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Cal
             key = None
         if key is None:
             key = stored_key(key_of(args, kwargs))
-        value = cache.mapping.get(key, MISSING)
+        value = await cache.aget(key)
         if value is MISSING or (renews and loader.is_due(key)) or in_run() or (in_transaction() and is_changing()):
             tags = tags_of(args, kwargs) if tags_of else ()
             return await loader.aload(key, functools.partial(function, *args, **kwargs), value, tags)
@@ -376,7 +377,7 @@ def make_cached(
     call = _caller(loader, key_of, tags_of, function)
     native = native_call(call, function, loader, key_of, tags_of, is_async=is_async(function))
     if native is not None and is_async(function):
-        call = awaiting(native, function)
+        call = awaiting(native, call, cache, function)
     cached: Cached[P, Any] = AsyncCached(call) if is_async(function) else Cached(native or call)
     cached._stand_for(function, call, loader, key_of, tags_of)  # noqa: SLF001 - it is being made here
     cached._native = native  # noqa: SLF001

@@ -36,7 +36,8 @@ from crdtcache.loading.loader import Loader
 from crdtcache.loading.miss import Call
 from crdtcache.loading.results import Load
 from crdtcache.loading.single_flight import Flights
-from crdtcache.loading.sync_and_async import Steps, await_, block
+from crdtcache.loading.sync_and_async import Steps
+from crdtcache.process.steps import await_, block
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -108,14 +109,16 @@ class _Batch(Call):
     def lookups(self) -> Steps:
         """The steps of a call: look up all keys, in a follower with one round trip, and load the others."""
         cache, found = self._cache, []
-        for key in cache.reader.prefetched(self._ids):
-            value = cache.mapping.get(key, MISSING)
-            if self._source.is_hit(key, value):
-                self._hits[key] = value
-            else:
-                self._add_load(key)
-                found.append(value)
-        return self.steps(found)
+        with cache.prefetch(self._ids, to_read=True) as prefetch:
+            yield prefetch
+            for key in cache.reader.prefetched(self._ids):
+                value = cache.mapping.get(key, MISSING)
+                if self._source.is_hit(key, value):
+                    self._hits[key] = value
+                else:
+                    self._add_load(key)
+                    found.append(value)
+        yield from self.steps(found)
 
     def reloads(self) -> Steps:
         """The steps of a `refresh`."""

@@ -21,7 +21,8 @@ from crdtcache.cache.loader_api import Loads
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.failure_backoff import Outages
 from crdtcache.loading.results import Load, Rule
-from crdtcache.loading.sync_and_async import Step, Steps, Until
+from crdtcache.loading.sync_and_async import Steps, Until
+from crdtcache.process.steps import Step
 from crdtcache.process.wait import now
 
 SLOW_S: Final = 0.01  # a function that takes as long is announced to other nodes

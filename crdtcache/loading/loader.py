@@ -17,8 +17,9 @@ from crdtcache.loading.regional_keys import regional_keys
 from crdtcache.loading.results import Load, store, store_natively
 from crdtcache.loading.run_and_store import Execution, Source, arguments_of
 from crdtcache.loading.single_flight import Flights
-from crdtcache.loading.sync_and_async import Run, await_, block, inherit
+from crdtcache.loading.sync_and_async import Run, inherit
 from crdtcache.loading.transactions import current, unseen
+from crdtcache.process.steps import await_, block
 from crdtcache.process.wait import now
 
 
@@ -34,7 +35,7 @@ class Loader(Source):
 
     async def aget(self, key: Hashable, produce: Callable[[], Awaitable[Any]], tags: Sequence[str] = ()) -> Any:
         """As `get`, in trio or asyncio."""
-        value = self.cache.mapping.get(key, MISSING)
+        value = await self.cache.aget(key)
         return value if self.is_hit(key, value) else await self.aload(key, produce, value, tags)
 
     def load(self, key: Hashable, produce: Callable[[], Any], found: object, tags: Sequence[str] = ()) -> Any:

@@ -57,6 +57,7 @@ class Call(Execution):
         """Give each load its value. `found`: what a lookup of each key has returned; None for a refresh."""
         source, transactions = self._source, current(arguments_of(self.produce))
         try:
+            yield from self._prefetch(self.loads)
             if found is None:
                 yield from self._refresh(transactions)
                 return

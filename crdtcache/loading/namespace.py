@@ -223,7 +223,8 @@ class Namespace(MutableMapping[K, V]):
 
     async def aclear(self) -> None:
         """As `clear`, in trio or asyncio: other tasks run in between."""
-        keys = [key for key, _ in self._own(self._loading.known_keys(below=self._prefix))]
+        known = [] if self._cache.follows else self._loading.known_keys(below=self._prefix)  # an upstream does the work
+        keys = [key for key, _ in self._own(known)]
         for start in range(0, len(keys), _STEP):
             self._cache.mapping.delete_many(keys[start : start + _STEP])
             wake, asleep = sleeper()

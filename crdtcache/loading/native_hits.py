@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from crdtcache.cache.loader_api import Loads
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.call_keys import KeyOf, TagsOf
 from crdtcache.loading.loader import Loader
@@ -69,11 +70,15 @@ def native_call(
     return native
 
 
-def awaiting(native: compiled.CachedCall, function: Callable[..., Any]) -> Callable[..., Any]:
+def awaiting(
+    native: compiled.CachedCall, call: Callable[..., Any], cache: Loads, function: Callable[..., Any]
+) -> Callable[..., Any]:
     """The coroutine function around `native`. It looks the key up when it is awaited, not when it is called."""
 
     @functools.wraps(function)
     async def acall(*args: Any, **kwargs: Any) -> Any:
+        if cache.follows:  # the `get` of the C code may block; `call` awaits the upstream
+            return await call(*args, **kwargs)
         found = native(*args, **kwargs)
         return await found.result if type(found) is _Pending else found
 

@@ -1,7 +1,6 @@
 """The two things that a load does outside of the cache: it runs a function, and it waits.
 
-A load is a generator of such steps. `block` carries them out in a thread, and `await_` in trio or asyncio, so the sync
-and async forms share all their logic. If the caller is cancelled in a step, the generator is closed.
+A load is a generator of such steps, which `process.steps` carries out in a thread or in an event loop.
 
 Decision: a step keeps its outcome in its own fields, an exception too. A generator cannot pass on a `StopIteration` of
 the user's function, and the function's stack stays as shallow as the caller's.
@@ -9,15 +8,16 @@ the user's function, and the function's stack stays as shallow as the caller's.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar, Token
 from math import inf
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from crdtcache.cache.loader_api import Loads, Moment
 from crdtcache.cache.tags import VOID
 from crdtcache.process.log import span
+from crdtcache.process.steps import StepsTo
 from crdtcache.process.wait import Waiters, await_until, wait_until
 from crdtcache.values.tag_envelope import Marks
 
@@ -27,35 +27,7 @@ inside: Final[ContextVar[tuple[Run, ...]]] = ContextVar("crdtcache_runs", defaul
 """The runs that the caller is inside, the outermost first. Some may have ended: a task can outlive its parent's run."""
 
 
-class Step(Protocol):
-    """Something that takes time."""
-
-    def block(self) -> None:
-        """Do it in this thread."""
-
-    async def await_(self) -> None:
-        """Do it in trio or asyncio."""
-
-
-Steps: TypeAlias = Generator[Step, None, None]
-
-
-def block(steps: Steps) -> None:
-    """Carry out `steps` in this thread."""
-    try:
-        for step in steps:
-            step.block()
-    finally:
-        steps.close()
-
-
-async def await_(steps: Steps) -> None:
-    """Carry out `steps` in trio or asyncio."""
-    try:
-        for step in steps:
-            await step.await_()
-    finally:
-        steps.close()
+Steps: TypeAlias = StepsTo[None]
 
 
 class Until:

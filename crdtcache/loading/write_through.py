@@ -22,7 +22,7 @@ import functools
 import inspect
 import warnings
 from collections.abc import Awaitable, Callable, Hashable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
@@ -67,6 +67,7 @@ def writing(
     register_result(function)
     follow_django()
 
+    prefetch = functools.partial(_prefetch_saved, cache, readers, key_of, tags_of)
     begin_at = functools.partial(_begin_at, cache, readers, key_of, tags_of, ttl)
 
     def begin(call: Call) -> _Begun | None:
@@ -93,6 +94,7 @@ def writing(
     async def finish(running: Awaitable[Any], call: Call, begun: _Begun | None) -> Any:
         with _in_doubt(cache, begun, call), learning(cache) as run:
             result = await running
+            await prefetch(call)
         store(call, result, begun, run)
         return result
 
@@ -100,6 +102,7 @@ def writing(
 
         @functools.wraps(function)
         async def awriter(*args: Any, **kwargs: Any) -> Any:
+            await prefetch((args, kwargs))
             begun = begin((args, kwargs))
             return await finish(function(*args, **kwargs), (args, kwargs), begun)
 
@@ -116,6 +119,21 @@ def writing(
         return result
 
     return writer
+
+
+async def _prefetch_saved(cache: Loads, readers: Readers, key_of: KeyOf, tags_of: TagsOf | None, call: Call) -> None:
+    """In a follower: await the entries that the save of a call's result reads."""
+    if cache.follows:
+        with suppress(Exception):  # the function itself may make the key; a real error is raised after its run
+            at = key_of(*call)
+            of_readers = [tag for each in readers.of(at, key_of, call) for tag in each.tags or ()]
+            await _prefetch(cache, [at], tags_of(*call) if tags_of else of_readers)
+
+
+async def _prefetch(cache: Loads, keys: list[Hashable], tags: list[str]) -> None:
+    if cache.follows:
+        with cache.prefetch([*keys, *cache.forms.tag_keys(tags)]) as prefetch:
+            await prefetch.await_()
 
 
 def _begin_at(
@@ -269,7 +287,9 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
 
     async def finish(running: Awaitable[Any], gone: _Invalidations) -> Any:
         try:
-            return await running
+            result = await running
+            await _prefetch(cache, gone.keys, gone.tags)  # the lease may have ended meanwhile
+            return result
         finally:
             delete(gone)
 
@@ -279,6 +299,7 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
         async def adeleter(*args: Any, **kwargs: Any) -> Any:
             args, kwargs = with_lists(args, kwargs)
             gone = aim((args, kwargs))
+            await _prefetch(cache, gone.keys, gone.tags)  # now, because a cancelled task cannot await them
             return await finish(function(*args, **kwargs), gone)
 
         return adeleter
