@@ -133,25 +133,27 @@ class AckWait:
             self._update()
             if self.is_enough() or self._is_futile():
                 return True
-            at, reading = now(), self._clock.reading()
+            at = now()
             if self._versions is None:
                 return False
-            origins = [version.origin for version in self._versions if self._asks_for]
-            region = self._replica.profile.region
             if at >= self._ask_at:
                 self._ask_at = at + _ASK_S * 2**self._asks
                 self._asks += 1
-                for origin in origins:
-                    self._replica.acks.ask(reading, origin, region=region if self._to == "region" else None)
+                region = self._replica.profile.region if self._to == "region" else None
+                for version in self._versions if self._asks_for else ():
+                    self._replica.acks.ask(self._clock.reading(), version.origin, region=region)
             elif self._is_reminder_due(at):
-                # Another region is not late before the first repeated request.
-                late = [peer for peer in self._awaited() if peer.region == region or self._asks > 1]
-                for origin in origins:
-                    self._replica.reminders.remind(origin, late, reading)
+                self._remind(self._versions)
             else:
                 return False
         self._flush()
         return False
+
+    def _remind(self, versions: list[Version]) -> None:
+        """Remind the awaited members. Those of another region are not late before the first repeated request."""
+        late = [peer for peer in self._awaited() if peer.region == self._replica.profile.region or self._asks > 1]
+        for version in versions if self._asks_for else ():
+            self._replica.reminders.remind(version.origin, late, self._clock.reading())
 
     def _is_reminder_due(self, at: float) -> bool:
         least_s = _REMIND_SOON_S if self._stalled else _REMIND_S
@@ -193,10 +195,14 @@ class AckWait:
             if not ok and self._stalled is not None and self._asks and self._versions is not None:
                 for node in (*(peer.origin for peer in self._awaited()), *(each.number for each in self._lagging)):
                     self._stalled.setdefault(node, self._versions)
+                self._remind(self._versions)  # later waits skip them until they answer, and may end before any reminder
             acked, missing = [peer.name for peer in self._acked], [peer.name for peer in self._missing]
             missing += [follower.name for follower in self._lagging]
             result = Replicated(ok, acked, missing, now() - self._began, "" if ok else self._why())
-            return result if self._writer is None else report_losses(result, self._writer)
+            result = result if self._writer is None else report_losses(result, self._writer)
+        if not ok:
+            self._flush()
+        return result
 
     def _has(self, versions: list[Version]) -> set[int]:
         acked = (self._replica.acks.acknowledged(each, shown=self._shown, asked=self._asks_for) for each in versions)

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from types import SimpleNamespace
+
 import pytest
 
+from crdtcache.cluster.wait_replicated import AckWait
 from crdtcache.core.entry import dead_entry
 from crdtcache.core.follower_relay import Record
 from crdtcache.core.members.member_list import Members, Standing
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import MemberRow, Remind
 from sim.engine.manual import World
-from tests.unit.core.spread.test_forwarding import regions
+from tests.unit.core.spread.test_forwarding import order, regions
 
 WRITER = "r0n0"
 BY = pytest.mark.parametrize("by", ["replica", "follower"])
@@ -74,6 +78,17 @@ def test_a_member_counts_only_when_it_has_a_large_value_that_it_fetches_elsewher
         lacking = {name for name in world.nodes if world.get(name, "k") != value}
         assert lacking <= {member.name for member in missing(world, version)}
     assert missing(world, version) == []
+
+
+def test_a_wait_that_is_too_short_for_a_reminder_leaves_no_healthy_member_stalled() -> None:
+    world = regions(8)
+    gateway, version = order(world, "r0", WRITER)[0], deleted(world, "replica")
+    clock, driver = SimpleNamespace(reading=lambda: world.reading(WRITER)), SimpleNamespace(asleep=False)
+    given = world[WRITER], nullcontext(), clock, lambda: driver, lambda: [version], "region"
+    wait = AckWait(*given, alone_is_enough=False, stalled={})
+    assert not (wait.step() or wait.result())
+    world.carry(*(pair for pair in world.pipes if gateway not in pair))
+    assert [member.name for member in missing(world, version)] == [gateway]
 
 
 def test_a_reminder_for_a_member_that_none_can_reach_visits_each_helper_once() -> None:
