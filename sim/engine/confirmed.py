@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Protocol
 
+from crdtcache.cluster import confirmed_add, wait_replicated
 from crdtcache.core.clock import Reading
 from crdtcache.core.replica import Replica
 from sim.checks.history import Call
@@ -53,7 +54,7 @@ class ConfirmedCalls:
         if release in _VOTERS_ONLY:
             return
         call = Call((node.index, node.process), kind, key, node.engine.now / MS, 0, value, timeout_ms)
-        adds = released.module("cluster.confirmed_add", release)
+        adds = released.module("cluster.confirmed_add", release) if release else confirmed_add
         with self._virtual_time(replica):
             if kind == "sync":
                 wait = self._acks(replica, value)
@@ -91,4 +92,5 @@ class ConfirmedCalls:
 
 
 def _waits(replica: Replica) -> Any:
-    return released.module("cluster.wait_replicated", released.release_of(replica))
+    release = released.release_of(replica)
+    return released.module("cluster.wait_replicated", release) if release else wait_replicated

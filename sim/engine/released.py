@@ -68,8 +68,8 @@ def _release_in(package: str) -> str:
 
 
 def module(name: str, release: str = RELEASE) -> Any:
-    """A module of a release, such as "core.codec"; of this checkout if `release` is "". Raises `NoHistory`."""
-    return import_module(f"{_PACKAGE}{release.replace('.', '_')}.{name}" if release else f"crdtcache.{name}")
+    """A module of a release, such as "core.codec". Raises `NoHistory`."""
+    return import_module(f"{_PACKAGE}{release.replace('.', '_')}.{name}")
 
 
 def release_of(replica: Replica | None) -> str:

@@ -86,7 +86,8 @@ def test_a_wait_that_is_too_short_for_a_reminder_leaves_no_healthy_member_stalle
     clock, driver = SimpleNamespace(reading=lambda: world.reading(WRITER)), SimpleNamespace(asleep=False)
     given = world[WRITER], nullcontext(), clock, lambda: driver, lambda: [version], "region"
     wait = AckWait(*given, alone_is_enough=False, stalled={})
-    assert not (wait.step() or wait.result())
+    assert not (wait.step())
+    assert not (wait.result())
     world.carry(*(pair for pair in world.pipes if gateway not in pair))
     assert [member.name for member in missing(world, version)] == [gateway]
 
