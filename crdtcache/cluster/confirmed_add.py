@@ -1,7 +1,7 @@
 """An `add` with one winner: write, wait for the acks of the region, and check whose write has won.
 
 A rival that wrote the key did so before it received this node's write, or its own check would have failed. So its write
-is older than its ack, and arrives with it. Both nodes then see both writes and rank them alike.
+is older than its ack, which names it. Both nodes then see both writes and rank them alike.
 
 A value is written as a load is (`map.load_order`), as of a time before now. So it never replaces a concurrent `set`,
 and it never removes the increments that a third node has made to a rival's number.
@@ -29,6 +29,7 @@ from crdtcache.cache.backend import Backend
 from crdtcache.cluster.wait_replicated import AckWait
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, VALUE, Entry, Key, Value, Version
+from crdtcache.core.members.member_list import Standing
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.budget import weight
 from crdtcache.errors import NotSaved
@@ -68,8 +69,8 @@ def add_here(
 
 def has_all_voters(replica: Replica, reading: Reading) -> bool:
     """Whether all members are up and in this region, as far as this replica knows."""
-    members = [peer for peer in replica.report.peers(reading.mono_ns) if peer.standing != "left"]
-    return all(peer.standing == "alive" and peer.region == replica.profile.region for peer in members)
+    members, region = replica.members.in_use(reading.mono_ns), replica.profile.region
+    return all(member.claim.standing == Standing.ALIVE and member.row.region == region for member in members)
 
 
 def bid_count(
