@@ -78,6 +78,7 @@ from crdtcache.loading.failure_backoff import Errors, checked_errors
 from crdtcache.loading.function_names import Names
 from crdtcache.loading.loader import Loader
 from crdtcache.loading.namespace import Namespace, RegionalNamespace
+from crdtcache.loading.read_extension import ReadExtension
 from crdtcache.loading.readers import Readers
 from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
 from crdtcache.loading.sync_and_async import add_tags
@@ -1092,11 +1093,15 @@ class Node(MutableMapping[K, V]):
         negative_ttl: Seconds | None = None,
         regional: bool = False,
         source_lag: Seconds | Default = DEFAULT,
+        sliding: bool = False,
     ) -> Namespace[Any, Any]:
         """The keys that begin with `name`, as a mapping of its own with its own `ttl` and `loader`.
 
         Keys that are not text become tuples: `users[42]` is `cache["user", 42]`. `regional` and `source_lag` are as in
         `cached`. The values of a regional namespace are read and written only through it, and it has no counters.
+
+        With `sliding`, each read through the namespace lets its entry live for at least `ttl` more, and at most a 30th
+        longer. Only one read in that 30th writes.
 
         >>> users = cache.namespace("user", ttl="1h")
         >>> users["42"] = "Ada"
@@ -1106,8 +1111,11 @@ class Node(MutableMapping[K, V]):
         check_times(ttl=ttl, negative_ttl=negative_ttl)
         rule = Rule(f"namespace {name}", ttl, span_ms(stale_ttl, "stale_ttl"), negative_ttl)
         rule = rule._replace(lag_ms=self._loads.lag_ms(source_lag), home=self._loads.home(regional))
+        extension = ReadExtension(self._loads, self._waiting.achange, ttl, rule.stale_ms) if sliding else None
+        if extension is not None:
+            rule = rule._replace(ttl=extension.written_ttl)
         kind = RegionalNamespace if regional else Namespace
-        space: Namespace[Any, Any] = kind(self._loads, self._flights, name, ttl, rule, loader)
+        space: Namespace[Any, Any] = kind(self._loads, self._flights, name, ttl, rule, loader, extension)
         self._readers.add_namespace(name, rule)
         if regional:
             with self._state.lock:

@@ -39,6 +39,7 @@ from crdtcache.core.entry import Version, is_key, key_bytes
 from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.errors import ConfigError
 from crdtcache.loading.loader import Loader
+from crdtcache.loading.read_extension import ReadExtension
 from crdtcache.loading.regional_keys import regional_keys
 from crdtcache.loading.results import Rule, awaited, plainly, source
 from crdtcache.loading.single_flight import Flights
@@ -62,7 +63,7 @@ class Namespace(MutableMapping[K, V]):
     (['42'], ['user:42'])
     """
 
-    __slots__ = ("_cache", "_loader", "_loading", "_next_popped", "_prefix", "_ttl", "name")
+    __slots__ = ("_cache", "_extension", "_loader", "_loading", "_next_popped", "_prefix", "_ttl", "name")
 
     def __init__(
         self,
@@ -72,6 +73,7 @@ class Namespace(MutableMapping[K, V]):
         ttl: Seconds | Default | None,
         rule: Rule,
         loader: Callable[[K], V | Awaitable[V]] | None,
+        extension: ReadExtension | None = None,
     ) -> None:
         if name.__class__ is not str or not name:
             raise ConfigError(f"namespace({name!r}): a name is text, and not empty")
@@ -82,6 +84,7 @@ class Namespace(MutableMapping[K, V]):
         self._prefix = f"{name}:"
         self._ttl = ttl
         self._loader = loader
+        self._extension = extension
         self._loading = Loader(cache, flights, rule)
         self._next_popped: Iterator[K] = iter(())
 
@@ -106,13 +109,30 @@ class Namespace(MutableMapping[K, V]):
 
     def _lasting(self) -> Seconds | Default | None:
         """The time to live of a value that is written without one."""
+        if self._extension is not None:
+            return self._extension.written_ttl
         loading = self._loading
         return loading.rule.with_stale_time(self._cache, self._ttl) if loading.renews else self._ttl
+
+    def _read(self, stored_key: Any, value: Any, default: Any = MISSING) -> Any:
+        """The `value` that a lookup has found, or `default` for MISSING. With `sliding=True`, extend its entry."""
+        if value is MISSING:
+            return default
+        if self._extension is not None:
+            self._extension.after_read(stored_key)
+        return value
+
+    async def _aread(self, stored_key: Any, value: Any, default: Any = MISSING) -> Any:
+        if value is MISSING:
+            return default
+        if self._extension is not None:
+            await self._extension.aafter_read(stored_key)
+        return value
 
     def __getitem__(self, key: K) -> V:
         if self._loader is not None and self._loading.renews and event_loop() is None:
             return self.get_or_set(key)
-        value = self._cache.mapping.get(self.key(key), MISSING)
+        value = self.get(key, MISSING)
         if value is MISSING:
             if self._loader is None:
                 raise KeyError(key)
@@ -122,7 +142,18 @@ class Namespace(MutableMapping[K, V]):
 
     def get(self, key: K, default: Any = None) -> Any:
         """As `Node.get`."""
-        return self._cache.mapping.get(self.key(key), default)
+        own = self.key(key)
+        return self._read(own, self._cache.mapping.get(own, MISSING), default)
+
+    def fetch(self, key: K, default: Any = None, timeout: Seconds = 10.0) -> Any:
+        """As `Node.fetch`."""
+        own = self.key(key)
+        return self._read(own, self._cache.mapping.fetch(own, MISSING, timeout), default)
+
+    async def afetch(self, key: K, default: Any = None, timeout: Seconds = 10.0) -> Any:  # noqa: ASYNC109
+        """As `Node.afetch`."""
+        own = self.key(key)
+        return await self._aread(own, await self._cache.mapping.afetch(own, MISSING, timeout), default)
 
     def peek(self, key: K, default: Any = None) -> Any:
         """As `Node.peek`."""
@@ -212,7 +243,8 @@ class Namespace(MutableMapping[K, V]):
 
     def setdefault(self, key: K, default: Any = None) -> Any:
         """As `Node.setdefault`, with the namespace's `ttl`: the loader is not called."""
-        return self._cache.mapping.setdefault(self.key(key), default, self._lasting())
+        own = self.key(key)
+        return self._read(own, self._cache.mapping.setdefault(own, default, self._lasting()))
 
     def clear(self) -> None:
         """Remove every key of the namespace that was written until now, on every node.
@@ -255,7 +287,9 @@ class Namespace(MutableMapping[K, V]):
 
     def touch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
         """As `Node.touch`; `ttl` left out is the namespace's."""
-        return self._cache.mapping.touch(self.key(key), self._lasting() if ttl is DEFAULT else ttl)
+        if ttl is DEFAULT:
+            ttl = self._lasting() if self._extension is None else self._ttl  # a touch is exact
+        return self._cache.mapping.touch(self.key(key), ttl)
 
     def expire(self, key: K, ttl: Seconds | None) -> bool:
         """As `Node.expire`."""
@@ -264,13 +298,15 @@ class Namespace(MutableMapping[K, V]):
     def get_or_set(self, key: K, default_or_factory: V | Callable[[], V] | Missing = MISSING) -> V:
         """As `Node.get_or_set`, with the namespace's `ttl`; left out, it is the namespace's `loader`."""
         refuse_loop("get_or_set()", "await namespace.aget_or_set(...)")
-        return cast("V", self._loading.get(self.key(key), plainly(self._source(key, default_or_factory))))
+        own, produce = self.key(key), plainly(self._source(key, default_or_factory))
+        return cast("V", self._read(own, self._loading.get(own, produce)))
 
     async def aget_or_set(
         self, key: K, default_or_factory: V | Callable[[], V | Awaitable[V]] | Missing = MISSING
     ) -> V:
         """As `get_or_set`, in trio or asyncio; the function may be async."""
-        return cast("V", await self._loading.aget(self.key(key), awaited(self._source(key, default_or_factory))))
+        own, produce = self.key(key), awaited(self._source(key, default_or_factory))
+        return cast("V", await self._aread(own, await self._loading.aget(own, produce)))
 
     def _source(self, key: K, default_or_factory: object) -> Callable[[], object]:
         return source(default_or_factory, self._loader, key)
@@ -307,4 +343,5 @@ class RegionalNamespace(Namespace[K, V]):
     def setdefault(self, key: K, default: Any = None) -> Any:
         """As `Namespace.setdefault`. It counts as a load, so it invalidates nothing."""
         value = self._cache.mapping.get(self.key(key), MISSING)  # a load would replace a stale value
-        return self._loading.get(self.key(key), lambda: default) if value is MISSING else value
+        own = self.key(key)
+        return self._read(own, self._loading.get(own, lambda: default)) if value is MISSING else value

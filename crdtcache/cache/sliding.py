@@ -1,0 +1,75 @@
+"""Sliding expiry: each use of an entry extends it, but only one use in each 30th of the TTL writes.
+
+That write extends the entry by the TTL and a 30th of it. So an entry never ends before its TTL has passed since its
+last use, and at most that 30th later.
+
+Decision: an extension is a touch. It carries no value, and loses to any concurrent write or delete of the key. A touch
+for each use would cost a cluster of six workers ten times the CPU of Redis.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from crdtcache.cache import presence
+from crdtcache.cache.arguments import ArgumentConverter
+from crdtcache.cache.reading import Reader
+from crdtcache.cache.state import State
+from crdtcache.config.times_and_sizes import MAX_MS
+from crdtcache.core.clock import Reading, stamp_ms
+from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, Entry
+
+_WRITES_PER_TTL: Final = 30
+
+
+def with_margin(ttl_ms: int) -> int:
+    """The ms for which a sliding entry is written."""
+    return ttl_ms + ttl_ms // _WRITES_PER_TTL
+
+
+class Sliding:
+    """The extensions of one node."""
+
+    __slots__ = ("_forms", "_last", "_reader", "_state")
+
+    def __init__(self, state: State, forms: ArgumentConverter, reader: Reader) -> None:
+        self._state, self._forms, self._reader = state, forms, reader
+        self._last = 0, 0  # the stamp of the last extension, and that of the last other write before it
+
+    def is_due(self, key: Any, ttl_ms: int) -> bool:
+        """Whether a read of `key` must extend it."""
+        return self._is_due(self._reader.shown(key), ttl_ms, self._state.wall_ms())
+
+    def _is_due(self, entry: Entry | None, ttl_ms: int, now_ms: int) -> bool:
+        """A loaded result that was stored for less than the TTL keeps its expiry, as with `negative_ttl`."""
+        if entry is None or not 0 < entry[EXPIRES] < now_ms + ttl_ms:
+            return False
+        is_loaded = entry[AS_OF] < entry[STAMP]
+        return not is_loaded or entry[EXPIRES] - stamp_ms(entry[AS_OF]) >= ttl_ms * (1 - self._forms.ttl_jitter)
+
+    def is_settled(self, entry: Entry, ttl_ms: int) -> bool:
+        """Whether `entry` ends within the margin after `ttl_ms` from now."""
+        return ttl_ms <= entry[EXPIRES] - self._state.wall_ms() <= with_margin(ttl_ms)
+
+    def extend(self, key: Any, ttl_ms: int, *, shortens: bool = False) -> bool:
+        """Extend `key` if that is still due, and return whether the key is present.
+
+        `shortens`: set the expiry in any case, for a caller that stores the key with this TTL.
+        """
+        state, own = self._state, self._forms.as_key(key)
+
+        def extend(reading: Reading) -> bool:
+            entry = presence.present(state.backend, own, reading)
+            if shortens or self._is_due(entry, ttl_ms, reading.wall_ms):
+                before = self.last_other_write()
+                presence.touch(state.backend, own, min(reading.wall_ms + with_margin(ttl_ms), MAX_MS), reading)
+                self._last = state.backend.written.stamp, before
+            return entry is not None
+
+        return state.change_now(extend, False, tagged=own)
+
+    def last_other_write(self) -> int:
+        """The stamp of this node's last write that was no extension. A response need not wait for extensions."""
+        with self._state.lock:
+            stamp = self._state.backend.written.stamp
+            return self._last[1] if stamp == self._last[0] else stamp

@@ -1,0 +1,42 @@
+"""What a read does to the expiry of its entry in a namespace with `sliding=True`. `cache.sliding` has the rule."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import timedelta
+from functools import partial
+from typing import Any, TypeAlias
+
+from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.sliding import with_margin
+from crdtcache.config.times_and_sizes import DEFAULT, Default, Seconds
+from crdtcache.errors import ConfigError
+
+AsyncChange: TypeAlias = Callable[[Callable[[], Any], Iterable[Any]], Awaitable[Any]]
+"""Makes a plain change of these keys without blocking the event loop, as `BlockingCalls.achange` does."""
+
+
+class ReadExtension:
+    """Extends the entries of one namespace. Raises `ConfigError` for options that cannot slide."""
+
+    __slots__ = ("_achange", "_sliding", "_ttl_ms", "written_ttl")
+
+    def __init__(self, cache: Loads, achange: AsyncChange, ttl: Seconds | Default | None, stale_ms: int) -> None:
+        self._sliding, self._achange = cache.sliding, achange
+        self._ttl_ms = cache.forms.ttl_ms if ttl is DEFAULT else cache.forms.expiry(ttl, None, 0)
+        if not self._ttl_ms:
+            raise ConfigError("sliding=True needs a ttl=: the time without a read after which an entry ends")
+        if stale_ms:
+            raise ConfigError("sliding=True contradicts stale_ttl=: a value that is read would never become stale")
+        #: The TTL of the namespace's writes. It includes the margin, so the reads that follow write nothing.
+        self.written_ttl = timedelta(milliseconds=with_margin(self._ttl_ms))
+
+    def after_read(self, key: Any) -> None:
+        """Extend the node's `key`, which a lookup has just found, if that is due."""
+        if self._sliding.is_due(key, self._ttl_ms):
+            self._sliding.extend(key, self._ttl_ms)
+
+    async def aafter_read(self, key: Any) -> None:
+        """As `after_read`, in trio or asyncio."""
+        if self._sliding.is_due(key, self._ttl_ms):
+            await self._achange(partial(self._sliding.extend, key, self._ttl_ms), [key])

@@ -1,0 +1,89 @@
+"""In a namespace with `sliding=True`, an entry ends between a TTL and 31/30 of it after its last read."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+import pytest
+import trio
+
+from crdtcache import ConfigError, Node
+from tests.node_clock import FakeClock
+
+READS = {
+    "get": lambda space: space.get("k"),
+    "[]": lambda space: space["k"],
+    "get_many": lambda space: space.get_many(["k", "absent"])["k"],
+    "fetch": lambda space: space.fetch("k"),
+    "afetch": lambda space: asyncio.run(space.afetch("k")),
+    "setdefault": lambda space: space.setdefault("k", "other"),
+    "get_or_set": lambda space: space.get_or_set("k", "other"),
+    "aget_or_set": lambda space: trio.run(space.aget_or_set, "k", "other"),
+}
+
+
+@pytest.fixture
+def clock():
+    return FakeClock()
+
+
+@pytest.fixture
+def node(clock):
+    return Node(clock=clock)
+
+
+@pytest.mark.parametrize("read", READS.values(), ids=READS)
+def test_each_read_leaves_the_whole_ttl_and_at_most_a_30th_more(node, clock, read):
+    sessions, rng = node.namespace("session", ttl=3_000, sliding=True), Random(1)
+    sessions.set("k", "Ada", tags=["user"])
+    for _ in range(30):
+        clock.tick(rng.choice([1, 60, 101, 2_999]))
+        assert read(sessions) == "Ada"
+        assert 3_000 <= sessions.ttl("k") <= 3_100
+    clock.tick(3_101)
+    assert sessions.get("k") is None
+
+
+@pytest.mark.parametrize("regional", [False, True])
+def test_the_reads_of_one_ttl_write_at_most_30_times_and_keep_the_version(node, clock, regional):
+    sessions, expiries = node.namespace("session", ttl=300, sliding=True, regional=regional), set()
+    version = sessions.set("k", "Ada")
+    for _ in range(300):
+        clock.tick(1)
+        assert sessions["k"] == "Ada"
+        expiries.add(node.expires_at(sessions.key("k")))
+    assert 25 <= len(expiries) <= 30
+    assert node.version(sessions.key("k")) == version
+
+
+def test_a_look_extends_nothing_and_a_touch_is_exact(node, clock):
+    sessions = node.namespace("session", ttl=300, sliding=True)
+    sessions["k"] = "Ada"
+    clock.tick(110)
+    assert (sessions.peek("k"), "k" in sessions, [*sessions.values()]) == ("Ada", True, ["Ada"])
+    assert (node["session:k"], sessions.ttl("k")) == ("Ada", 200)
+    assert sessions.touch("k")
+    assert sessions.ttl("k") == 300
+
+
+@pytest.mark.parametrize(("stored", "left"), [(5, 310), (9_000, 9_000), (None, None)])
+def test_a_read_never_shortens_an_entry(node, stored, left):
+    sessions = node.namespace("session", ttl=300, sliding=True)
+    sessions.set("k", "Ada", stored)
+    assert (sessions["k"], sessions.ttl("k")) == ("Ada", left)
+
+
+def test_a_loaded_value_slides_unless_it_was_meant_to_end_early(clock):
+    node = Node(clock=clock, ttl=300, ttl_jitter=0.5)
+    users = node.namespace("user", sliding=True, loader={"ada": 1}.get, negative_ttl=10)
+    assert (users["ada"], users["nobody"]) == (1, None)
+    assert users.ttl("nobody") <= 10
+    clock.tick(299)
+    assert (users.get("ada"), users.ttl("ada")) == (1, 310)
+
+
+@pytest.mark.parametrize(("options", "cause"), [({}, "needs a ttl="), ({"ttl": 5, "stale_ttl": 5}, "stale_ttl")])
+def test_options_that_cannot_slide(node, options, cause):
+    with pytest.raises(ConfigError, match=cause):
+        node.namespace("session", sliding=True, **options)
