@@ -5,13 +5,13 @@ sees a change, whichever process serves it. An adapter has the first from `value
 round trip wherever an old value would do harm: after a delete, after a session was saved, and in `add`.
 
 Decision: other writes do not wait. A page that another process computes once more is cheaper than a wait in each `set`.
-`ReadYourWritesMiddleware` waits once per request, for applications that need more.
+`ReadYourWritesMiddleware` waits once per request for all writes, and then only `add` waits by itself.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -19,6 +19,8 @@ from crdtcache import ConfigError, CounterError, EncodeError, Node, ValueTooLarg
 from crdtcache.config.times_and_sizes import MAX_MS, seconds
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.outages import USUAL, strictly
+from crdtcache.contrib.request_writes import leave_to_request
+from crdtcache.contrib.rewrites import touch_if_unchanged, was_read
 from crdtcache.node import assembly_of
 from crdtcache.values.pickled import Pickles, in_use
 
@@ -41,6 +43,7 @@ class Adapter:
 
     `_pickles`: None to leave pickling to the node. `_wait_s`: the longest wait for the region; None for no waits.
     `_patience`: how calls that depend on an entry wait for a silent replica (`outages`).
+    `_slides`: whether storing an unchanged value follows the rule of `cache.sliding`, and waits for nobody.
     """
 
     _title = "a cache"  # in the log
@@ -48,6 +51,7 @@ class Adapter:
     _pickles: Pickles | None = None
     _wait_s: float | None = WAIT_S
     _patience = USUAL
+    _slides = False
 
     def _prepared(self, key: str, value: Any) -> Any:  # noqa: ARG002
         """The object to store for `value`."""
@@ -94,10 +98,18 @@ class Adapter:
         node = await self._first_use.areach([key], self._patience)
         return await assembly_of(node).waiting.achange(call, [key])
 
-    async def _awrite(self, write: Callable[[], T], deleted: Iterable[str] = ()) -> T:
-        """In an event loop: make a plain `write` that has no condition. `deleted`: the keys that it deletes."""
+    async def _awrite(self, write: Callable[[], T], keys: Iterable[str] = ()) -> T:
+        """In an event loop: make a plain `write` that has no condition. `keys`: those that it deletes or touches."""
         await self._first_use.aready()
-        return await assembly_of(self._first_use.node()).waiting.aremove(write, deleted)
+        return await assembly_of(self._first_use.node()).waiting.aremove(write, keys)
+
+    def _touch_instead(self, key: str, value: Any, ttl: float | None) -> bool:
+        """Touch `key` if the caller has just read this `value` there (`rewrites`). False if it must be set."""
+        if not was_read(key) or _is_over(ttl):
+            return False
+        with self._signing(), suppress(EncodeError, ValueTooLarge):
+            return touch_if_unchanged(assembly_of(self._first_use.node()).loads, key, value, ttl, sliding=self._slides)
+        return False
 
     def _set(self, key: str, value: Any, ttl: float | None, *, if_present: bool = False) -> bool:
         """Store `value`, and return whether that was done. If it cannot be kept, the former value is deleted."""
@@ -168,20 +180,24 @@ class Adapter:
             node.set(key, total, ttl, keep_ttl=True, if_present=bool(tags), tags=tags)
         return total
 
+    def _own_wait_s(self) -> float | None:
+        """The longest wait of this call for the region. None without waits, or if the middleware makes this one."""
+        return None if self._wait_s is None or leave_to_request(self._first_use.node(), self._wait_s) else self._wait_s
+
     def _wait(self) -> None:
         """Wait until the processes of the region show all writes of this one."""
-        if self._wait_s is not None:
-            assembly_of(self._first_use.node()).waiting.wait_region(self._wait_s)
+        if (wait_s := self._own_wait_s()) is not None:
+            assembly_of(self._first_use.node()).waiting.wait_region(wait_s)
 
     def _confirmed(self, write: Callable[[], T]) -> T:
         """The result of `write`, after a `_wait`. It is faster than the two calls."""
-        if self._wait_s is None:
+        if (wait_s := self._own_wait_s()) is None:
             return write()
-        return assembly_of(self._first_use.node()).waiting.write_confirmed(write, self._wait_s)
+        return assembly_of(self._first_use.node()).waiting.write_confirmed(write, wait_s)
 
     async def _await(self) -> None:
-        if self._wait_s is not None:
-            await self._first_use.node().areplicated(to="region", timeout=self._wait_s, skip_stalled=True)
+        if (wait_s := self._own_wait_s()) is not None:
+            await self._first_use.node().areplicated(to="region", timeout=wait_s, skip_stalled=True)
 
     @contextmanager
     def _signing(self) -> Iterator[None]:

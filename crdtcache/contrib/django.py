@@ -4,6 +4,7 @@
     OPTIONS        arguments of `Node`, which override LOCATION: {"maxsize": 50_000}; and these:
         PICKLE     False to refuse values that need a pickle; default: they are signed with SECRET_KEY
         WAIT       the longest wait for the region in seconds, or False for no waits; default: 1
+        SLIDING    True to write at most once in a 30th of the timeout if a value is stored again unchanged
         OUTAGE_TIMEOUT   seconds that calls wait for a replica that is silent or being replaced; default: 20
         RAISE_ON_OUTAGE  True to raise `NoAnswer` after that for every key; default: only for sessions
     READY_TIMEOUT  seconds that the first use in a process waits for the entries of the peers; default: 10
@@ -37,13 +38,14 @@ if not hasattr(BaseCache, "make_and_validate_key"):  # Django 4.0 has added it
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import MISSING, seconds
 from crdtcache.contrib.adapter import WAIT_S, pickles_of, time_to_live, wait_of
-from crdtcache.contrib.django_log_outs import forget_lookup, is_save, note_lookup, repeated_deletes
+from crdtcache.contrib.django_log_outs import begin_deletes, forget_lookup, is_save, note_lookup, repeated_deletes
 from crdtcache.contrib.django_redis_methods import DjangoRedisMethods
 from crdtcache.contrib.django_responses import plain_response
 from crdtcache.contrib.django_settings import is_session, node_of, node_options, secret_keys, unknown_session
 from crdtcache.contrib.first_use import FirstUse
-from crdtcache.contrib.middleware import Writes
 from crdtcache.contrib.outages import patience_of
+from crdtcache.contrib.request_writes import Writes
+from crdtcache.contrib.rewrites import slides, was_read
 from crdtcache.process.fork_hooks import in_children
 from crdtcache.values.pickled import in_use
 
@@ -65,6 +67,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         self._pickles = pickles_of(options, secret_keys)
         self._wait_s = wait_of(options.get("WAIT", True))
         self._patience = patience_of(options)
+        self._slides = slides(options)
         self._ready_timeout = seconds(params.get("READY_TIMEOUT", 10), "READY_TIMEOUT")
 
     @cached_property
@@ -154,7 +157,12 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
             return self.add(key, value, timeout, version)
         own, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
         spreads = _must_spread([key], ttl)
-        if if_present := (spreads and is_save(self, own)) or xx:
+        if_present = (spreads and is_save(self, own)) or xx
+        if self._touch_instead(own, value, ttl):
+            if spreads and not self._slides:
+                self._wait()
+            return True if xx else None
+        if if_present:
             self._reach(own)
         if spreads:
             stored = self._confirmed(partial(self._set, own, value, ttl, if_present=if_present))
@@ -165,8 +173,11 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     async def aset(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         """As `set`, in an event loop."""
         if is_session(key) and is_save(self, own := self.make_and_validate_key(key, version)):
-            await self._adecide(own, partial(self._set, own, value, self._ttl(timeout), if_present=True))
-            await self._await()
+            ttl = self._ttl(timeout)
+            if not (is_touched := await self._adecide(own, partial(self._touch_instead, own, value, ttl))):
+                await self._adecide(own, partial(self._set, own, value, ttl, if_present=True))
+            if not (is_touched and self._slides):
+                await self._await()
         else:
             await self.aset_many({key: value}, timeout, version)
 
@@ -184,8 +195,9 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     ) -> list[str]:
         """As `set_many`, in an event loop."""
         ttl = self._ttl(timeout)
-        deleted = [self.make_key(key, version) for key in data] if ttl is not None and ttl <= 0 else []
-        failed = await self._awrite(partial(self._set_all, data, ttl, version), deleted)
+        own = [self.make_key(key, version) for key in data]
+        needed = own if ttl is not None and ttl <= 0 else filter(was_read, own)
+        failed = await self._awrite(partial(self._set_all, data, ttl, version), needed)
         if _must_spread(data, ttl):
             await self._await()
         return failed
@@ -193,7 +205,8 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     def _set_all(self, data: Mapping[str, Any], ttl: float | None, version: int | None) -> list[str]:
         """Store all values as one batch, or one by one if some cannot be kept. Returns the keys of those."""
         own = {key: self.make_and_validate_key(key, version) for key in data}
-        if len(own) > 1 and self._set_batch({own[key]: value for key, value in data.items()}, ttl):
+        data = {key: value for key, value in data.items() if not self._touch_instead(own[key], value, ttl)}
+        if len(data) > 1 and self._set_batch({own[key]: value for key, value in data.items()}, ttl):
             return []
         return [key for key in data if not self._set(own[key], data[key], ttl)]
 
@@ -289,6 +302,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
 
     def delete(self, key: str, version: int | None = None) -> bool:
         """Delete everywhere; whether the key existed."""
+        begin_deletes([key])
         existed = self._confirmed(partial(self._first_use.node().delete, self.make_and_validate_key(key, version)))
         self._log_out([key], version)
         return existed
@@ -300,6 +314,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> int | None:
         """As `delete` for each key, with one wait for all. Returns how many existed, as django-redis does."""
         keys = list(keys)
+        begin_deletes(keys)
         count = self._delete_all(keys, version)
         self._wait()
         self._log_out(keys, version)
@@ -322,6 +337,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
             await self._await()
             return count
 
+        begin_deletes(keys)
         existed = await delete(keys)
         for sessions in repeated_deletes(keys):
             if not await delete(sessions):
@@ -373,14 +389,15 @@ class ReadYourWritesMiddleware:
 
     def __call__(self, request: Any) -> Any:
         """Serve one request."""
-        writes = Writes(None, WAIT_S)
         if self._is_async:
-            return self._serve(request, writes)
-        response = self._get_response(request)
+            return self._serve(request)
+        with Writes(None, WAIT_S) as writes:
+            response = self._get_response(request)
         writes.wait()
         return response
 
-    async def _serve(self, request: Any, writes: Writes) -> Any:
-        response = await self._get_response(request)
+    async def _serve(self, request: Any) -> Any:
+        with Writes(None, WAIT_S) as writes:
+            response = await self._get_response(request)
         await writes.await_()
         return response

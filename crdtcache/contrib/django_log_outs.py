@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from typing import Final
 
 from crdtcache.contrib.django_settings import is_session
+from crdtcache.contrib.request_writes import wait_at_once
 from crdtcache.process.wait import now
 
 _MOST_REPEATS: Final = 32  # one is usual; a program that keeps creating the key must not hang the log-out
@@ -38,6 +39,12 @@ def is_save(cache: object, key: str) -> bool:
         return False
     forget_lookup()
     return now() - found[2] < _SAVE_S
+
+
+def begin_deletes(keys: list[str]) -> None:
+    """Call it before a delete. A log-out needs its confirmations at once, and not at the end of the request."""
+    if any(map(is_session, keys)):
+        wait_at_once()
 
 
 def repeated_deletes(keys: list[str]) -> list[list[str]]:

@@ -23,7 +23,7 @@ from crdtcache.contrib.outages import OPTIONS
 __all__ = ["is_session", "node_of", "node_options", "secret_keys"]
 
 _OWN_NAMES: Final = {"MAX_ENTRIES": "maxsize"}  # Django's name of an option -> ours
-_NOT_FOR_THE_NODE: Final = ("PICKLE", "WAIT", "CULL_FREQUENCY", *OPTIONS)  # eviction is exact here
+_NOT_FOR_THE_NODE: Final = ("PICKLE", "WAIT", "SLIDING", "CULL_FREQUENCY", *OPTIONS)  # eviction is exact here
 _SESSIONS: Final = "django.contrib.sessions.cache"  # the keys of `cached_db` begin with it too
 
 #: Django keeps here the settings that were read, until they change. An attribute takes as long as a hit.
@@ -45,7 +45,7 @@ def node_options(options: Mapping[str, Any]) -> dict[str, Any]:
     if unknown := [name for name in found if name not in ARGUMENTS]:
         raise ImproperlyConfigured(
             f"OPTIONS of a crdtcache in CACHES has {', '.join(unknown)}: remove what belonged to the former backend. "
-            f"Known are PICKLE, WAIT, MAX_ENTRIES, {', '.join(OPTIONS)} and the arguments of Node: "
+            f"Known are PICKLE, WAIT, SLIDING, MAX_ENTRIES, {', '.join(OPTIONS)} and the arguments of Node: "
             f"{', '.join(ARGUMENTS)}"
         )
     return {"pickle_key": secret_keys, **found} if may_pickle(options) else {**found, "pickle_key": None}

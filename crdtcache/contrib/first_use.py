@@ -22,6 +22,7 @@ from crdtcache import JoinRefused, Node
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.locations import Location, inherited, moved
 from crdtcache.contrib.outages import USUAL
+from crdtcache.contrib.rewrites import note_read
 from crdtcache.node import assembly_of
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.fork_hooks import noticed_pid, same_process
@@ -97,20 +98,17 @@ class FirstUse:
         """The value, or `default`. It waits for the end of an outage, and for an evicted value."""
         node = self._node if self._over and same_process[0] and self._process == noticed_pid[0] else self.node()
         reads = not (patience.strict or self._lookups.is_behind())
-        if reads and (value := node.get(key, MISSING)) is not MISSING:
-            return value
-        patience = self._in_this_thread(patience)
-        if reads and patience.value_s and (value := self._lookups.from_disk(key)) is not MISSING:
-            return value
-        return block(self._lookups.fetch(key, default, patience, missed=reads))
+        if not reads or (value := node.get(key, MISSING)) is MISSING:
+            value = block(self._lookups.fetch(key, MISSING, self._in_this_thread(patience), missed=reads))
+        return note_read(key, value, default)
 
     async def afetch(self, key: str, default: object, patience: Patience = USUAL) -> Any:
         """As `fetch`, in an event loop."""
         await self.aready()
         reads = not patience.strict and self._lookups.is_local(key)
-        if reads and (value := self._node.get(key, MISSING)) is not MISSING:
-            return value
-        return await await_(self._lookups.fetch(key, default, patience, missed=reads))
+        if not reads or (value := self._node.get(key, MISSING)) is MISSING:
+            value = await await_(self._lookups.fetch(key, MISSING, patience, missed=reads))
+        return note_read(key, value, default)
 
     def reach(self, keys: Iterable[str], patience: Patience) -> Node[str, Any]:
         """The node, after the end of an outage. It is for a call that depends on the entries of `keys`."""

@@ -3,6 +3,7 @@
     CACHE_OPTIONS                  arguments of `Node`, or {"node": node} for an existing one; and these:
         PICKLE                     False to refuse values that need a pickle; default: they are signed with SECRET_KEY
         WAIT                       the longest wait for the region in seconds, or False for no waits; default: 1
+        SLIDING                    True to write at most once in a 30th of the timeout if a value is stored unchanged
         OUTAGE_TIMEOUT             seconds that calls wait for a replica that is silent or being replaced; default: 20
         RAISE_ON_OUTAGE            True to raise `NoAnswer` after that for every key; default: only for Flask-Session's
     CACHE_CRDTCACHE_URL            "crdtcache://:secret@10.0.0.1,10.0.0.2/shop"; default: the CRDTCACHE_ variables
@@ -34,11 +35,13 @@ from crdtcache.contrib.adapter import Adapter, pickles_of, time_to_live, wait_of
 from crdtcache.contrib.first_use import FirstUse, given, shared
 from crdtcache.contrib.flask_responses import buffered, plain_response
 from crdtcache.contrib.outages import OPTIONS, patience_of
+from crdtcache.contrib.rewrites import slides
 from crdtcache.core.entry import key_bytes
 from crdtcache.values.subclasses import plain_key
 
 __all__ = ["CrdtCache"]
 
+_NOT_FOR_THE_NODE = ("node", "PICKLE", "WAIT", "SLIDING", *OPTIONS)
 _NO_PREFIX = "flask_cache_"  # Flask-Caching sets this if an app has no CACHE_KEY_PREFIX
 _VERSION = "_memver"  # ends the key of the version of a memoized function
 
@@ -72,7 +75,7 @@ class CrdtCache(Adapter, BaseCache):
         own = ("default_timeout", "ignore_delete_many_errors")
         settings = {name: kwargs.pop(name) for name in own if name in kwargs}
         timeout = float(config.get("CACHE_CRDTCACHE_READY_TIMEOUT", 10))
-        options = {name: value for name, value in kwargs.items() if name not in ("node", "PICKLE", "WAIT", *OPTIONS)}
+        options = {name: value for name, value in kwargs.items() if name not in _NOT_FOR_THE_NODE}
         node, url = kwargs.get("node"), config.get("CACHE_CRDTCACHE_URL")
         if node is not None:
             node = given(node, url, options, timeout)
@@ -91,6 +94,7 @@ class CrdtCache(Adapter, BaseCache):
         self._pickles = pickles_of(options, partial(_keys, config))
         self._wait_s = wait_of(options.get("WAIT", True))
         self._patience = patience_of(options)
+        self._slides = slides(options)
 
     @property
     def node(self) -> Node[str, Any]:
@@ -136,13 +140,12 @@ class CrdtCache(Adapter, BaseCache):
 
     def set(self, key: Any, value: Any, timeout: int | timedelta | None = None) -> bool:
         """Store `value` for `timeout` seconds; whether that was done."""
-        node, own, ttl = self._first_use.node(), self._key(key), self._ttl(timeout)
-        is_version = isinstance(key, str) and key.endswith(_VERSION)
-        if is_version and node.peek(own) == value:
-            # After each run of a memoized function, Flask-Caching writes its version again, so that it lives on. As a
-            # new value it would win over a `delete_memoized` of another node that is still on its way.
-            return node.expire(own, ttl)
-        stored = self._set(own, value, ttl)
+        own, ttl = self._key(key), self._ttl(timeout)
+        if self._touch_instead(own, value, ttl):
+            if self._is_session(key) and not self._slides:
+                self._wait()
+            return True
+        stored, is_version = self._set(own, value, ttl), isinstance(key, str) and key.endswith(_VERSION)
         if is_version or self._is_session(key) or (ttl is not None and ttl <= 0):  # a new version deletes the results
             self._wait()
         return stored

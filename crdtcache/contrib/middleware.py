@@ -18,38 +18,12 @@ from typing import Any, TypeAlias
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import Seconds, seconds
 from crdtcache.contrib.adapter import WAIT_S
-from crdtcache.contrib.first_use import adapted_nodes
-from crdtcache.node import assembly_of
+from crdtcache.contrib.request_writes import Writes
 
 __all__ = ["ReadYourWritesASGI", "ReadYourWritesWSGI"]
 
 _Message: TypeAlias = MutableMapping[str, Any]
 _Send: TypeAlias = Callable[[_Message], Awaitable[None]]
-
-
-class Writes:
-    """The writes since a request began, on `node` or else on the nodes of all adapters."""
-
-    def __init__(self, node: Node[Any, Any] | None, wait_s: float, also: Node[Any, Any] | None = None) -> None:
-        self._nodes = (lambda: [node]) if node is not None else lambda: [*adapted_nodes(), also]
-        self._wait_s = wait_s
-        self._seen: dict[Node[Any, Any], int] = {}
-        self._writers()
-
-    def wait(self) -> None:
-        """Wait for the region, if there are writes that were not waited for."""
-        for node in self._writers():
-            assembly_of(node).waiting.wait_region(self._wait_s)
-
-    async def await_(self) -> None:
-        """As `wait`, in an event loop."""
-        for node in self._writers():
-            await node.areplicated(to="region", timeout=self._wait_s, skip_stalled=True)
-
-    def _writers(self) -> list[Node[Any, Any]]:
-        before = self._seen
-        self._seen = {node: assembly_of(node).state.written().stamp for node in self._nodes() if node is not None}
-        return [node for node, stamp in self._seen.items() if stamp != before.get(node, 0)]
 
 
 class ReadYourWritesASGI:
@@ -78,7 +52,12 @@ class ReadYourWritesASGI:
             streams = more
             await send(message)
 
-        await self._app(scope, receive, send_later)
+        with writes:
+            try:
+                await self._app(scope, receive, send_later)
+            except Exception:
+                await writes.await_()  # an outer layer sends the error page
+                raise
 
 
 class ReadYourWritesWSGI:
@@ -93,9 +72,11 @@ class ReadYourWritesWSGI:
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Serve one request."""
-        writes = Writes(self._node, self._wait_s)
-        body = self._app(environ, start_response)
-        writes.wait()
+        with Writes(self._node, self._wait_s) as writes:
+            try:
+                body = self._app(environ, start_response)
+            finally:
+                writes.wait()
         files = environ.get("wsgi.file_wrapper")
         whole = isinstance(body, (list, tuple)) or (isinstance(files, type) and isinstance(body, files))
         return body if whole else _Stream(body, writes)  # the server knows the first two, and sends them faster

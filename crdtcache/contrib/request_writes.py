@@ -1,0 +1,74 @@
+"""The one wait for the region at the end of a request, which the middleware makes.
+
+Until then the adapters leave their waits after deletes and saves to it, so 25 invalidations cost one round trip.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Any, Final, Self
+
+from crdtcache import Node
+from crdtcache.contrib.first_use import adapted_nodes
+from crdtcache.node import assembly_of
+
+_current: Final[ContextVar[Writes | None]] = ContextVar("writes of the request", default=None)
+
+
+class Writes:
+    """The writes since a request began, on `node` or else on the nodes of all adapters.
+
+    It takes over the waits of adapters inside its `with`, up to its own first wait. A stream or a background task that
+    writes later waits by itself.
+    """
+
+    def __init__(self, node: Node[Any, Any] | None, wait_s: float, also: Node[Any, Any] | None = None) -> None:
+        self._nodes = (lambda: [node]) if node is not None else lambda: [*adapted_nodes(), also]
+        self._wait_s = wait_s
+        self._seen: dict[Node[Any, Any], int] = {}
+        self._writers()
+        self.takes_waits = True
+
+    def __enter__(self) -> Self:
+        self._outer = _current.get()
+        _current.set(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.takes_waits = False
+        _current.set(self._outer)
+
+    def take_over(self, node: Node[Any, Any], wait_s: float) -> bool:
+        """Whether the end of the request will wait for `node`. It then allows at least `wait_s`."""
+        if not (self.takes_waits and any(each is node for each in self._nodes())):
+            return False
+        self._wait_s = max(self._wait_s, wait_s)
+        return True
+
+    def wait(self) -> None:
+        """Wait for the region, if there are writes that were not waited for."""
+        self.takes_waits = False
+        for node in self._writers():
+            assembly_of(node).waiting.wait_region(self._wait_s)
+
+    async def await_(self) -> None:
+        """As `wait`, in an event loop."""
+        self.takes_waits = False
+        for node in self._writers():
+            await node.areplicated(to="region", timeout=self._wait_s, skip_stalled=True)
+
+    def _writers(self) -> list[Node[Any, Any]]:
+        before, nodes = self._seen, [node for node in self._nodes() if node is not None]
+        self._seen = {node: assembly_of(node).loads.sliding.last_other_write() for node in nodes}
+        return [node for node, stamp in self._seen.items() if stamp != before.get(node, 0)]
+
+
+def leave_to_request(node: Node[Any, Any], wait_s: float) -> bool:
+    """Leave a wait for the region to the end of the caller's request. False if the caller must wait by itself."""
+    return (writes := _current.get()) is not None and writes.take_over(node, wait_s)
+
+
+def wait_at_once() -> None:
+    """Let each further call of this request wait by itself, because it acts on what arrives during that wait."""
+    if (writes := _current.get()) is not None:
+        writes.takes_waits = False
