@@ -318,10 +318,13 @@ class Namespace(MutableMapping[K, V]):
 class RegionalNamespace(Namespace[K, V]):
     """The result of `Node.namespace(regional=True)`. The node's own keys below its name hold only guards (`tags`)."""
 
-    __slots__ = ("_short_keys",)
+    __slots__ = ("_defaults", "_short_keys")
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
+        #: The loader of `setdefault`. It renews nothing, because a default must not replace a stale value.
+        self._defaults = Loader(self._cache, self._loading.flights, self._loading.rule)
+        self._defaults.renews = False
         #: The short keys that the last listing has given for long ones, each with the key that finds its value.
         self._short_keys: dict[Any, Any] = {}
 
@@ -342,6 +345,5 @@ class RegionalNamespace(Namespace[K, V]):
 
     def setdefault(self, key: K, default: Any = None) -> Any:
         """As `Namespace.setdefault`. It counts as a load, so it invalidates nothing."""
-        value = self._cache.mapping.get(self.key(key), MISSING)  # a load would replace a stale value
         own = self.key(key)
-        return self._read(own, self._loading.get(own, lambda: default)) if value is MISSING else value
+        return self._read(own, self._defaults.get(own, lambda: default))

@@ -8,6 +8,7 @@ from crdtcache import MISSING, ConfigError, Node
 from crdtcache.core.entry import VALUE
 from crdtcache.core.value_bytes import announced
 from crdtcache.node import assembly_of
+from tests.node_clock import FakeClock
 
 
 def profile_of(node, runs, **options):
@@ -234,6 +235,25 @@ def test_keep_stale_serves_the_regional_value_if_the_source_fails(cache):
     profile()
     profile.invalidate(keep_stale=True)
     assert (profile.peek(), profile()) == (MISSING, "old")
+
+
+def test_setdefault_keeps_a_stale_value_that_was_evicted(tmp_path):
+    clock = FakeClock()
+    with Node(listen=None, control=False, path=tmp_path, clock=clock) as node:
+        carts = node.namespace("cart", regional=True, ttl=60, stale_ttl=600)
+        carts["42"] = ["book"]
+        clock.tick(90)
+        assert node.evict(carts.key("42"))
+        assert carts.setdefault("42", []) == carts["42"] == ["book"]
+
+
+def test_setdefault_extends_a_sliding_value():
+    clock = FakeClock()
+    carts = Node(listen=None, clock=clock).namespace("cart", regional=True, ttl=60, sliding=True)
+    carts["42"] = ["book"]
+    clock.tick(50)
+    assert carts.setdefault("42", []) == ["book"]
+    assert carts.ttl("42") >= 60
 
 
 def test_an_ordinary_value_under_the_plain_key_keeps_its_expiry(cache):
