@@ -11,7 +11,6 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from crdtcache.contrib.adapter import Adapter
-from crdtcache.core.entry import VALUE, is_tagged
 from crdtcache.node import assembly_of
 from crdtcache.server.redis.glob import matcher
 
@@ -32,7 +31,8 @@ class DjangoRedisMethods(Adapter):
 
     def keys(self, search: str, version: int | None = None, **_: object) -> list[str]:
         """The keys that match a pattern of Redis, such as "user:*". It looks at every key in this process."""
-        return list(self._matching(search, version, None).values())
+        matching, node = self._matching(search, version, None), self._first_use.node()
+        return [name for key, name in matching.items() if node.version(key) is not None]
 
     def iter_keys(
         self, search: str, _itersize: object = None, _client: object = None, version: int | None = None, **_: object
@@ -47,7 +47,7 @@ class DjangoRedisMethods(Adapter):
         return count
 
     def _matching(self, pattern: str, version: int | None, prefix: str | None) -> dict[str, str]:
-        """The keys of the node that match, each with the key that the caller knows."""
+        """The keys of the node that match, each with the key that the caller knows. Some may have no valid value."""
         prefix, version = self.key_prefix if prefix is None else prefix, self.version if version is None else version
         before, found, after = self.key_func("\0", prefix, version).partition("\0")
         if not found:
@@ -59,12 +59,7 @@ class DjangoRedisMethods(Adapter):
             for key in known
             if isinstance(key, str) and key.startswith(before) and key.endswith(after)
         }
-
-        def exists(key: str) -> bool:  # an evicted value is not fetched for its tags: `delete_pattern` must not miss it
-            entry = assembly_of(node).reader.visible(key)
-            return entry is not None and (not is_tagged(entry[VALUE]) or node.version(key) is not None)
-
-        return {key: name for key, name in named.items() if matches(name.encode()) and exists(key)}
+        return {key: name for key, name in named.items() if matches(name.encode())}
 
     def ttl(self, key: str, version: int | None = None, **_: object) -> int | None:
         """The seconds until `key` expires: None if it never does, and 0 if it is missing."""
