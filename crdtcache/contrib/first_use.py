@@ -131,9 +131,7 @@ class FirstUse:
     def request(self, keys: Iterable[str]) -> None:
         """Ask for the entries and the evicted values of `keys`, so that a `fetch` of each needs no round trip."""
         loads = assembly_of(self.node()).loads
-        for key in loads.reader.prefetched(keys):
-            if loads.reader.shown(key) is None:
-                loads.begin_fetch(key, 0)
+        loads.begin_fetches((key for key in loads.reader.prefetched(keys) if loads.reader.shown(key) is None), 0)
 
     async def arequest(self, keys: Sequence[str]) -> None:
         """As `request`, in an event loop."""

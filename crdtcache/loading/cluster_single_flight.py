@@ -48,7 +48,7 @@ class SourceStats:
 
 def fetch(cache: Loads, name: str, loads: list[Load], far_s: float) -> Generator[Step, None, bool]:
     """Wait for the values that the disk or another node has, `far_s` for other regions. Whether any was asked for."""
-    asked = [load.key for load in loads if load.old is MISSING and cache.begin_fetch(load.key, far_s)]
+    asked = cache.begin_fetches([load.key for load in loads if load.old is MISSING], far_s)
     if asked:
         yield Until(name, cache.waiters, lambda: not any(cache.is_fetching(key, far_s) for key in asked), _LONGEST_S)
     return bool(asked)

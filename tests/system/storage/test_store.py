@@ -141,7 +141,7 @@ def test_a_batch_is_read_in_few_round_trips(server, follows):
             return dict.fromkeys(numbers, "loaded")
 
         assert load(list(range(50))) == {number: f"value {number}" for number in range(50)}
-        assert server.calls("mget") < 50
+        assert server.calls("mget") <= 2
 
 
 def test_a_full_store_is_still_read_and_gets_the_waiting_values_later(server):
