@@ -1,7 +1,7 @@
 """Finds the keys that are looked up most, from a random sample of the lookups.
 
 Each code path that looks keys up counts down to its next sample. The gaps are geometric, so every lookup has the same
-chance, and a gap may be drawn anew at any time. Their mean follows the load, for about a hundred samples a second.
+chance, and a gap may be drawn anew at any time. Their mean follows the load, for about 25 samples a second.
 
 Decision: a countdown in `get`. Refused: to note the lookups that follow a timer. A worker waits between requests, so
 the timer nearly always finds it idle, and sees only the beginning of the next request.
@@ -19,7 +19,8 @@ from crdtcache.usage.counts import Counts
 
 NEVER_SAMPLED: Final = 1 << 62
 _PERIOD_S: Final = 0.1
-_PER_PERIOD: Final = 16  # with more samples, the gaps double; with less than a quarter as many, they are halved
+_PER_PERIOD: Final = 16  # with more samples, the gaps double at once
+_STEADY: Final = 4  # samples; after a period with more the gaps double, and after one with none they are halved
 _FIRST: Final = 256  # so many lookups are all noted, if they come slowly
 _LEAST_GAP: Final = 16  # after those, because a sample takes as long as several hits
 _HALVED_S: Final = 30.0  # after this time, a count is half as much
@@ -62,10 +63,12 @@ class HotKeys:
         return 1 if self.mean_gap == 1 else 1 + int(rng.expovariate(1 / (self.mean_gap - 0.5)))
 
     def adapt(self, now_s: float) -> None:
-        """Shorten the gaps if few samples come, and let old counts fade. Call it several times a second."""
+        """Fit the gaps to the rate of lookups, and let old counts fade. Call it several times a second."""
         if now_s - self._period_s >= _PERIOD_S:
-            least = _LEAST_GAP if self._samples > _FIRST else 1
-            self.mean_gap = max(least, self.mean_gap // 2 if 4 * self._lately < _PER_PERIOD else self.mean_gap)
+            gap = self.mean_gap if self._lately else self.mean_gap // 2
+            if self._samples > _FIRST:
+                gap = max(_LEAST_GAP, 2 * gap if self._lately > _STEADY else gap)
+            self.mean_gap = max(1, gap)
             self._lately, self._period_s = 0, now_s
         if now_s - self._halved_s >= _HALVED_S:
             self._halved_s, self._total = now_s, self._total / 2

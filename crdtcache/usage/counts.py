@@ -19,7 +19,7 @@ Figures: TypeAlias = defaultdict[str, float]
 """The numbers of one group by name, such as "hits"."""
 
 _PER_GAP: Final = 64  # samples after which the gap doubles; a steady load has about half as many in a second
-_MOST_PENDING: Final = 512  # keys of one figure that `tick` leaves unassigned
+_MOST_PENDING: Final = 1_024  # keys of one figure that `tick` leaves unassigned
 _MOST_GROUPS: Final = 1_024
 _MOST_WRITTEN: Final = 64  # keys whose own number of writes is kept
 _FEW: Final = 3  # up to so many samples of one key are not extrapolated
@@ -54,6 +54,8 @@ class Tally:
 
     def adapt(self, seconds: float) -> None:
         """Fit the gap to the events of the last `seconds`."""
+        if self._gap == 1 and not self._seen:
+            return
         gap = max(1, int(2 * self._seen / seconds / _PER_GAP))
         self._skip, self._gap = self._skip * gap // self._gap, gap
         self._taken = self._seen = 0

@@ -20,7 +20,9 @@ FIGURES: Final = (*OF_REPLICA, *OF_PROCESS)
 
 _MOST_ROWS: Final = 12
 _MOST_DETAILS: Final = 24  # if a prefix has more different words after it, they are ids
-_OFTEN: Final = 50  # fewer events than these are no finding
+_OFTEN: Final = 50  # fewer writes of one key are no finding
+_LEAST_GAP: Final = 16  # lookups that one sample stands for in a quiet process (`cache.hot_keys`)
+_SAMPLES: Final = 1_500  # of lookups that a busy process takes in a minute
 _LARGE_BYTES: Final = 250_000
 
 
@@ -65,12 +67,13 @@ def host_table(answers: Iterable[Mapping[str, Any]]) -> list[Row]:
     ranked = sorted(rows.keys() - {OTHER}, key=lambda group: (-share[group], group))
     for group in ranked[_MOST_ROWS:]:
         add_row(rows[OTHER], rows.pop(group))
+    gap = max(_LEAST_GAP, (_sum(parts, "hits") + _sum(parts, "misses")) / _SAMPLES)
     resets = any(row.get("most_written", [0])[0] >= _OFTEN for group, row in rows.items() if group[0] in (TAGS, CLEARS))
     return [
         {
             "name": group.name,
             **{name: row[name] for name in FIGURES},
-            "findings": list(_findings(group, row, resets=resets)),
+            "findings": list(_findings(group, row, gap, resets=resets)),
         }
         for group, row in sorted(rows.items(), key=lambda each: (each[0] == OTHER, -each[1]["bytes"], each[0]))
     ]
@@ -88,8 +91,11 @@ def size_text(size: float) -> str:
     return f"{size:.0f} B"
 
 
-def _findings(group: Group, row: Row, *, resets: bool) -> Iterator[str]:
-    """`resets`: a tag or a namespace is invalidated often, which may explain the misses of any group."""
+def _findings(group: Group, row: Row, gap: float, *, resets: bool) -> Iterator[str]:
+    """The faults of one group. A sample stands for about `gap` lookups, and chance alone must not make a finding.
+
+    `resets`: a tag or a namespace is invalidated often, which may explain the misses of any group.
+    """
     size, largest = row.get("largest", (0, None))
     if size >= _LARGE_BYTES:
         yield f"one value takes {size_text(size)}: {_quoted(largest)}"
@@ -104,9 +110,9 @@ def _findings(group: Group, row: Row, *, resets: bool) -> Iterator[str]:
             yield f"{'a namespace' if key is not None else 'the whole cache'} was cleared about {times:,} times"
     elif group in (OTHER, INTERNAL):
         return
-    elif unserved >= _OFTEN and unserved > 0.8 * reads:
+    elif unserved >= 4 * gap and unserved > 0.8 * reads:
         yield f"{100 * unserved / reads:.0f} % of its lookups miss, {_cause_of_misses(row, unserved, resets=resets)}"
-    elif row["writes"] >= _OFTEN and row["writes"] > 1.25 * reads:  # the margin is for the error of the samples
+    elif row["writes"] > 1.25 * reads + 2 * (gap * row["writes"]) ** 0.5:  # two standard deviations
         one = f"; {_quoted(key)} about {times:,} times" if times >= _OFTEN else ""
         yield f"written more often than read on this host, and each write costs every replica CPU{one}"
 

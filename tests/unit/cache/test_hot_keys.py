@@ -33,7 +33,7 @@ def tick(cache):
 def test_the_end_of_a_request_is_sampled_like_its_beginning(cache, others):
     """The timer finds a worker idle, and a sample that began then saw only the first lookups of the next request."""
     request = [f"setting:{number}" for number in range(others)] + ["popular"] * 3 * others
-    for _ in range(300 if others < 100 else 30):
+    for _ in range(300 if others < 100 else 100):
         for key in request:
             cache.get(key)
         tick(cache)

@@ -146,6 +146,12 @@ def test_a_fault_beside_healthy_traffic_is_the_only_finding(cache, fault, name, 
     assert words in finding
 
 
+def test_a_prefix_whose_few_reads_may_have_escaped_the_sample_is_no_finding():
+    quiet, busy = {"prefix": "quiet", "detail": "", "writes": 200}, {"prefix": "busy", "detail": "", "hits": 10**6}
+    assert [row["findings"] for row in host_table([{"usage": [quiet, busy]}])] == [[], []]
+    assert host_table([{"usage": [quiet]}])[0]["findings"]
+
+
 def test_a_word_that_few_keys_share_and_a_second_word_are_no_labels(cache):
     cache.set_many({"ada:cart": 1, **{f"orders:grace:{n}": 1 for n in range(20)}})
     rows = Labels().update({(1, "a"): report_of(cache)})
