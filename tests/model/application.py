@@ -1,0 +1,200 @@
+"""A small application. The same code runs on a real node and on the model of one.
+
+All its ways in reach the same entries: `node["item1:a"]`, `items["a"]`, `item("a")`, `batch(["a"])`, and the key
+"item1:a" of Django and Redis. `page("a")` is a cached function that calls `item("a")`.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import wraps
+from typing import Any, NamedTuple
+
+from django.db import connection, transaction
+
+from crdtcache import MISSING
+from crdtcache.config.times_and_sizes import DEFAULT
+from crdtcache.contrib.django import CrdtCache
+from crdtcache.contrib.first_use import FirstUse
+from tests.model.arguments import SPANS
+from tests.model.reference.django import TIMEOUT
+from tests.waiting import LIMIT_S
+
+_OF_NAMESPACES = ("ttl", "stale_ttl", "negative_ttl", "regional", "source_lag")
+
+
+class Design(NamedTuple):
+    """How the application of one example uses the cache."""
+
+    items: str  # the names of its two namespaces
+    pages: str
+    options: dict  # of `item`, `batch` and `items`
+    added_tags: list[str]  # `item` and `batch` add them while they run
+    has_loader: bool  # `items` has one
+    is_sliding: bool  # `items` has sliding expiry
+
+
+@dataclass
+class Source:
+    """The database. It answers each query of one step with `answer`, or raises it."""
+
+    answer: Any = None
+    #: What happens during the first query, after the answer was read.
+    meanwhile: Callable[[], object] | None = None
+    queries: list = field(default_factory=list)
+
+    def query(self, asked):
+        self.queries.append(asked)
+        if self.meanwhile and len(self.queries) == 1:
+            self.meanwhile()
+        if isinstance(self.answer, type):
+            raise self.answer
+        return self.answer
+
+
+class Application:
+    """`is_async`: all its functions are coroutine functions."""
+
+    # These differ between the product and the model, so the creator sets them.
+    django: Any
+    redis: Any
+    snapshot: Callable
+
+    def __init__(self, node, design: Design, *, is_async: bool = False) -> None:
+        self.node, self.source = node, Source()
+        self._define = define = _as_async if is_async else lambda function: function
+
+        def plain_item(key):
+            return self.source.query(key)
+
+        def item_with_tags(key):
+            node.add_tags(design.added_tags)
+            return self.source.query(key)
+
+        item = item_with_tags if design.added_tags else plain_item
+
+        def batch(keys):
+            answer = item(keys)
+            return {} if answer is None else dict.fromkeys(keys, answer)
+
+        def page(key):
+            return [str(self.item(key))[:10]]
+
+        async def async_page(key):
+            return [str(await self.item(key))[:10]]
+
+        item.adds_tags = batch.adds_tags = bool(design.added_tags)
+        page.is_nested = True
+        for function in item, batch, page, async_page:  # a node remembers by name which functions learn tags
+            function.__name__ = function.__qualname__ = f"{function.__name__}_{design.items}"
+        options, self._template = design.options, design.items + ":{key}"
+        self.items = node.namespace(
+            design.items,
+            loader=plain_item if design.has_loader else None,
+            **({"sliding": True} if design.is_sliding else {}),
+            **{name: options[name] for name in _OF_NAMESPACES if name in options},
+        )
+        self._pages = node.namespace(design.pages, regional="regional" in options)
+        self.batch = node.cached_many(key=design.items + ":{}", **options)(define(batch))
+        self.item = node.cached(key=self._template, **options)(define(item))
+        self.page = node.cached(key=design.pages + ":{key}", ttl=max(SPANS), regional="regional" in options)(
+            async_page if is_async else page
+        )
+
+    def audit(self, keys):
+        """The value and the TTL of each item and page that exists."""
+        found = {}
+        for space, key in itertools.product([self.items, self._pages], keys):
+            if (value := self.node.fetch(space.key(key), MISSING)) is not MISSING:
+                found[space.name, key] = value, space.ttl(key)
+        return found
+
+    def _update(self):
+        def update(key):
+            return self.source.query(key)
+
+        return self._define(update)
+
+    def save(self, key, ttl=DEFAULT, tags=()):
+        return self.node.writes(self._template, ttl=ttl, tags=tags)(self._update())(key)
+
+    def change(self, key, tags=(), keep_stale=False):
+        return self.node.invalidates(self.item, tags=tags, keep_stale=keep_stale)(self._update())(key)
+
+    def save_in_transaction(self, key, rolls_back=False):
+        with self.node.deferred():
+            self.save(key)
+            if rolls_back:
+                raise InterruptedError
+            return self.item(key)
+
+    def invalidate_in_transaction(self, key, tags=()):
+        with self.node.deferred():
+            self.node.invalidate_tags(tags) if tags else self.item.invalidate(key)
+            self.source.query("update")
+
+    def load_in_transaction(self, key):
+        with self.node.deferred():
+            return self.page(key)
+
+    def load_from_snapshot(self, key):
+        with self.snapshot():
+            self.source.query("select")
+            return self.item(key)
+
+    def while_disabled(self, key, value):
+        with self.node.disabled():
+            self.items[key] = value
+            return self.items.get(key), self.page(key)
+
+    def try_lock(self, key):
+        lock = self.django.lock(f"{self.items.name}:{key}", timeout=min(SPANS), blocking=False)
+        if is_free := lock.acquire():
+            lock.release()
+        return is_free
+
+
+@contextmanager
+def django_snapshot():
+    """A transaction that has read, and so may see the database as it was then."""
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute("select 1")
+        yield
+
+
+def _as_async(function):
+    @wraps(function)
+    async def call(*args):
+        return function(*args)
+
+    return call
+
+
+def django_backend(node) -> CrdtCache:
+    """Django's backend on `node`, with the keys of the node."""
+    backend = CrdtCache("", {"TIMEOUT": TIMEOUT, "KEY_FUNCTION": lambda key, *_: key, "OPTIONS": {"WAIT": LIMIT_S}})
+    backend._first_use = FirstUse(node, LIMIT_S)
+    return backend
+
+
+class RedisClient:
+    """Sends each call of a method as a command, and returns the reply as it is."""
+
+    def __init__(self, connection) -> None:
+        self._connection = connection
+
+    def __getattr__(self, command: str):
+        def send(*args, **options):
+            self._connection.send_command(command.rstrip("_"), *_words([*args, *options.values()]))
+            return self._connection.read_response()
+
+        return send
+
+
+def _words(given) -> list:
+    if isinstance(given, dict):
+        return _words(list(given.items()))
+    return [word for part in given for word in _words(part)] if isinstance(given, list | tuple) else [given]

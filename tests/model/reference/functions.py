@@ -1,0 +1,190 @@
+"""The model of the decorators, from cached.md and batches.md."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from copy import copy
+from functools import partial
+
+from crdtcache import MISSING
+from crdtcache.config.times_and_sizes import DEFAULT
+from tests.model.reference.cache import Cache, Counter, Namespace
+from tests.model.reference.loading import Loader, Options
+from tests.model.reference.matchers import A_VERSION
+from tests.model.reference.world import Entry, Freedom, State, Tag, Transaction
+
+
+class Cached:
+    """A function of one id, whose results are the values of `space`."""
+
+    def __init__(self, space: Namespace, function) -> None:
+        self._space, self._world, self._function = space, space._world, function
+        self._loader = Loader(space, space._options)
+
+    def _run(self, keys: list) -> dict:
+        return {key: self._function(key) for key in keys}
+
+    def __call__(self, key):
+        return self._loader.get([key], self._run)[key]
+
+    def refresh(self, key):
+        return self._loader.load([key], self._run, replaces=True)[key]
+
+    def peek(self, key):
+        return self._space.get(key, MISSING)
+
+    def put(self, value, key):
+        former = self._replaced(key)
+        if former is None and self._learns_tags():
+            self.invalidate(key)
+            return None
+        self._store(key, value, self._tags_after(former), loaded=False)
+        return A_VERSION
+
+    def _learns_tags(self) -> bool:
+        """The model does not read code, so the application tells it what a function does."""
+        does = self._function.__dict__
+        return does.get("adds_tags") or ("is_nested" in does and self._world.may(Freedom.DELETE_IN_DOUBT))
+
+    def _replaced(self, key) -> Entry | None:
+        space = self._space
+        return self._world.state.entries[space._slot(key)] if space._in_memory(key) or space._lingers(key) else None
+
+    def _tags_after(self, former: Entry | None) -> set:
+        return {*self._space._options.tags, *(former.tags.intersection(self._world.tags) if former else ())}
+
+    def _store(self, key, value, tags, *, loaded: bool = True) -> None:
+        slot = self._space._slot(key)
+        self._world.invalidate(slot.key)
+        self._world.store(slot, value, self._loader.expiry(value), tags, loaded=loaded)
+
+    def _write_through(self, writer, own_tags, key):
+        world, space, began = self._world, self._space, len(self._world.changes)
+        tags = own_tags or self._tags_after(self._replaced(key))
+        try:
+            value = writer(key)
+        except Exception:
+            self.invalidate(key)
+            raise
+        has_changed = not {space._slot(key).key, *map(Tag, tags)}.isdisjoint(world.changes[began:])
+        is_in_doubt = has_changed or self._learns_tags() or (space._options.tags and world.may(Freedom.DELETE_IN_DOUBT))
+        if value is None or is_in_doubt or space._options.regional or not self._loader.accepts(value):
+            self.invalidate(key)
+        elif world.transaction:
+            space.delete(key)
+            world.transaction.at_commit.append(partial(self._store, key, value, tags))
+        else:
+            self._store(key, value, tags)
+        return value
+
+    def invalidate(self, key, keep_stale=False):
+        if not keep_stale:
+            return self._world.now_and_after_transaction(partial(self._space.delete, key))
+        was_visible, slot = key in self._space, self._space._slot(key)
+        entry = self._world.state.entries.get(slot)
+        if entry and self._space._caller in entry.evicted_for and self._world.may(Freedom.MISS_EVICTED):
+            self._world.remove(slot)
+        self._world.invalidate(slot.key, keep_stale=True)
+        return was_visible
+
+    def cache_clear(self):
+        for key in self._space._all_keys():
+            slot = self._space._slot(key)
+            self._world.state.just_written |= {slot.key}
+            if isinstance(key, str) and any(slot.key == other.key for other in self._world.state.entries):
+                self._world.invalidate(slot.key)
+
+
+class CachedMany(Cached):
+    """A function of a list of ids."""
+
+    def _run(self, keys: list) -> dict:
+        return dict.fromkeys(keys) | self._function(keys)
+
+    def __call__(self, keys):
+        return _without_none(self._loader.get(keys, self._run))
+
+    def refresh(self, keys):
+        return _without_none(self._loader.load(keys, self._run, replaces=True))
+
+    def invalidate(self, keys, keep_stale=False):
+        were_visible = [Cached.invalidate(self, key, keep_stale) for key in keys]
+        return any(were_visible)
+
+
+def _without_none(results: dict) -> dict:
+    return {key: value for key, value in results.items() if value is not None}
+
+
+class Node(Cache):
+    """The cache, with the calls by which an application declares its functions and namespaces."""
+
+    def __init__(self, *args) -> None:
+        super().__init__(*args)
+        self._readers: dict[str, Cached] = {}  # by their templates
+
+    def counter(self, key, ttl):
+        return Counter(self, key, ttl)
+
+    def namespace(self, name, loader=None, sliding=False, **options):
+        return Namespace(self, name, Options(**options), loader, sliding=sliding)
+
+    def cached(self, key, **options):
+        def decorate(function):
+            self._readers[key] = Cached(self.namespace(key.partition(":")[0], **options), function)
+            return self._readers[key]
+
+        return decorate
+
+    def cached_many(self, key, **options):
+        return lambda function: CachedMany(self.namespace(key.partition(":")[0], **options), function)
+
+    def add_tags(self, tags):
+        for run in self._world.runs[-1:]:
+            run.added |= set(tags)
+
+    @contextmanager
+    def disabled(self):
+        world, state = self._world, self._world.state
+        world.state, world.is_disabled = State(state.now), True
+        try:
+            yield
+        finally:
+            world.state, world.is_disabled = state, False
+
+    def deferred(self):
+        return self._transaction(has_written=True)
+
+    def snapshot(self):
+        return self._transaction(has_written=False)
+
+    @contextmanager
+    def _transaction(self, *, has_written: bool):
+        transaction = self._world.transaction = Transaction(len(self._world.changes), has_written)
+        at_end = transaction.at_rollback
+        try:
+            yield
+            at_end = transaction.at_commit
+        finally:
+            self._world.transaction = None
+            for call in at_end:
+                call()
+
+    def writes(self, key, ttl=DEFAULT, tags=()):
+        space = copy(self._readers[key]._space)
+        if ttl is not DEFAULT:
+            space._options = space._options._replace(ttl=ttl, negative_ttl=None, cache_if=None)
+        return lambda function: partial(Cached(space, self._readers[key]._function)._write_through, function, tags)
+
+    def invalidates(self, reader: Cached, tags=(), keep_stale=False):
+        def decorate(function):
+            def call(key):
+                try:
+                    return function(key)
+                finally:
+                    reader.invalidate(key, keep_stale)
+                    self.invalidate_tags(tags, keep_stale)
+
+            return call
+
+        return decorate

@@ -1,0 +1,177 @@
+"""The model of a load, from cached.md, batches.md, renewals.md and regions.md."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any, NamedTuple
+
+from crdtcache.config.times_and_sizes import DEFAULT
+from tests.model.reference.world import Entry, Freedom, Tag, World
+
+PROVISIONAL = "__provisional__"
+
+
+class Options(NamedTuple):
+    """The options of `cached`, with their defaults."""
+
+    ttl: Any = DEFAULT
+    negative_ttl: float | None = None
+    stale_ttl: float = 0
+    stale_on: type[Exception] = Exception
+    cache_if: Callable | None = None
+    tags: Any = ()
+    regional: bool = False
+    source_lag: float = 0
+    single_flight: bool = True
+    refresh_ahead: float | None = None
+    soft_timeout: float | None = None
+
+    @property
+    def uses_background(self) -> bool:
+        return (self.refresh_ahead, self.soft_timeout) != (None, None)
+
+
+@dataclass
+class Run:
+    """What a function learns about its result while it runs."""
+
+    inherited: set[str] = field(default_factory=set)
+    added: set[str] = field(default_factory=set)
+    is_outdated: bool = False  # a tag of one of its parts has changed since that part was read
+    trusted_until: float = inf  # a result is never fresher than its parts
+
+
+class Loader:
+    """Loads the keys of `space`, which is the model of a node or a namespace."""
+
+    def __init__(self, space, options: Options) -> None:
+        self._space, self._options = space, options
+        self._world: World = space._world
+
+    def get(self, keys: list, function: Callable[[list], dict]) -> dict:
+        """The values of `keys`. `function` gets those that are missing or stale."""
+        world, space = self._world, self._space
+        were_evicted = any(space._caller in entry.evicted_for for entry in filter(None, map(space._present, keys)))
+        old = {key: entry for key in keys if (entry := self._former(key))}
+        due = [key for key in keys if key not in old or self._is_due(old[key])]
+        can_go_on = all(key in old and old[key].status == "valid" for key in due)
+        if self._options.uses_background and can_go_on and not (were_evicted and world.may(Freedom.MISS_EVICTED)):
+            due = self._renew_in_background(due, old, function)
+        loaded = self._renew(due, old, function) if due else {}
+        for key in old.keys() - loaded.keys():
+            self._pass_on(old[key].tags, self._trust_in(old[key]))
+        if self._options.regional:
+            self._pass_on({space._slot(key).key for key in keys})
+        return {key: loaded[key] if key in loaded else old[key].value for key in keys}
+
+    def _former(self, key) -> Entry | None:
+        """The valid or kept entry of `key`. A transaction does not wait for an evicted one."""
+        world, space = self._world, self._space
+        entry = world.state.entries.get(space._slot(key))
+        if entry is None or entry.status == "invalidated":
+            return None
+        if world.transaction:
+            return None if space._caller in entry.evicted_for and world.may(Freedom.MISS_EVICTED) else entry
+        return space._fetched(key) or entry
+
+    def _has_used(self, entry: Entry, share: float) -> bool:
+        """Whether this `share` of the time for which `entry` is fresh has passed."""
+        fresh_for = entry.expires - entry.written - self._options.stale_ttl
+        return 0 < share * fresh_for <= self._world.state.now - entry.written
+
+    def _is_due(self, entry: Entry) -> bool:
+        if entry.status == "valid" and not self._has_used(entry, self._options.refresh_ahead or 1):
+            return False
+        return not (self._world.state.source_failed and self._world.may(Freedom.PAUSE_RENEWALS))
+
+    def _renew(self, due: list, old: dict, function) -> dict:
+        """In an outage the old values serve, if all keys have one. Any other error removes them."""
+        began = len(self._world.changes)
+        try:
+            return self.load(due, function)
+        except self._options.stale_on:
+            if not old.keys() >= set(due):
+                raise
+            return {}
+        except Exception:
+            for slot in map(self._space._slot, old.keys() & due):
+                if slot.key not in self._world.changes[began:]:
+                    self._world.remove(slot)
+            raise
+
+    def _renew_in_background(self, due: list, old: dict, function) -> list:
+        """Returns the keys that the caller has to renew itself. Once they are stale, it does."""
+        world = self._world
+        left = [key for key in due if old[key].outlived_renewal and world.may(Freedom.RENEW_IN_CALLER)]
+        if renewed := [key for key in due if key not in left]:
+            for key in renewed:
+                world.update(self._space._slot(key), outlived_renewal=True)
+            with world.another_thread(), suppress(Exception):
+                self._renew(renewed, old, function)
+        return [key for key in left if self._has_used(old[key], 1)]
+
+    def load(self, keys: list, function: Callable[[list], dict], *, replaces: bool = False) -> dict:
+        """Run `function`, and store each result unless its key or one of its tags has changed meanwhile."""
+        world, run, began = self._world, Run(), len(self._world.changes)
+        world.runs.append(run)
+        try:
+            results = function(keys)
+        except Exception:
+            world.state.source_failed = True
+            raise
+        finally:
+            world.runs.pop()
+        tags, changed = {*self._options.tags, *run.inherited, *run.added}, set(world.changes[began:])
+        is_outdated = run.is_outdated or bool(changed & {*map(Tag, tags)}) or self._distrusts(map(Tag, run.added))
+        if 0 < run.trusted_until < inf:
+            tags.add(PROVISIONAL)
+        for key, value in results.items():
+            slot = self._space._slot(key)
+            subjects = {slot.key, *map(Tag, tags)}
+            trusted_until = min(run.trusted_until, self._end_of_lag(subjects))
+            self._pass_on(tags, trusted_until, is_outdated=is_outdated)
+            if slot.key in changed or self._is_private(subjects):
+                continue
+            if not (self.accepts(value) and trusted_until):
+                if replaces and slot in world.state.entries:
+                    world.remove(slot)
+            elif not is_outdated:
+                world.store(slot, value, min(self.expiry(value), trusted_until), tags, loaded=True)
+        return results
+
+    def _trust_in(self, entry: Entry) -> float:
+        """Until when a result may be kept that is built from `entry`. 0 if it may not be stored."""
+        if entry.status == "kept" or self._has_used(entry, 1):
+            return 0
+        return entry.expires if entry.expires <= self._world.state.now + self._options.source_lag else inf
+
+    def _is_private(self, subjects: set) -> bool:
+        """Whether the caller's transaction may have shown it other rows than others see (transactions.md)."""
+        if not (transaction := self._world.transaction):
+            return False
+        has_changed = not subjects.isdisjoint(self._world.changes[transaction.began :])
+        return transaction.has_written or has_changed or self._distrusts(subjects)
+
+    def _pass_on(self, tags, trusted_until: float = inf, *, is_outdated: bool = False) -> None:
+        for outer in self._world.runs[-1:]:
+            outer.inherited |= tags
+            outer.is_outdated |= is_outdated
+            outer.trusted_until = min(outer.trusted_until, trusted_until)
+
+    def _distrusts(self, subjects) -> bool:
+        return not self._world.state.just_written.isdisjoint(subjects) and self._world.may(Freedom.DISTRUST_RECENT)
+
+    def _end_of_lag(self, subjects: set) -> float:
+        state, lag = self._world.state, self._options.source_lag
+        return state.now + lag if lag and (subjects & state.just_changed or self._distrusts(subjects)) else inf
+
+    def accepts(self, value) -> bool:
+        return self._options.cache_if is None or self._options.cache_if(value)
+
+    def expiry(self, value) -> float:
+        options = self._options
+        ttl = options.negative_ttl if value is None and options.negative_ttl else options.ttl
+        return self._space._expiry(ttl, with_stale_time=False) + options.stale_ttl

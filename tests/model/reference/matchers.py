@@ -1,0 +1,65 @@
+"""Results that the model knows only in part. Each is equal to all results of the product that fit it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import datetime
+
+from crdtcache import Version
+
+_SLACK_S = 420  # for the real time that an example takes; two expiries of the model are at least 900 s apart
+
+
+class Matcher:
+    __hash__ = None
+
+    def __init__(self, text: str, fits: Callable[[object], bool]) -> None:
+        self._text, self._fits = text, fits
+
+    def __eq__(self, found: object) -> bool:
+        return self._fits(found)
+
+    def __repr__(self) -> str:
+        return f"<{self._text}>"
+
+
+ANY = Matcher("anything", lambda _: True)
+A_VERSION = Matcher("a version", lambda found: isinstance(found, Version))
+
+
+def about(seconds: float, per_second: int = 1) -> Matcher:
+    """A span or a moment. The clock of the model stands still between its steps, and that of the product runs."""
+
+    def fits(found) -> bool:
+        number = found.timestamp() if isinstance(found, datetime) else found
+        return isinstance(number, int | float) and abs(number / per_second - seconds) < _SLACK_S
+
+    return Matcher(f"about {seconds * per_second:.0f}", fits)
+
+
+def between(least: int, most: int) -> Matcher:
+    return Matcher(f"{least} to {most}", lambda found: found in range(least, most + 1))
+
+
+def listed(key):
+    """`key` as a listing shows it. A long key keeps only its beginning."""
+    if isinstance(key, str | bytes) and len(key) > 1_024:
+        return Matcher(f"{key[:20]}...", lambda found: type(found) is type(key) and found[:100] == key[:100])
+    return key
+
+
+def listing(required: list, optional: list) -> Matcher:
+    """A list in any order, with each of `required` once and each of `optional` at most once."""
+
+    def fits(found) -> bool:
+        if not isinstance(found, list):
+            return False
+        rest = list(found)
+        for number, item in enumerate([*required, *optional]):
+            if item in rest:
+                rest.remove(item)
+            elif number < len(required):
+                return False
+        return not rest
+
+    return Matcher(f"{required} and perhaps {optional}", fits)

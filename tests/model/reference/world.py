@@ -1,0 +1,161 @@
+"""The state of the model, and the places where the manual allows more than one result.
+
+At such a place the model asks `World.may`. `World.outcomes` runs a call once for each combination of answers. The test
+keeps the states whose result the product has given, so later calls must fit at least one of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from enum import Enum
+from typing import Any, Literal, NamedTuple
+
+CALLERS = frozenset({"first", "second", "redis"})
+
+
+class Freedom(Enum):
+    """All that may differ between set-ups, or between two runs. Each value names the page that says so."""
+
+    MISS_EVICTED = "capacity.md: eviction is local, so a call that reads only memory may miss an evicted value"
+    EVICT_NOTHING = "followers.md: `evict` concerns only this process, which need not have the value"
+    COUNT_INVALIDATED = "cached.md: an invalidated value stays in memory, where `len` and `delete` count it"
+    COUNT_GUARD = "regions.md: the guard of a regional key counts as a value"
+    DELETE_IN_DOUBT = "cached.md: `writes` and `put` delete the key if this process cannot know the tags"
+    POP_ANY = "calls.md: `popitem` goes by the order of use on one node, and a tag is an entry too"
+    DISTRUST_RECENT = "cached.md: clocks differ, so a write just before a load may count as a change during it"
+    TOUCH_EQUAL = "django.md: a `set` of the value that this thread has just read is a touch"
+    RENEW_IN_CALLER = "renewals.md: after a renewal has stored nothing, the callers of that process take over"
+    PAUSE_RENEWALS = "renewals.md: after a failure, a process serves old results for a while without a new attempt"
+
+
+class Slot(NamedTuple):
+    """Where a value is kept. `region` is None unless the value is regional."""
+
+    key: Any
+    region: str | None = None
+
+
+class Tag(NamedTuple):
+    """A named tag, or the guard of a regional key, which works as one."""
+
+    name: Any
+
+
+class Entry(NamedTuple):
+    value: Any
+    written: float
+    expires: float  # `inf` for never
+    tags: frozenset[str] = frozenset()
+    #: A "kept" value was invalidated with `keep_stale`. Only a cached function whose source fails shows it.
+    status: Literal["valid", "kept", "invalidated"] = "valid"
+    pinned: bool = False
+    loaded: bool = False  # it is the result of a function
+    outlived_renewal: bool = False  # one in the background, which stored nothing
+    evicted_for: frozenset[str] = frozenset()  # the callers whose node may lack the value
+
+
+@dataclass
+class State:
+    now: float
+    entries: dict[Slot, Entry] = field(default_factory=dict)
+    #: The keys and tags that were set, deleted or invalidated since the clock last moved.
+    just_changed: frozenset = frozenset()
+    #: The keys and tags that were written in any way since then, also by a load.
+    just_written: frozenset = frozenset()
+    #: Whether the source has failed since then.
+    source_failed: bool = False
+
+
+@dataclass
+class Transaction:
+    began: int  # an index of `World.changes`
+    has_written: bool
+    at_commit: list[Callable] = field(default_factory=list)
+    at_rollback: list[Callable] = field(default_factory=list)
+
+
+class World:
+    """What all callers share. `keys` and `tags` are all that the test uses."""
+
+    def __init__(self, now: float, keys: list, tags: list[str]) -> None:
+        self.state, self.keys, self.tags = State(now), keys, tags
+        self.has_regional = self.is_disabled = False
+        self.transaction: Transaction | None = None
+        self.changes: list = []  # the keys and tags that the current step has changed, in order
+        self.runs: list = []  # of the cached functions that are running, the innermost last
+
+    # ---- entries ----------------------------------------------------------------------------------------------------
+
+    def update(self, slot: Slot, **fields) -> None:
+        self.state.entries[slot] = self.state.entries[slot]._replace(**fields)
+
+    def store(self, slot: Slot, value, expires: float, tags=(), **flags: bool) -> None:
+        if self.is_disabled:
+            return
+        self.state.entries[slot] = Entry(value, self.state.now, expires, frozenset(tags), **flags)
+        self.state.just_written |= {slot.key, *map(Tag, tags)}
+
+    def invalidate(self, subject, *, keep_stale: bool = False) -> None:
+        """Turn the values of a key or of a `Tag` into misses, in all regions."""
+        subjects = {subject, Tag(subject)}
+        self.changes += subjects
+        self.state.just_changed |= subjects
+        self.state.just_written |= subjects
+        for slot, entry in self.state.entries.items():
+            if subjects & {slot.key, *map(Tag, entry.tags)} and entry.status != "invalidated":
+                self.update(slot, status="kept" if keep_stale else "invalidated")
+
+    def remove(self, slot: Slot) -> None:
+        self.invalidate(slot.key)
+        self.state.entries.pop(slot, None)
+
+    def now_and_after_transaction(self, invalidate: Callable):
+        if self.transaction:
+            self.transaction.at_commit.append(invalidate)
+            self.transaction.at_rollback.append(invalidate)
+        return invalidate()
+
+    @contextmanager
+    def another_thread(self) -> Iterator[None]:
+        """The block is outside the caller's transaction and cached functions."""
+        of_caller, self.transaction, self.runs = (self.transaction, self.runs), None, []
+        try:
+            yield
+        finally:
+            self.transaction, self.runs = of_caller
+
+    def evict(self, keys) -> None:
+        """Every replica has a disk, so no value is lost."""
+        for slot, entry in self.state.entries.items():
+            if slot.key in keys and not entry.pinned:
+                self.update(slot, evicted_for=CALLERS)
+
+    def pass_time(self, seconds: float) -> None:
+        state = self.state
+        state.now += seconds
+        state.entries = {slot: entry for slot, entry in state.entries.items() if entry.expires > state.now}
+        state.just_changed = state.just_written = frozenset()
+        state.source_failed = False
+
+    # ---- more than one result ---------------------------------------------------------------------------------------
+
+    def may(self, freedom: Freedom) -> bool:
+        """Whether the product makes use of `freedom` here."""
+        return self.choose(freedom, [False, True])
+
+    def choose(self, freedom: Freedom, options: Sequence):
+        if self._asked == len(self._answers):
+            self._untried += [[*self._answers, other] for other in range(1, len(options))]
+            self._answers.append(0)
+        self._asked += 1
+        return options[self._answers[self._asked - 1]]
+
+    def outcomes(self, before: State, call: Callable[[], Any]) -> Iterator[tuple[Any, State]]:
+        """Each result that `call` may have in the state `before`, with the state after it."""
+        self._untried = [[]]
+        while self._untried:
+            self._answers, self._asked, self.changes = self._untried.pop(), 0, []
+            self.state = replace(before, entries=dict(before.entries))
+            yield call(), self.state
