@@ -31,6 +31,7 @@ from crdtcache.contrib.bridge.evidence import DEFAULT_SHARE, share_of
 from crdtcache.contrib.bridge.lock import LockInBoth
 from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
 from crdtcache.contrib.django import CrdtCache
+from crdtcache.contrib.django_settings import is_session
 
 __all__ = ["Bridge"]
 
@@ -116,7 +117,9 @@ class Bridge(BaseCache):
         both, values = self._both, {self._name(key, version): value}
         store = methodcaller("set", key, value, timeout, version)
         if not xx:
-            return both.set(values, store)
+            result = both.set(values, store)
+            self._follow_log_outs([key], version)
+            return result
         if both.reads_redis and both.old.set(key, value, timeout, version, xx=True):
             both.repeat(values, store)
         elif not both.reads_redis and both.new.has_key(key, version):
@@ -163,12 +166,27 @@ class Bridge(BaseCache):
 
     def delete(self, key: str, version: int | None = None) -> Any:
         """Delete in both caches; whether the key existed."""
-        return self._both.change(methodcaller("delete", key, version))
+        existed = self._both.change(methodcaller("delete", key, version))
+        self._follow_log_outs([key], version)
+        return existed
 
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> Any:
         """As `delete` for each key."""
         keys = list(keys)
-        return self._both.change(methodcaller("delete_many", keys, version), len(keys))
+        count = self._both.change(methodcaller("delete_many", keys, version), len(keys))
+        self._follow_log_outs(keys, version)
+        return count
+
+    def _follow_log_outs(self, keys: list[str], version: int | None) -> None:
+        """Delete in Redis the sessions among `keys` that crdtcache has ended.
+
+        A log-out beats a concurrent save only in crdtcache (`django_log_outs`). A rollback would revive the cookie.
+        """
+        ours = self._both.ours
+        for key in () if self._both.reads_redis else filter(is_session, keys):
+            name = self._name(key, version)
+            if not ours.has(name) and ours.value_and_ttl(name)[0] is MISSING:  # `has` is also False in an outage
+                self._both.old.delete(key, version)
 
     def clear(self) -> Any:
         """Empty both caches."""

@@ -6,7 +6,9 @@ import asyncio
 import io
 import sys
 from contextlib import ExitStack
+from contextvars import Context
 from dataclasses import dataclass, field
+from functools import partial
 
 import pytest
 from django.conf import UserSettingsHolder, global_settings, settings
@@ -131,6 +133,20 @@ def test_writers_that_reach_the_caches_in_opposite_orders_leave_them_equal(bridg
     one.set("key", "first")
     assert cluster.converged(60)
     assert (one.old.get("key"), one.new.get("key"), other.new.get("key")) == (later,) * 3
+
+
+@pytest.mark.parametrize("saves_during_it", [False, True])
+def test_a_log_out_that_beats_a_save_also_holds_after_a_rollback(bridge, cluster, after, saves_during_it):
+    request, leaving, key = bridge("crdtcache"), bridge("crdtcache", cluster[1]), "django.contrib.sessions.cache123"
+    request.set(key, {"user": "Ada"})
+    save = partial(request.set, key, {"user": "Ada", "calls": 1})
+    assert request.get(key)
+    if saves_during_it:
+        after(leaving.old, "delete", save)
+    Context().run(leaving.delete, key)  # in another request
+    if not saves_during_it:
+        save()
+    assert (request.get(key), bridge("redis").get(key)) == (None, None)
 
 
 def test_the_copy_keeps_ttls_and_versions_removes_stale_keys_and_leaves_other_keys_alone(
