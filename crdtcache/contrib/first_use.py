@@ -99,7 +99,9 @@ class FirstUse:
         node = self._node if self._over and same_process[0] and self._process == noticed_pid[0] else self.node()
         reads = not (patience.strict or self._lookups.is_behind())
         if not reads or (value := node.get(key, MISSING)) is MISSING:
-            value = block(self._lookups.fetch(key, MISSING, self._in_this_thread(patience), missed=reads))
+            patience = self._in_this_thread(patience)
+            if not (reads and patience.value_s) or (value := self._lookups.from_disk(key)) is MISSING:
+                value = block(self._lookups.fetch(key, MISSING, patience, missed=reads))
         return note_read(key, value, default)
 
     async def afetch(self, key: str, default: object, patience: Patience = USUAL) -> Any:
