@@ -16,6 +16,7 @@ from crdtcache.cache.prefetch import Prefetch, must_ask
 from crdtcache.cache.state import State
 from crdtcache.cluster.view import Readiness
 from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.core.entry import GHOST, STATE
 from crdtcache.errors import NoAnswer
 from crdtcache.process.log import span
 from crdtcache.process.steps import Poll, StepsTo
@@ -129,9 +130,14 @@ class Lookups:
         disk, state = self._roles.disk, self._state
         if disk is None or state.disabled or state.interrupts():
             return MISSING
-        if not disk.overflow.read_now(self._loads.forms.as_key(key)):
+        own = self._loads.forms.as_key(key)
+        if (entry := state.table.entries.get(own)) is None or entry[STATE] != GHOST:  # a plain miss has no span
             return MISSING
-        if (value := self._loads.reader.peek(key)) is not MISSING:
+        with span("fetch") as traced:
+            value = self._loads.reader.peek(key) if disk.overflow.read_now(own) else MISSING
+            if traced is not None:
+                traced.set_attribute("crdtcache.found", value is not MISSING)
+        if value is not MISSING:
             state.usage.note_fetch(key)
         return value
 

@@ -104,6 +104,15 @@ def test_a_wait_for_the_disk_is_a_span_only_inside_a_request(spans, tmp_path):
     assert spans() == ["crdtcache save", "request"]
 
 
+@pytest.mark.replica_only("a follower has no disk")
+def test_a_value_from_the_disk_is_told_from_a_miss(spans, exporter, tmp_path):
+    with Node(listen=None, control=False, path=tmp_path, maxsize=1) as cache:
+        cache["a"], cache["b"] = 1, 2
+        assert (cache.fetch("absent"), spans()) == (None, [])
+        assert (cache.fetch("a"), cache.stats()["fetched"]) == (1, 1)
+        assert exporter.get_finished_spans()[-1].attributes == {"crdtcache.found": True}
+
+
 def test_it_may_be_imported_just_now_by_another_thread(monkeypatch):
     half = ModuleType("opentelemetry.trace")
     half.__spec__ = SimpleNamespace(_initializing=True)
