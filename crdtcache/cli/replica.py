@@ -4,6 +4,7 @@
 
 It lives while a worker does, or the supervisor of one, such as the master of gunicorn. It is a member of the cluster
 only while it has workers: when PID 1 of a container ends, the kernel kills it, which would look like a crash to peers.
+For the same reason it hands over to a successor when only the workers of other containers are left.
 One worker is its deputy. That one logs for it, calls `peers=`, and runs its share of the handlers with `scope="one"`.
 
 Decision: no idle timer. With one, two test runs shared a cache. And a quiet site lost its cache after a reload, because
@@ -36,20 +37,24 @@ from crdtcache.followers.protocol.calls import Done, Until, Wait
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.followers.spawn_replica import LOCK_FILE
+from crdtcache.network.shutdown import STOP_S
 from crdtcache.node import assembly_of
 from crdtcache.process.conditions import conditions_json
 from crdtcache.process.log import HarmlessFormatter
-from crdtcache.process.pids import ProcessId, is_alive
+from crdtcache.process.pids import ProcessId, is_alive, own_process
 from crdtcache.process.platforms import now, other_user
 from crdtcache.process.socket_folder import listen_at
 from crdtcache.process.wait import await_until
 
 _REVIEW_S: Final = 0.25
+_STEADY_S: Final = 1.0  # between two reviews while a ready replica has workers; one that leaves causes a review itself
 _DRAIN_S: Final = 30.0  # after SIGTERM: systemd signals all processes at once, and workers finish their requests
 _REPLACE_S: Final = 2.0  # for so long no worker has had the settings of this replica
 _WAKE_S: Final = 10.0  # for the worker that has ended a rest to connect again, also on an overloaded host
 _RETIRE_S: Final = 100.0  # the budget of `Retirement`, which leaves a successor 30 s to start Python and be filled
 _UNSEEN_S: Final = 60.0  # a worker in another PID namespace counts as alive for so long after its connection
+_LONGEST_CLOSE_S: Final = 3_600.0  # new workers of the host wait while the replica leaves
+_EXIT_S: Final = 1.2  # of the time for which a worker waits, so much is left to save and to end after the handover
 _SEEDS_S: Final = 4.5  # for the deputy's answer; a node waits 5 s for the function in `peers=`
 
 
@@ -68,6 +73,15 @@ class _User(NamedTuple):
     fingerprint: str  # of the release and the settings with which it would start a replica
     process: ProcessId
     until_s: float = 0.0  # it counts as alive until then, even if it cannot be seen
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether it runs in another PID namespace."""
+        return bool(self.until_s)
+
+    def lives(self) -> bool:
+        """Whether it counts as alive."""
+        return now() <= self.until_s or is_alive(self.process)
 
 
 class _Records(logging.Handler):
@@ -100,6 +114,7 @@ class ReplicaProcess:
         self._verdict, self._decided = Verdict.SERVE, trio.Event()
         self._token = trio.lowlevel.current_trio_token()
         self._wanted_s, self._drained_s, self._woken_s = now(), inf, -inf
+        self._allowed_s = -inf  # until when a worker that closes waits for the handover
         self._seeds: tuple[list[str], str] = [], ""
         self._seeds_came, self._seed_requests = threading.Event(), 0
         self._add_worker(*order["worker"])
@@ -108,7 +123,9 @@ class ReplicaProcess:
         """Serve and rest until no process needs this replica. Raises `ConfigError` if it cannot start."""
         order, roles, lock_file = self._order, self._roles, LOCK_FILE
         signal.signal(signal.SIGTERM, self._drain)
-        roles.serve_as_process({"join": self._join, "leave": self._leave, "seeds": self._take_seeds})
+        roles.serve_as_process(
+            {"join": self._join, "allow": self._allow, "leave": self._leave, "seeds": self._take_seeds}
+        )
         peers = [*map(peer_of, order["peers"])]
         siblings = [Identity(*each[: len(Identity._fields)]) for each in order["siblings"]]
         roles.succeed(lock_file, order["killed"], peers, siblings, was_ready=order["ready"])
@@ -123,6 +140,7 @@ class ReplicaProcess:
                     lock_file = roles.close_to_host()
                 elif order["arguments"]["listen"] is not None:  # else the successor needs the disk, and at once
                     await await_until(roles.retire(_RETIRE_S), _RETIRE_S)
+                await self._node.aclose(max(STOP_S, self._allowed_s - _EXIT_S - now()))
             if self._verdict is Verdict.HAND_OVER and has_sole_copy:
                 await self._pass_entries(lock_file)
             if self._verdict is not Verdict.REST or not await self._rest():
@@ -138,7 +156,8 @@ class ReplicaProcess:
             self._woken_s = now()
         while self._verdict is Verdict.SERVE:
             self._notify_workers()
-            with trio.move_on_after(_REVIEW_S):
+            is_steady = self._joined and self._roles.upstream.ready and self._drained_s == inf
+            with trio.move_on_after(_STEADY_S if is_steady else _REVIEW_S):
                 await self._decided.wait()
             with self._lock:
                 self._review()
@@ -168,7 +187,7 @@ class ReplicaProcess:
             os.close(lock_file)
             while not await_readable([listener], _REVIEW_S):
                 await trio.lowlevel.checkpoint()
-                if now() > end_s or not any(is_alive(user.process) for user in self._workers.values()):
+                if now() > end_s or not any(user.lives() for user in self._workers.values()):
                     path.unlink()
                     return
             path.unlink()
@@ -212,7 +231,7 @@ class ReplicaProcess:
         for number, user in list(self._workers.items()):
             if number in connected:
                 self._workers[number] = user._replace(until_s=user.until_s and at_s + _UNSEEN_S)
-            elif at_s > user.until_s and not is_alive(user.process):
+            elif not user.lives():
                 del self._workers[number]
         self._supervisors = {process: user for process, user in self._supervisors.items() if is_alive(process)}
         users = [*self._workers.values(), *self._supervisors.values()]
@@ -221,12 +240,17 @@ class ReplicaProcess:
         if self._verdict is not Verdict.SERVE:
             return
         if followers or self._workers or at_s - self._woken_s < _WAKE_S:
-            if at_s > self._drained_s or (followers and at_s - self._wanted_s > _REPLACE_S):
+            is_stranded = self._has_only_foreign_workers() and (followers or self._has_peers())
+            if is_stranded or at_s > self._drained_s or (followers and at_s - self._wanted_s > _REPLACE_S):
                 self._verdict = Verdict.HAND_OVER
         elif self._drained_s < inf or not self._supervisors:
             self._verdict = Verdict.END
         elif self._has_peers():
             self._verdict = Verdict.REST
+
+    def _has_only_foreign_workers(self) -> bool:
+        """Whether this container may end at any moment, while others need the entries."""
+        return bool(self._workers) and all(user.is_foreign for user in self._workers.values())
 
     def _has_peers(self) -> bool:
         replica = self._roles.replica
@@ -243,11 +267,16 @@ class ReplicaProcess:
         self._notify_workers()
         return Done(True)
 
+    def _allow(self, _served: FollowerState, seconds: float, *_: object) -> Wait[object]:
+        """A worker is about to leave, and waits up to `seconds` for a handover."""
+        self._allowed_s = max(self._allowed_s, now() + min(seconds, _LONGEST_CLOSE_S))
+        return Done(True)
+
     def _leave(self, follower: FollowerState) -> Wait[object]:
-        """The reply is "leaving" if the worker is to wait until this replica has left. Else it comes after a save."""
+        """The reply says whether the worker is to wait for this replica. If not, it comes after a save."""
         assert follower.identity is not None
         self._left.add(follower)
-        self._workers.pop(follower.identity.number, None)
+        user = self._workers.pop(follower.identity.number, None)
         self._review()
         if self._verdict in (Verdict.REST, Verdict.END):
             follower.unsafe.clear()  # or the worker would queue these writes again when this replica hangs up
@@ -255,6 +284,10 @@ class ReplicaProcess:
             self._token.run_sync_soon(self._decided.set)
             return Done("leaving")
         self._notify_workers()
+        was_last_here = user is not None and not user.is_foreign and self._has_only_foreign_workers()
+        if was_last_here and self._verdict is Verdict.HAND_OVER:
+            self._token.run_sync_soon(self._decided.set)
+            return Done(("handing over", *own_process()))
         return Until(self._roles.disk.commit()) if self._roles.disk is not None else Done(True)
 
     def _take_seeds(self, _served: FollowerState, seeds: list[str], error: str, *_: object) -> Wait[object]:

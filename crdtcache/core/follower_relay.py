@@ -133,6 +133,7 @@ class FollowerRelay:
 
     def write(self, record: Record, reading: Reading) -> bool:
         """N2: apply a write. After a gap it is only stored, and the result is False. Call `finish` after the last."""
+        self._map.large.note_follower(record.origin)
         lwwmap, context = self._map, self._map.context
         origin, _, stamp, key, entry = record
         if origin == lwwmap.origin:

@@ -13,7 +13,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 from crdtcache.errors import ConfigError
@@ -199,15 +199,14 @@ class FollowerDriver:
     def close(self, timeout: float = 10.0) -> None:
         """Deliver the writes, and end the loop. Returns after at most `timeout` seconds."""
         end_s = now() + timeout
-        replica_leaves = self.deliver(timeout)
+        reply = self.deliver(timeout)
         self.stop()
-        if replica_leaves:
-            self._source.await_departure(end_s - now())
+        self._source.await_departure(reply, end_s - now())
 
-    def deliver(self, seconds: float) -> bool:
+    def deliver(self, seconds: float) -> object:
         """Wait until the upstream has applied all writes, or this node takes over. Without an upstream it waits less.
 
-        Returns whether the upstream leaves the cluster because this was its last follower.
+        Returns the upstream's reply, which says whether it leaves together with this follower; None without one.
         """
         connection, end_s = self._connection, now() + seconds
         call = self._source.farewell(seconds) if self._active else None
@@ -216,12 +215,15 @@ class FollowerDriver:
             connection.wait(call, _BURST_S)
             if connection.attachment.welcomed or self._source.is_starting:
                 heard_s = now()
-        return call is not None and call.result == "leaving"
+        return call and call.result
 
     def stop(self) -> None:
         """End the loop. The cached entries stay."""
-        self._stopping = True
-        if self._active and (unsent := self._connection.close()):
+        # Under the lock, or the loop could see the flag and detach first, which drops the entries.
+        with self._connection.lock if self._active else nullcontext():
+            self._stopping = True
+            unsent = self._active and self._connection.close()
+        if unsent:
             _log.warning("closing with %d unsent writes: peers may lack the latest changes", unsent)
         self._wake_loop()
         if self._active and not self.inside:

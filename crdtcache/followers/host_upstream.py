@@ -65,8 +65,8 @@ class Source:
         connection = self._connection
         return connection.call("sync", (), seconds) if connection.follower.queue.waiting else None
 
-    def await_departure(self, seconds: float) -> None:
-        """After the reply "leaving" to `farewell`: wait until the upstream has left the cluster."""
+    def await_departure(self, reply: object, seconds: float) -> None:
+        """Wait until the upstream has left the cluster, if its `reply` to `farewell` says that it does."""
 
     def close(self) -> None:
         """Give up the attempts that are under way. `poll` may be called again later."""

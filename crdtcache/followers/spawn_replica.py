@@ -38,7 +38,7 @@ from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.host_upstream import HostSource
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.process.fork_hooks import close_in_children
-from crdtcache.process.pids import command_line, is_stopped, own_process, supervisor
+from crdtcache.process.pids import command_line, is_alive, is_stopped, own_process, supervisor
 from crdtcache.process.platforms import now
 from crdtcache.process.wait import wait_until
 
@@ -196,12 +196,19 @@ class ProcessSource(HostSource):
         connection = self._connection
         self._leaving, self._bound = True, self._lock.bound_at()
         needed = connection.channel is not None or self.is_starting or connection.follower.queue.waiting
-        return connection.call("leave", (), seconds) if needed else None
+        if not needed:
+            return None
+        connection.call("allow", (seconds,), seconds)  # a replica of release 0.4.0 takes no argument in "leave"
+        return connection.call("leave", (), seconds)
 
-    def await_departure(self, seconds: float) -> None:
+    def await_departure(self, reply: object, seconds: float) -> None:
         """When PID 1 of a container ends, the kernel kills the replica. So its last worker must not end before it."""
         lock = self._lock
-        wait_until(lambda: lock.bound_at() not in (self._bound, None) or lock.is_free(), seconds)
+        match reply:
+            case ("handing over", int(pid), int(started)):  # its successor has the lock and the socket long before
+                wait_until(lambda: not is_alive((pid, started)), seconds)
+            case "leaving":
+                wait_until(lambda: lock.bound_at() not in (self._bound, None) or lock.is_free(), seconds)
 
     def close(self) -> None:
         """Stop waiting for a replica that is starting. It continues by itself."""

@@ -16,6 +16,7 @@ Without /proc the time is 0.
 
 _FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC of Linux
 _PREFORK: Final = ("gunicorn.arbiter", "uwsgi", "billiard")  # modules of servers that fork their workers
+_RELOADED: Final = ("RUN_MAIN", "WERKZEUG_RUN_MAIN")  # the reloaders of Django and Flask set these for their child
 _STATE, _SESSION, _FLAGS, _START = 0, 3, 6, 19  # among the fields of /proc/PID/stat after the name
 
 
@@ -70,20 +71,29 @@ def command_line(pid: int) -> bytes | None:
 
 
 def supervisor() -> ProcessId | None:
-    """The parent, if this process is one of its workers: a fork of it, or a child of `multiprocessing`."""
+    """The parent, if this process is one of its workers: its fork, or a child of `multiprocessing` or a reloader."""
     parent = os.getppid()
     spawned = getattr(sys.modules.get("multiprocessing"), "parent_process", lambda: None)() is not None
     with suppress(OSError):
-        if spawned or (_is_fork_of(parent) if _has_proc() else any(name in sys.modules for name in _PREFORK)):
+        if spawned or _is_fork_of(parent) or _is_reloaded_by(parent):
             return _find(parent) if parent else None
     return None
 
 
 def _is_fork_of(parent: int) -> bool:
-    own = _stat(os.getpid())
-    if not int(own[_FLAGS]) & _FORKED_WITHOUT_EXEC:
-        return False
-    try:  # an orphan is a fork, too, and its parent is another program
+    if not _has_proc():
+        return any(name in sys.modules for name in _PREFORK)
+    return bool(int(_stat(os.getpid())[_FLAGS]) & _FORKED_WITHOUT_EXEC) and _runs_same_program(parent)
+
+
+def _is_reloaded_by(parent: int) -> bool:
+    is_reloaded = any(os.environ.get(name) == "true" for name in _RELOADED)
+    return is_reloaded and (_runs_same_program(parent) if _has_proc() else parent != 1)
+
+
+def _runs_same_program(parent: int) -> bool:
+    """False for the process that has adopted an orphan."""
+    try:
         return Path(f"/proc/{parent}/exe").readlink() == Path("/proc/self/exe").readlink()
     except PermissionError:  # a master that runs as root
-        return _stat(parent)[_SESSION] == own[_SESSION]
+        return _stat(parent)[_SESSION] == _stat(os.getpid())[_SESSION]

@@ -81,7 +81,7 @@ class TrioLoop:
 
     async def stop(self, seconds: float = inf) -> None:
         """Stop the node within `seconds` or the usual time, and wait for that."""
-        self._request_stop(min(seconds, STOP_S))
+        self._request_stop(seconds)
         if self.token is not None:
             await self._stopped.wait()
 

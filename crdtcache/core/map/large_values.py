@@ -19,6 +19,7 @@ _FRESH_MS = 60_000  # a younger value is wanted even if others must make way
 _FORMER_MS = 1_000  # L2: a replaced value is shown for so long at most
 _OUTDATED_MS = 1_500  # and not for longer than this after the write that replaced it
 _SKIPPED_MS = 1_900  # X5: a value that was replaced on its way may be shown until it is so old; I23 allows 2 s
+_MOST_FOLLOWERS = 4_096
 _REMEMBERED = 256  # the node keeps so many hashes of large values
 
 
@@ -51,6 +52,7 @@ class LargeValues:
         self._coming = 0  # the sum of `_sizes`
         self.news: list[Key] = []  # awaited keys that were just announced, for `Fetches` to take
         self._announced: dict[Key, tuple[int, int]] = {}  # versions that were sent, and that no other node has yet
+        self._followers: dict[int, None] = {}  # the latest origins that have written through this replica
         self.last_sent = 0  # the greatest stamp of a large value that was announced from here
         self._most = _REMEMBERED  # above this size, `_announced` is purged of replaced versions
         self._hashes: dict[tuple[int, int], tuple[int, int]] = {}  # version -> size and hash
@@ -82,13 +84,21 @@ class LargeValues:
         """Whether a large value was announced to other nodes, and none has fetched it yet."""
         return self._announced.get(key) == entry[:2]
 
+    def note_follower(self, origin: int) -> None:
+        """A follower writes as `origin`. Peers can fetch its values only here, as they do this replica's own."""
+        self._followers.pop(origin, None)
+        self._followers[origin] = None
+        if len(self._followers) > _MOST_FOLLOWERS:
+            del self._followers[next(iter(self._followers))]
+
     def unshared(self, origin: int) -> list[Key]:
-        """The keys of the large values written by `origin` that no other node has fetched yet."""
+        """The keys of the large values written by `origin` or by a follower that no other node has fetched yet."""
         entries = self._table.entries
         return [
             key
             for key, version in self._announced.items()
-            if version[1] == origin and key in entries and entries[key][:2] == version and entries[key][STATE] == LIVE
+            if version[1] == origin or version[1] in self._followers
+            if key in entries and entries[key][:2] == version and entries[key][STATE] == LIVE
         ]
 
     def ghost_of(self, entry: Entry) -> Entry:

@@ -35,6 +35,7 @@ from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.wire.messages import InUse, Leaving
 
 _PATIENCE_NS = 1_000_000_000  # for the next request of a chunk of a large value, and for a link that was lost
+_DELIVERY_NS = 5_000_000_000  # for the peer's next confirmation of a value that was sent to it
 _MOST_NAMED = 1_024
 _SUCCESSOR_NS = 4_000_000_000  # for a follower to look for other replicas, become one, and connect
 
@@ -55,6 +56,7 @@ class Handover:
         self._unaccounted: bool | None = None  # whether some entries here are beyond all that this replica accounts for
         self._answers = -1  # the last seen count of answered requests for chunks
         self._answered_ns = 0
+        self._undelivered = self._delivered_ns = 0  # how many requested values are unconfirmed, and when that changed
         self._named = False  # whether a larger member was sent the keys of the values here
         self._successor_ns = 0  # until when a follower may connect as a replica
 
@@ -94,11 +96,19 @@ class Handover:
             return True
         # The other members that have a value may be leaving too, as the workers of one pod do.
         staying = [link for link in self._links.values() if not link.peer.leaves]
-        return any(
+        return self._is_delivering(staying, reading.mono_ns) or any(
             link.values.is_taking(origin, stamp)
             for link in staying
             for (stamp, origin), _ in link.values.takes.values()
         )
+
+    def _is_delivering(self, links: list[Link], now_ns: int) -> bool:
+        """Whether requested values that only this replica has may still be in the buffers of a slow link."""
+        unshared = self._map.large.unshared(self._map.origin)
+        count = sum(key in link.values.takes for link in links for key in unshared)
+        if count != self._undelivered:
+            self._undelivered, self._delivered_ns = count, now_ns
+        return count > 0 and now_ns - max(self._delivered_ns, self._answered_ns) < _DELIVERY_NS
 
     def _others_know(self, reading: Reading) -> bool:
         """Whether a member has everything, or none is connected and none will soon be."""

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -38,12 +38,15 @@ cache.close()
 
 
 class Worker:
-    """A process with a node. Processes with the same folder `host` take each other for processes of one host."""
+    """A process with a node. Processes with the same folder `host` take each other for processes of one host.
 
-    def __init__(self, host: Path, *peers: str, **settings: Any) -> None:
+    `inside`: a command that runs the process, such as `unshare`.
+    """
+
+    def __init__(self, host: Path, *peers: str, inside: Sequence[str] = (), **settings: Any) -> None:
         listen = f"127.0.0.1:{free_port()}"  # others go on calling their seed after it was killed
         arguments = {"peers": list(peers) or None, "listen": listen, "one_copy_per_host": True, **settings}
-        command = [sys.executable, "-c", PROGRAM, json.dumps(arguments)]
+        command = [*inside, sys.executable, "-c", PROGRAM, json.dumps(arguments)]
         streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         self.process = subprocess.Popen(command, env={"TMPDIR": str(host)}, **streams)
 
@@ -114,10 +117,12 @@ def led(**settings: Any) -> Iterator[tuple[Node, Node]]:
 
 
 @contextmanager
-def distant(address: str, delay_s: float) -> Iterator[str]:
+def distant(address: str, delay_s: float, bits_per_second: float = 0) -> Iterator[str]:
     """Another address of a replica without a secret, at which each byte takes `delay_s` in each direction."""
     name, _, port = address.rpartition(":")
     relay = Relay({"far": "default"}, field="region", target=lambda _: (name, int(port)), delay=lambda *_: delay_s)
+    if bits_per_second:
+        relay.throttle(lambda *_: True, bits_per_second)
     opened: Future[tuple[int, Callable[[], None]]] = Future()
 
     async def carry() -> None:

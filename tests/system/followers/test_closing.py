@@ -1,0 +1,21 @@
+"""A closed follower goes on as a cache of its own process."""
+
+from __future__ import annotations
+
+from crdtcache.followers.connection import Connection
+from tests.system.followers.support import led
+
+
+def test_the_entries_stay_even_if_the_loop_runs_while_the_caller_closes(monkeypatch):
+    with led() as (_, follower):
+        follower["a"] = 1
+        driver, close = follower._state.driver, Connection.close
+
+        def close_after_the_loop(connection):
+            driver._wake_loop()
+            driver._ended.wait(0.3)
+            return close(connection)
+
+        monkeypatch.setattr(Connection, "close", close_after_the_loop)
+        follower.close()
+        assert follower.get("a") == 1
