@@ -181,7 +181,7 @@ class FollowerView:
             if not self._is_fresh():
                 return Readiness.RECONNECTING if self._unsure_for() < _TAKEOVER_S else Readiness.SILENT
             if attachment.was_ready and not attachment.authoritative and self._unsure_for() < BOOTSTRAP_S:
-                return Readiness.RECONNECTING if self.follows_process else Readiness.TAKING_OVER
+                return Readiness.RECONNECTING
         if connection.is_stalled():
             return Readiness.SILENT
         if attachment.ready:

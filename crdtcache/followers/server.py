@@ -16,6 +16,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from math import inf
 from typing import Final, Protocol
 
 from crdtcache.core.clock import Reading
@@ -30,6 +31,7 @@ from crdtcache.process.socket_folder import RECHECK_S, listen_at
 
 _TICK_S: Final = 0.1
 _IDLE_S: Final = 0.5  # the longest sleep of a ready replica with followers; their frames and all changes end it
+_CATCH_UP_S: Final = 5.0  # the longest silence after a pause; workers kill a replica process that stays silent
 _BUSY_S: Final = (0.001, 0.02)  # bounds of the poll interval while a follower or a member waits: a quarter of that wait
 
 _log = logging.getLogger("crdtcache")
@@ -40,6 +42,9 @@ class Host(Protocol):
 
     def update_upstream(self) -> None:
         """Called under the lock, often: update `Upstream.ready` and `Upstream.address`."""
+
+    def is_paused(self) -> bool:
+        """Whether the process was stalled, and the replica has not caught up yet."""
 
     def update_listening(self) -> None:
         """Called under the lock if `Upstream.listening` may have changed."""
@@ -63,6 +68,7 @@ class Server:
         self._binding = threading.RLock()
         self._awake = self._closing = False
         self._active_s = self._tick_s = self._check_s = 0.0
+        self._paused_s = inf  # when this thread noticed the pause after which the replica is still behind
         self._selector = selectors.DefaultSelector()
         self._wakeup, self._end = socket.socketpair()
         self._end.setblocking(False)
@@ -139,7 +145,8 @@ class Server:
         try:
             while not self._closing:
                 try:
-                    timeout = self._turn(self._selector.select(timeout))
+                    ready = self._selector.select(timeout)
+                    timeout = 0.0 if self._sits_out_pause() else self._turn(ready)
                 except Exception:  # noqa: BLE001 - a bug here must not end the service for good
                     _log.exception("the followers of this node are disconnected by an error of this package")
                     self._drop_all()
@@ -147,6 +154,19 @@ class Server:
         finally:
             self._drop_all()
             self.abandon()
+
+    def _sits_out_pause(self) -> bool:
+        """Sleep briefly if the replica has yet to catch up after a pause. Returns whether it did.
+
+        Followers that were frozen with it have lost their leases. An answer would renew those, for stale entries.
+        """
+        if not self._host.is_paused():
+            self._paused_s = inf
+            return False
+        self._paused_s = min(self._paused_s, now())
+        if sleeps := now() - self._paused_s < _CATCH_UP_S:
+            time.sleep(5 * _BUSY_S[0])
+        return sleeps
 
     def _turn(self, ready: list[tuple[selectors.SelectorKey, int]]) -> float:
         """Serve the sockets that are `ready`. Returns for how long to sleep at most."""

@@ -507,6 +507,10 @@ class Roles:
             local.upstream.ready = state.is_authoritative and local.can_serve()
             local.upstream.address = driver.address if driver is not None else ""
 
+    def is_paused(self) -> bool:
+        """Whether the replica has yet to catch up after a pause."""
+        return (local := self._replica_view) is not None and local.readiness() is Readiness.PAUSED
+
     def update_listening(self) -> None:
         """Update the subscriptions, because a follower may have begun or ceased to listen."""
         self._state.listen()

@@ -1,0 +1,97 @@
+"""A replica that is silent, or behind after a pause, is not an empty cache."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+import threading
+import time
+
+import pytest
+
+from crdtcache import ConfigError, NoAnswer, Node
+from crdtcache.contrib.first_use import FirstUse
+from crdtcache.followers.connection import Connection
+from crdtcache.node import assembly_of
+from tests.extras import needed
+from tests.system.followers.support import Worker, address_of, distant, eventually, following, led, replicas_in
+
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the tests find replicas in /proc"), pytest.mark.slow]
+
+
+def flask_cache(node, **options):
+    config = {"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache", "CACHE_OPTIONS": {"node": node, **options}}
+    cache = needed("flask_caching").Cache(needed("flask").Flask("shop"), config=config).cache
+    cache.get("first use")
+    return cache
+
+
+def test_an_adapter_waits_for_any_key_and_then_misses_or_raises(host):
+    with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as node:
+        usual, brief = flask_cache(node), flask_cache(node, OUTAGE_TIMEOUT=4)
+        strict = flask_cache(node, OUTAGE_TIMEOUT=4, RAISE_ON_OUTAGE=True)
+        replica("cache.set('visitor', 'Ada')")
+        replica.freeze()
+        assert brief.get("visitor") is None
+        for call in (strict.get, strict.has, strict.get_many, strict.inc, lambda key: strict.add(key, "new")):
+            with pytest.raises(NoAnswer):
+                call("visitor")
+        threading.Timer(0.3, replica.process.send_signal, [signal.SIGCONT]).start()
+        assert usual.get("visitor") == strict.get("visitor") == "Ada"
+        assert strict.get("nobody") is None
+
+
+@pytest.mark.parametrize("option", [{"OUTAGE_TIMEOUT": "soon"}, {"OUTAGE_TIMEOUT": -1}, {"RAISE_ON_OUTAGE": "no"}])
+def test_a_wrong_option_is_named(option):
+    with pytest.raises(ConfigError, match=next(iter(option))):
+        flask_cache(Node(listen=None), **option)
+
+
+def test_no_condition_succeeds_on_a_guess(host):
+    with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as node:
+        replica("cache.set('key', 5, ttl='1h')")
+        replica.freeze()
+        for condition in ("if_absent", "if_present", "keep_ttl"):
+            assert node.set("key", 1, **{condition: True}) is None
+        assert not node.add("key", 1, counter=True)
+        assert not asyncio.run(node.aadd("key", 1))
+        assert node.setdefault("key", 1) == node.get_or_set("key", 1) == 1
+        replica.process.send_signal(signal.SIGCONT)
+        assert node.wait_replicated(timeout=30).ok
+        assert replica("[cache['key'], cache.ttl('key') > 0]") == [5, True]
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("awaits", [False, True])
+def test_get_many_of_an_adapter_asks_once(monkeypatch, awaits):
+    cache, waits, wait = needed("crdtcache.contrib.django").CrdtCache("", {}), [], Connection.wait
+    with led() as (replica, node):
+        replica[":1:key7"], keys, cache._first_use = 7, [f"key{number}" for number in range(50)], FirstUse(node, 20)
+        monkeypatch.setattr(
+            Connection, "wait", lambda own, *a, **named: waits.append(own.asked) or wait(own, *a, **named)
+        )
+        assert (asyncio.run(cache.aget_many(keys)) if awaits else cache.get_many(keys)) == {"key7": 7}
+        assert waits == [50] == [assembly_of(node).roles.connection.asked]
+
+
+@pytest.mark.parametrize("sharing", [True, "process"])
+def test_a_worker_that_was_frozen_with_its_replica_serves_no_revoked_token(host, sharing):
+    with Node(listen="127.0.0.1:0") as other_host, distant(address_of(other_host), 0.1) as far:
+        other_host["token"], settings = "valid", {"one_copy_per_host": sharing, "listen": None}
+        with Worker(host, far, **settings) as first:
+            assert first("cache.wait_ready(60)")
+            with Worker(host, far, **settings) as worker:
+                assert worker("cache.wait_ready(60) and cache.fetch('token')") == "valid"
+                container = [worker.process.pid, first.process.pid, *replicas_in(host)]
+                for pid in container:
+                    os.kill(pid, signal.SIGSTOP)
+                try:
+                    eventually(lambda: not any(peer.connected for peer in other_host.peers))
+                    time.sleep(1)  # the worker's lease may have been renewed after the last frame between the hosts
+                    other_host.delete("token")
+                finally:
+                    for pid in container:
+                        os.kill(pid, signal.SIGCONT)
+                assert worker("[cache.get('token'), cache.fetch('token')]") == [None, None]
