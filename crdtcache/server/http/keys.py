@@ -112,6 +112,8 @@ class KeyResource:
             return refusal
         if has_tag(fields.get("if-none-match", ""), tag, weak=True):
             return _said(412, "it is here")
+        if "if-none-match" in fields and not tag:
+            self._space.refuse_guess(name)
         if method == "PUT":
             return self._put(fields, name, body, is_new=not tag)
         self._space.delete(name)
