@@ -21,11 +21,12 @@ from sim.engine.faults import cut
 from sim.engine.plan import Fault, Op
 from sim.engine.runs import run
 from sim.scenarios.making import make
+from sim.scenarios.swarm import usual_thresholds
 from sim.search.sweep import draw
 
 
 def plan_of(scenario, seed=0, faults=(), tuning=(), ops=(), **of_each_machine):
-    plan = draw(scenario, seed)
+    plan = usual_thresholds(seed, None) if scenario == "kitchen-sink" else draw(scenario, seed)
     return plan.but(
         machines=tuple(replace(machine, **of_each_machine) for machine in plan.machines),
         faults=(*plan.faults, *faults),
