@@ -95,7 +95,7 @@ def test_every_async_call_of_a_node_is_tried():
 
 
 @pytest.mark.parametrize("calls_of", [node_calls, adapter_calls])
-def test_no_awaited_call_blocks(host, blocked, calls_of):
+def test_no_awaited_call_blocks(host, blocked, calls_of, monkeypatch):
     async def in_turn():
         for number, call in enumerate(calls):
             await call(f"tagged-{number}")
@@ -111,6 +111,7 @@ def test_no_awaited_call_blocks(host, blocked, calls_of):
         calls = calls_of(node).values()
         replica("[cache.set(f'{at}tagged-{n}', 1, tags=[f'tag-{n}']) for n in range(30) for at in ('', ':1:')]")
         asyncio.run(in_turn())
+        monkeypatch.setattr("crdtcache.followers.connection._LIST_NS", 10**9)  # or `reset` waits 30 s in its thread
         replica.freeze()
         trio.run(at_once)
     assert not blocked, "\n".join(blocked)
