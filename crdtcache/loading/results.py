@@ -116,6 +116,8 @@ class Load:
     announced: Hashable = None
     #: The time of the load, for `Loads.put_loaded`.
     as_of = 0
+    #: Whether the caller has asked to replace the former value.
+    is_refresh = False
     #: Whether the result of the function was stored.
     is_stored = False
     #: Whether the function has failed because its source gave no answer.
@@ -136,7 +138,7 @@ class Load:
 def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
     """Store the value of `load` unless it is outdated, and prepare copies for the callers that wait.
 
-    If it is not to be stored, a stale value stays. Any other former value is deleted, as after `refresh`.
+    If it is not to be stored, only `refresh` deletes the former value: that would invalidate other regions too.
     """
     key, result, flight = load.key, load.value, load.flight
     try:
@@ -175,7 +177,7 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
             load.is_stored = version is not None
             if result is not None:
                 cache.note_result(rule.name, "")
-        elif load.old is MISSING and cache.version_of(key) is not None and cache.latest(key) < load.as_of:
+        elif load.is_refresh and cache.version_of(key) is not None and cache.latest(key) < load.as_of:
             cache.mapping.delete(key)
     except NotSaved:
         with suppress_not_saved(cache, rule.name):

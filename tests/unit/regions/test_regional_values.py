@@ -32,6 +32,18 @@ def test_each_region_loads_once_and_a_load_invalidates_nothing(world):
     assert cluster.converged()
 
 
+def test_a_load_that_stores_nothing_invalidates_nothing(world):
+    cluster = world()
+    eu, us, _ = cluster
+    here, there = profile_of(eu, [], cache_if=lambda _: False), profile_of(us, [])
+    for profile in here, there:
+        profile.put("saved", 1)
+        cluster.advance("1s")
+    assert here(1) == "private to eu"
+    cluster.advance("1s")
+    assert there.peek(1) == "saved"
+
+
 INVALIDATIONS = {
     "invalidate": lambda node, profile: profile.invalidate(1),
     "keep_stale": lambda node, profile: profile.invalidate(1, keep_stale=True),
