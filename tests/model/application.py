@@ -74,11 +74,15 @@ class Application:
             node.add_tags(design.added_tags)
             return self.source.query(key)
 
-        item = item_with_tags if design.added_tags else plain_item
-
-        def batch(keys):
-            answer = item(keys)
+        def plain_batch(keys):
+            answer = self.source.query(keys)
             return {} if answer is None else dict.fromkeys(keys, answer)
+
+        def batch_with_tags(keys):
+            node.add_tags(design.added_tags)
+            return plain_batch(keys)
+
+        item, batch = (item_with_tags, batch_with_tags) if design.added_tags else (plain_item, plain_batch)
 
         def page(key):
             return [str(self.item(key))[:10]]

@@ -9,7 +9,7 @@ from math import inf
 from typing import Any, NamedTuple
 
 from crdtcache.config.times_and_sizes import DEFAULT
-from tests.model.reference.world import Entry, Freedom, Tag, World
+from tests.model.reference.world import Entry, Freedom, Slot, Tag, World
 
 PROVISIONAL = "__provisional__"
 
@@ -133,7 +133,7 @@ class Loader:
             subjects = {slot.key, *map(Tag, tags)}
             trusted_until = min(run.trusted_until, self._end_of_lag(subjects))
             self._pass_on(tags, trusted_until, is_outdated=is_outdated)
-            if slot.key in changed or self._is_private(subjects):
+            if slot.key in changed or self._is_private(slot, subjects):
                 continue
             if not (self.accepts(value) and trusted_until):
                 if replaces and slot in world.state.entries:
@@ -148,12 +148,13 @@ class Loader:
             return 0
         return entry.expires if entry.expires <= self._world.state.now + self._options.source_lag else inf
 
-    def _is_private(self, subjects: set) -> bool:
+    def _is_private(self, slot: Slot, subjects: set) -> bool:
         """Whether the caller's transaction may have shown it other rows than others see (transactions.md)."""
         if not (transaction := self._world.transaction):
             return False
         has_changed = not subjects.isdisjoint(self._world.changes[transaction.began :])
-        return transaction.has_written or has_changed or self._distrusts(subjects)
+        former_tags = entry.tags if (entry := self._world.state.entries.get(slot)) else ()
+        return transaction.has_written or has_changed or self._distrusts({*subjects, *map(Tag, former_tags)})
 
     def _pass_on(self, tags, trusted_until: float = inf, *, is_outdated: bool = False) -> None:
         for outer in self._world.runs[-1:]:
