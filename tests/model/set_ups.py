@@ -13,7 +13,6 @@ import redis
 
 from crdtcache import Node, Tuning
 from crdtcache.cache import state
-from crdtcache.contrib import first_use
 from crdtcache.followers import connection
 from crdtcache.runtime import blocking_calls
 from tests.model.clock import HOUR, SharedClock
@@ -41,6 +40,7 @@ _TUNING = Tuning(
     max_frame_age_ms=3 * _HOUR_MS,
     min_dead_age_ms=6 * _HOUR_MS,
     silent_ms=_NEVER_MS,
+    keepalive_ms=_NEVER_MS // 2,  # a follower that has missed a keepalive refuses conditions
     suspect_ms=_NEVER_MS,
     probe_timeout_ms=_NEVER_MS,
     probe_timeout_remote_ms=_NEVER_MS,
@@ -64,7 +64,6 @@ def stretch_timeouts() -> None:
         (connection, "_EVENT_LOOP_WAIT_NS", int(LIMIT_S * 1e9)),
         (state, "EVICTED_S", LIMIT_S),
         (blocking_calls, "EVICTED_S", LIMIT_S),
-        (first_use, "_FETCH_S", LIMIT_S),
     ):
         setattr(module, name, value)
 
