@@ -8,6 +8,7 @@ may lack keys, so the mapping first fetches those that it needs (`State.decide`)
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from datetime import datetime
 from typing import Any, Protocol
 
 from crdtcache.core.clock import Reading
@@ -81,7 +82,38 @@ class NodeMapping(Protocol):
     async def afetch(self, key: Any, default: Any, timeout: Any) -> Any: ...  # noqa: ASYNC109
     def peek(self, key: Any, default: Any) -> Any: ...
     def ttl(self, key: Any) -> float | None: ...
-    def set(self, key: Any, value: Any, ttl: Any, *, tags: Iterable[str] = ...) -> Version | None: ...
+    def expires_at(self, key: Any) -> datetime | None: ...
+    def version(self, key: Any) -> Version | None: ...
+    def inspect(self, key: Any) -> str: ...
+    def evict(self, key: Any) -> bool: ...
+    def set(
+        self,
+        key: Any,
+        value: Any,
+        ttl: Any,
+        *,
+        expires_at: Any = ...,
+        if_absent: bool = ...,
+        if_present: bool = ...,
+        keep_ttl: bool = ...,
+        tags: Iterable[str] = ...,
+        pin: bool = ...,
+    ) -> Version | None: ...
+    async def aset(
+        self,
+        key: Any,
+        value: Any,
+        ttl: Any,
+        *,
+        expires_at: Any = ...,
+        if_absent: bool = ...,
+        if_present: bool = ...,
+        keep_ttl: bool = ...,
+        tags: Iterable[str] = ...,
+        pin: bool = ...,
+    ) -> Version | None: ...
+    def add(self, key: Any, value: Any, ttl: Any, *, confirm: Any, timeout: Any, counter: bool) -> bool: ...
+    async def aadd(self, key: Any, value: Any, ttl: Any, *, confirm: Any, timeout: Any, counter: bool) -> bool: ...  # noqa: ASYNC109
     def set_many(self, items: Any, ttl: Any) -> Version | None: ...
     def setdefault(self, key: Any, default: Any, ttl: Any) -> Any: ...
     def incr(self, key: Any, delta: int, ttl: Any) -> int: ...

@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import threading
-from typing import Any
+from typing import Any, Protocol
 
-from crdtcache.cache.backend import NodeMapping
 from crdtcache.config.times_and_sizes import Default, Seconds
 from crdtcache.process.fork_hooks import free, in_children
 
 _taking = threading.RLock()  # two threads must not both take the same count
 in_children(lambda: free(_taking))
+
+
+class _Counting(Protocol):
+    """The node or namespace that holds a counter."""
+
+    def get(self, key: Any, default: Any) -> Any: ...
+    def incr(self, key: Any, delta: int, ttl: Any) -> int: ...
+    def decr(self, key: Any, delta: int, ttl: Any) -> int: ...
+    def delete(self, key: Any) -> bool: ...
 
 
 class Counter:
@@ -23,7 +31,7 @@ class Counter:
 
     __slots__ = ("_cache", "_ttl", "key")
 
-    def __init__(self, cache: NodeMapping, key: Any, ttl: Seconds | Default | None) -> None:
+    def __init__(self, cache: _Counting, key: Any, ttl: Seconds | Default | None) -> None:
         self.key = key
         self._cache = cache
         self._ttl = ttl

@@ -27,21 +27,25 @@ from collections.abc import (
     MutableMapping,
     ValuesView,
 )
+from datetime import datetime
 from itertools import islice
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, cast
 
 from crdtcache.cache.arguments import several
+from crdtcache.cache.counter import Counter
 from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.long_keys import may_be_short
 from crdtcache.cache.reading import Items, Values
-from crdtcache.config.times_and_sizes import DEFAULT, MISSING, Default, Missing, Seconds
+from crdtcache.config.times_and_sizes import DEFAULT, MISSING, Default, Missing, Seconds, span_ms
 from crdtcache.core.entry import Version, is_key, key_bytes
 from crdtcache.core.map.internal_keys import begins_with
 from crdtcache.errors import ConfigError
+from crdtcache.loading.call_keys import listed
+from crdtcache.loading.failure_backoff import Errors, checked_errors
 from crdtcache.loading.loader import Loader
-from crdtcache.loading.read_extension import ReadExtension
+from crdtcache.loading.read_extension import ReadExtension, refuse_stale_time
 from crdtcache.loading.regional_keys import regional_keys
-from crdtcache.loading.results import Rule, awaited, plainly, source
+from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
 from crdtcache.loading.single_flight import Flights
 from crdtcache.process.event_loops import event_loop, refuse_loop, sleeper
 from crdtcache.values.subclasses import plain_key
@@ -52,6 +56,18 @@ V = TypeVar("V")
 _LONGEST = 200  # bytes of a name: long keys keep as much of their beginning, and peers refuse a clear of a longer name
 _STEP = 200  # keys that `aclear` deletes at a time, which takes some 5 ms
 _POPPED = 4_096  # keys that `popitem` keeps of one listing, for its next calls
+_REQUIRED = object()  # `pop` without a default; MISSING may be one
+
+
+class SetOptions(TypedDict, total=False):
+    """The keywords of `Node.set`. A namespace passes on only those given, so that a plain `set` can run in C."""
+
+    expires_at: datetime | float | None
+    if_absent: bool
+    if_present: bool
+    keep_ttl: bool
+    tags: Iterable[str]
+    pin: bool
 
 
 class Namespace(MutableMapping[K, V]):
@@ -107,8 +123,10 @@ class Namespace(MutableMapping[K, V]):
             ):
                 yield key, cast("K", key[1])
 
-    def _lasting(self) -> Seconds | Default | None:
-        """The time to live of a value that is written without one."""
+    def _lasting(self, ttl: Seconds | Default | None, expires_at: object = None) -> Seconds | Default | None:
+        """The time to live of a write: the caller's `ttl`, or the namespace's if the caller gives no expiry."""
+        if ttl is not DEFAULT or expires_at is not None:
+            return ttl
         if self._extension is not None:
             return self._extension.written_ttl
         loading = self._loading
@@ -162,23 +180,68 @@ class Namespace(MutableMapping[K, V]):
     def __setitem__(self, key: K, value: V) -> None:
         self.set(key, value)
 
-    def set(self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **conditions: Any) -> Version | None:
+    def set(
+        self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **options: Unpack[SetOptions]
+    ) -> Version | None:
         """As `Node.set`; `ttl` left out is the namespace's, with its `stale_ttl` added."""
-        if ttl is DEFAULT and conditions.get("expires_at") is None:
-            ttl = self._lasting()
-        return self._cache.mapping.set(self.key(key), value, ttl, **conditions)
+        return self._cache.mapping.set(self.key(key), value, self._lasting(ttl, options.get("expires_at")), **options)
 
-    def add(self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT) -> bool:
-        """Store `value` if `key` is missing on this node, and return whether it was. No other node is asked."""
-        return self.set(key, value, ttl, if_absent=True) is not None
+    put = set  # noqa: A003 - the method above is meant
+
+    async def aset(
+        self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **options: Unpack[SetOptions]
+    ) -> Version | None:
+        """As `set`, in trio or asyncio."""
+        lasting = self._lasting(ttl, options.get("expires_at"))
+        return await self._cache.mapping.aset(self.key(key), value, lasting, **options)
+
+    def add(
+        self,
+        key: K,
+        value: V,
+        ttl: Seconds | Default | None = DEFAULT,
+        *,
+        confirm: Literal["region"] | None = None,
+        timeout: Seconds = 1.0,
+        counter: bool = False,
+    ) -> bool:
+        """As `Node.add`; `ttl` left out is the namespace's. A regional namespace refuses `confirm` and `counter`."""
+        own, ttl = self.key(key), self._ttl_of_add(ttl, confirm, counter=counter)
+        return self._cache.mapping.add(own, value, ttl, confirm=confirm, timeout=timeout, counter=counter)
+
+    async def aadd(
+        self,
+        key: K,
+        value: V,
+        ttl: Seconds | Default | None = DEFAULT,
+        *,
+        confirm: Literal["region"] | None = None,
+        timeout: Seconds = 1.0,  # noqa: ASYNC109
+        counter: bool = False,
+    ) -> bool:
+        """As `add`, in trio or asyncio."""
+        own, ttl = self.key(key), self._ttl_of_add(ttl, confirm, counter=counter)
+        return await self._cache.mapping.aadd(own, value, ttl, confirm=confirm, timeout=timeout, counter=counter)
+
+    def _ttl_of_add(self, ttl: Seconds | Default | None, confirm: object, *, counter: bool) -> Seconds | Default | None:
+        """The time to live of an `add`. Raises ValueError for options that a regional value cannot have."""
+        if self._loading.rule.home is not None and (confirm or counter):
+            raise ValueError(
+                "a regional value can be neither pinned nor a counter; use an ordinary namespace for add(confirm=...) "
+                "and add(counter=True)"
+            )
+        return self._ttl_of_counter(ttl) if counter else self._lasting(ttl)
+
+    def _ttl_of_counter(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
+        """A counter is never loaded again, so it gets no stale time."""
+        return self._ttl if ttl is DEFAULT else ttl
 
     def set_many(
         self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: Seconds | Default | None = DEFAULT
     ) -> Version | None:
         """As `Node.set_many`."""
         pairs = items.items() if isinstance(items, Mapping) else items
-        lasting = self._lasting() if ttl is DEFAULT else ttl
-        return self._cache.mapping.set_many([(self.key(k), v) for k, v in pairs], lasting)
+        return self._cache.mapping.set_many([(self.key(k), v) for k, v in pairs], self._lasting(ttl))
 
     def update(self, items: Any = (), /, **named: V) -> None:
         """As `Node.update`."""
@@ -198,7 +261,15 @@ class Namespace(MutableMapping[K, V]):
 
     def incr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
         """As `Node.incr`; `ttl` left out is the namespace's."""
-        return self._cache.mapping.incr(self.key(key), delta, self._ttl if ttl is DEFAULT else ttl)
+        return self._cache.mapping.incr(self.key(key), delta, self._ttl_of_counter(ttl))
+
+    async def aincr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
+        """As `incr`, in trio or asyncio."""
+        return await self._cache.mapping.aincr(self.key(key), delta, self._ttl_of_counter(ttl))
+
+    def counter(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> Counter:
+        """As `Node.counter`; `ttl` left out is the namespace's."""
+        return Counter(self, key, ttl)
 
     def decr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
         """As `Node.decr`; `ttl` left out is the namespace's."""
@@ -208,6 +279,16 @@ class Namespace(MutableMapping[K, V]):
         """As `Node.delete`."""
         return self._cache.mapping.delete(self.key(key))
 
+    remove = delete
+
+    async def adelete(self, key: K) -> bool:
+        """As `Node.adelete`."""
+        return await self._cache.mapping.adelete(self.key(key))
+
+    def evict(self, key: K) -> bool:
+        """As `Node.evict`."""
+        return self._cache.mapping.evict(self.key(key))
+
     def delete_many(self, keys: Iterable[K]) -> int:
         """As `Node.delete_many`."""
         return self._cache.mapping.delete_many([self.key(key) for key in several(keys)])
@@ -216,10 +297,10 @@ class Namespace(MutableMapping[K, V]):
         if not self.delete(key):
             raise KeyError(key)
 
-    def pop(self, key: K, default: Any = MISSING) -> Any:
+    def pop(self, key: K, default: Any = _REQUIRED) -> Any:
         """As `Node.pop`: the loader is not called."""
         value = self._cache.mapping.pop(self.key(key), default)
-        if value is MISSING:
+        if value is _REQUIRED:
             raise KeyError(key)
         return value
 
@@ -241,17 +322,22 @@ class Namespace(MutableMapping[K, V]):
                 return key, cast("V", value)
         return None
 
-    def setdefault(self, key: K, default: Any = None) -> Any:
+    def setdefault(self, key: K, default: Any = None, ttl: Seconds | Default | None = DEFAULT) -> Any:
         """As `Node.setdefault`, with the namespace's `ttl`: the loader is not called."""
         own = self.key(key)
-        return self._read(own, self._cache.mapping.setdefault(own, default, self._lasting()))
+        return self._read(own, self._cache.mapping.setdefault(own, default, self._lasting(ttl)))
 
-    def clear(self) -> None:
+    def clear(self, *, local: bool = False) -> None:
         """Remove every key of the namespace that was written until now, on every node.
 
         That includes keys that are still on their way to this node, and values whose load began before.
+        With `local=True`, the values only leave this node's memory.
         """
-        self._cache.writer.clear_space(self.name)
+        if local:
+            for key in self:
+                self.evict(key)
+        else:
+            self._cache.writer.clear_space(self.name)
 
     async def aclear(self) -> None:
         """As `clear`, in trio or asyncio: other tasks run in between."""
@@ -285,28 +371,82 @@ class Namespace(MutableMapping[K, V]):
         """As `Node.ttl`."""
         return self._cache.mapping.ttl(self.key(key))
 
+    def expires_at(self, key: K) -> datetime | None:
+        """As `Node.expires_at`."""
+        return self._cache.mapping.expires_at(self.key(key))
+
+    def version(self, key: K) -> Version | None:
+        """As `Node.version`."""
+        return self._cache.mapping.version(self.key(key))
+
+    def inspect(self, key: K) -> str:
+        """As `Node.inspect`."""
+        return self._cache.mapping.inspect(self.key(key))
+
     def touch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
         """As `Node.touch`; `ttl` left out is the namespace's."""
-        if ttl is DEFAULT:
-            ttl = self._lasting() if self._extension is None else self._ttl  # a touch is exact
-        return self._cache.mapping.touch(self.key(key), ttl)
+        return self._cache.mapping.touch(self.key(key), self._ttl_of_touch(ttl))
+
+    async def atouch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
+        """As `touch`, in trio or asyncio."""
+        return await self._cache.mapping.atouch(self.key(key), self._ttl_of_touch(ttl))
+
+    def _ttl_of_touch(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
+        """A touch is exact, so it gets no margin in a sliding namespace."""
+        return self._ttl if ttl is DEFAULT and self._extension is not None else self._lasting(ttl)
 
     def expire(self, key: K, ttl: Seconds | None) -> bool:
         """As `Node.expire`."""
         return self._cache.mapping.expire(self.key(key), ttl)
 
-    def get_or_set(self, key: K, default_or_factory: V | Callable[[], V] | Missing = MISSING) -> V:
-        """As `Node.get_or_set`, with the namespace's `ttl`; left out, it is the namespace's `loader`."""
+    def get_or_set(
+        self,
+        key: K,
+        default_or_factory: V | Callable[[], V] | Missing = MISSING,
+        ttl: Ttl = DEFAULT,
+        *,
+        stale_ttl: Seconds | Default = DEFAULT,
+        stale_on: Errors = Exception,
+        tags: Iterable[str] = (),
+        single_flight: bool = True,
+    ) -> V:
+        """As `Node.get_or_set`. The function, `ttl` and `stale_ttl` are the namespace's if left out."""
         refuse_loop("get_or_set()", "await namespace.aget_or_set(...)")
+        loading = self._loading_with(ttl, stale_ttl, stale_on, single_flight=single_flight)
         own, produce = self.key(key), plainly(self._source(key, default_or_factory))
-        return cast("V", self._read(own, self._loading.get(own, produce)))
+        return cast("V", self._read(own, loading.get(own, produce, listed(tags))))
 
     async def aget_or_set(
-        self, key: K, default_or_factory: V | Callable[[], V | Awaitable[V]] | Missing = MISSING
+        self,
+        key: K,
+        default_or_factory: V | Callable[[], V | Awaitable[V]] | Missing = MISSING,
+        ttl: Ttl = DEFAULT,
+        *,
+        stale_ttl: Seconds | Default = DEFAULT,
+        stale_on: Errors = Exception,
+        tags: Iterable[str] = (),
+        single_flight: bool = True,
     ) -> V:
         """As `get_or_set`, in trio or asyncio; the function may be async."""
+        loading = self._loading_with(ttl, stale_ttl, stale_on, single_flight=single_flight)
         own, produce = self.key(key), awaited(self._source(key, default_or_factory))
-        return cast("V", await self._aread(own, await self._loading.aget(own, produce)))
+        return cast("V", await self._aread(own, await loading.aget(own, produce, listed(tags))))
+
+    def _loading_with(self, ttl: Ttl, stale_ttl: Seconds | Default, stale_on: Errors, *, single_flight: bool) -> Loader:
+        """The namespace's loader, with the options of one call in the place of its own."""
+        usual = self._loading
+        if ttl is DEFAULT and stale_ttl is DEFAULT and stale_on is Exception and single_flight:
+            return usual
+        stale_ms = usual.rule.stale_ms if isinstance(stale_ttl, Default) else span_ms(stale_ttl, "stale_ttl")
+        if self._extension is not None:
+            refuse_stale_time(stale_ms)
+        rule = usual.rule._replace(
+            ttl=usual.rule.ttl if ttl is DEFAULT else ttl,
+            stale_ms=stale_ms,
+            stale_on=checked_errors(stale_on, stale_ms),
+            single_flight=single_flight,
+        )
+        return Loader(self._cache, usual.flights, rule, usual.pace)
 
     def _source(self, key: K, default_or_factory: object) -> Callable[[], object]:
         return source(default_or_factory, self._loader, key)
@@ -331,19 +471,27 @@ class RegionalNamespace(Namespace[K, V]):
     def key(self, key: K) -> Any:
         """The key of the node under which this region keeps the value of `key`."""
         plain = super().key(key)
-        listed = self._short_keys.get(plain) if self._short_keys and is_key(plain) else None
-        return listed or self._loading.rule.stored_key(plain)
+        known = self._short_keys.get(plain) if self._short_keys and is_key(plain) else None
+        return known or self._loading.rule.stored_key(plain)
 
     def __iter__(self) -> Iterator[K]:
         found = regional_keys(self._cache, self._prefix)
         self._short_keys = {guard: key for guard, key in found.items() if may_be_short(guard)}
         return (key for _, key in self._own(found))
 
-    def set(self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **conditions: Any) -> Version | None:
+    def set(
+        self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **options: Unpack[SetOptions]
+    ) -> Version | None:
         """As `Namespace.set`. It invalidates the key in all other regions."""
-        return super().set(key, value, ttl, **{"tags": (), **conditions})  # the native `set` writes no guard
+        options.setdefault("tags", ())  # a `set` without keywords may run in C, which writes no guard
+        return super().set(key, value, ttl, **options)
 
-    def setdefault(self, key: K, default: Any = None) -> Any:
+    put = set  # noqa: A003 - the method above is meant
+
+    def setdefault(self, key: K, default: Any = None, ttl: Seconds | Default | None = DEFAULT) -> Any:
         """As `Namespace.setdefault`. It counts as a load, so it invalidates nothing."""
-        own = self.key(key)
-        return self._read(own, self._defaults.get(own, lambda: default))
+        own, defaults = self.key(key), self._defaults
+        if ttl is not DEFAULT:  # it is exact, as in `set`
+            rule = defaults.rule._replace(ttl=ttl, stale_ms=0, negative_ttl=None)
+            defaults = Loader(self._cache, defaults.flights, rule, defaults.pace)
+        return self._read(own, defaults.get(own, lambda: default))

@@ -16,6 +16,12 @@ AsyncChange: TypeAlias = Callable[[Callable[[], Any], Iterable[Any]], Awaitable[
 """Makes a plain change of these keys without blocking the event loop, as `BlockingCalls.achange` does."""
 
 
+def refuse_stale_time(stale_ms: int) -> None:
+    """Raises `ConfigError` if a sliding namespace, or one of its calls, has a `stale_ttl`."""
+    if stale_ms:
+        raise ConfigError("sliding=True contradicts stale_ttl=: a value that is read would never become stale")
+
+
 class ReadExtension:
     """Extends the entries of one namespace. Raises `ConfigError` for options that cannot slide."""
 
@@ -26,8 +32,7 @@ class ReadExtension:
         self._ttl_ms = cache.forms.ttl_ms if ttl is DEFAULT else cache.forms.expiry(ttl, None, 0)
         if not self._ttl_ms:
             raise ConfigError("sliding=True needs a ttl=: the time without a read after which an entry ends")
-        if stale_ms:
-            raise ConfigError("sliding=True contradicts stale_ttl=: a value that is read would never become stale")
+        refuse_stale_time(stale_ms)
         #: The TTL of the namespace's writes. It includes the margin, so the reads that follow write nothing.
         self.written_ttl = timedelta(milliseconds=with_margin(self._ttl_ms))
 

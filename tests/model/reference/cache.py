@@ -177,6 +177,10 @@ class Cache:
         return ANY
 
     def add(self, key, value, ttl=DEFAULT, confirm=None, counter=False):
+        if self._options.regional and (confirm or counter):
+            raise ValueError("a regional value is neither pinned nor a counter")
+        if counter and ttl is DEFAULT:  # a counter has no stale time
+            ttl = NODE_TTL if self._options.ttl is DEFAULT else self._options.ttl
         if counter and type(value) is not int:
             raise TypeError("a counter begins with a whole number")
         if not self.set(key, value, ttl, if_absent=True):
@@ -188,7 +192,8 @@ class Cache:
         if self._present(key):
             return self.get(key, value)
         if self._options.regional:  # it counts as a load
-            return self.get_or_set(key, lambda: value, ttl)
+            exact = {} if ttl is DEFAULT else {"ttl": ttl, "stale_ttl": 0, "negative_ttl": None}
+            return self._load(key, lambda: value, self._options._replace(tags=(), **exact))
         self._world.store(self._slot(key), value, self._expiry(ttl), loaded=True)
         return value
 
@@ -221,6 +226,11 @@ class Cache:
         options = self._options._replace(tags=tags, stale_on=stale_on, **given)
         if stale_on is not Exception and not options.stale_ttl:
             raise ConfigError("stale_on needs a stale time")
+        if self._sliding and options.stale_ttl:
+            raise ConfigError("a value that slides never becomes stale")
+        return self._load(key, factory, options)
+
+    def _load(self, key, factory, options: Options):
         return self._read(key, Loader(self, options).get([key], lambda _: {key: factory()})[key])
 
     # ---- removing ---------------------------------------------------------------------------------------------------
@@ -300,7 +310,15 @@ class Namespace(Cache):
     def _tag_keys(self) -> list[str]:
         return []
 
-    def clear(self):
+    @property
+    def counter(self):
+        """Makes an object whose calls are those of the namespace. It is no call of the machine itself."""
+        return partial(Counter, self)
+
+    def clear(self, local=False):
+        if local:
+            self._world.evict([self._slot(key).key for key in self._all_keys()])
+            return
         for slot in map(self._slot, self._all_keys()):
             self._world.invalidate(slot.key) if slot.region else self._world.remove(slot)
 

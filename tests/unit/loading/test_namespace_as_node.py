@@ -1,0 +1,108 @@
+"""A namespace has the calls on keys that a node has, with the same arguments."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+
+import pytest
+
+from crdtcache import MISSING, ConfigError, Namespace, Node
+from crdtcache.loading.namespace import RegionalNamespace, SetOptions
+from tests.node_clock import FakeClock
+
+ONLY_OF_NODES = {"cached_many", "writes", "check_expiry"}  # two take a template, and one sweeps the whole node
+ON_ALL_KEYS = ["clear", "items", "keys", "popitem", "values"]
+
+
+def parameters(owner, name):
+    return list(inspect.signature(getattr(owner, name)).parameters.values())[1:]
+
+
+def calls_on_keys():
+    names = {name for name in dir(Node) if name[0] != "_" and callable(getattr(Node, name))} - ONLY_OF_NODES
+    return sorted(
+        name for name in names for each in parameters(Node, name)[:1] if each.name in ("key", "keys", "items")
+    )
+
+
+def described(some):
+    return [(each.name, each.kind, "sentinel" if type(each.default) is object else each.default) for each in some]
+
+
+def test_the_calls_on_keys_are_found():
+    assert {"get", "set", "aset", "get_many", "update"} <= {*calls_on_keys()}
+
+
+@pytest.mark.parametrize("kind", [Namespace, RegionalNamespace])
+@pytest.mark.parametrize("name", calls_on_keys() + ON_ALL_KEYS)
+def test_the_signatures_are_equal(kind, name):
+    own, nodes = parameters(kind, name), parameters(Node, name)
+    if own and own[-1].annotation == "Unpack[SetOptions]":
+        own[-1:] = [{each.name: each for each in nodes}[option] for option in SetOptions.__annotations__]
+    assert described(own) == described(nodes)
+    assert inspect.iscoroutinefunction(getattr(kind, name)) == inspect.iscoroutinefunction(getattr(Node, name))
+
+
+@pytest.fixture
+def cache():
+    return Node(listen=None, clock=FakeClock())
+
+
+@pytest.mark.parametrize("regional", [False, True])
+@pytest.mark.parametrize(
+    ("options", "written", "touched"), [({}, 60, 60), ({"sliding": True}, 62, 60), ({"stale_ttl": 5}, 65, 65)]
+)
+def test_the_twins_use_the_ttl_of_the_namespace(cache, regional, options, written, touched):
+    space = cache.namespace("s", ttl=60, regional=regional, **options)
+
+    async def use():
+        assert await space.aset("a", 1, tags=["t"]) == space.version("a")
+        assert [await space.aadd(key, 2) for key in "ab"] == [False, True]
+        assert (space.ttl("a"), space.ttl("b")) == (written, written)
+        assert await space.atouch("a")
+        assert space.ttl("a") == touched
+        await cache.ainvalidate_tags("t")
+        assert await space.aset("a", 3, if_present=True) is None
+        assert await space.adelete("b")
+
+    asyncio.run(use())
+    assert dict(space) == {}
+
+
+@pytest.mark.parametrize("regional", [False, True])
+def test_the_options_of_a_call_replace_those_of_the_namespace(cache, regional):
+    space = cache.namespace("s", ttl=60, stale_ttl=5, regional=regional)
+    space.get_or_set("a", 1, ttl=10, tags=["t"])
+    space.get_or_set("b", 2, stale_ttl=20)
+    space.setdefault("c", 3, ttl=7)
+    assert [space.ttl(key) for key in "abc"] == [15, 80, 7]
+    cache.invalidate_tags("t")
+    assert space.pop("a", MISSING) is MISSING
+    cache["other"] = 1
+    space.clear(local=True)
+    assert (space.get("b"), cache["other"]) == (None, 1)
+
+
+def test_the_plain_key_invalidates_a_regional_value_however_it_was_written(cache):
+    space = cache.namespace("s", regional=True)
+    for write in space.put, space.add, lambda *item: asyncio.run(space.aset(*item)):
+        write("a", 1)
+        assert space["a"] == 1
+        cache.delete("s:a")
+        assert "a" not in space
+
+
+def test_a_counter_has_no_stale_time(cache):
+    space = cache.namespace("s", ttl=60, stale_ttl=5)
+    assert space.add("a", 1, confirm="region", counter=True)
+    assert (space.counter("b").incr(2), asyncio.run(space.aincr("c", 3))) == (2, 3)
+    assert [cache.ttl(f"s:{key}") for key in "abc"] == [60, 60, 60]
+
+
+def test_options_that_contradict_the_namespace_are_refused(cache):
+    with pytest.raises(ValueError, match="ordinary namespace"):
+        cache.namespace("r", regional=True).add("a", 1, confirm="region")
+    with pytest.raises(ConfigError, match="contradicts stale_ttl"):
+        cache.namespace("s", ttl=60, sliding=True).get_or_set("a", 1, stale_ttl=5)
+    assert len(cache) == 0
