@@ -26,6 +26,8 @@ if TYPE_CHECKING:
         EncodeError,
         JoinRefused,
         KeyTypeError,
+        LockError,
+        LockNotOwnedError,
         NoAnswer,
         NotSaved,
         ValueTooLarge,
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
     )
     from crdtcache.loading.namespace import Namespace
     from crdtcache.node import Node
+    from crdtcache.runtime.lock import Lock
     from crdtcache.tuning import Tuning
     from crdtcache.values.custom_codec import MsgpackCodec
     from crdtcache.values.registry import register
@@ -51,6 +54,9 @@ __all__ = [
     "Event",
     "JoinRefused",
     "KeyTypeError",
+    "Lock",
+    "LockError",
+    "LockNotOwnedError",
     "MsgpackCodec",
     "Namespace",
     "NoAnswer",
@@ -82,6 +88,9 @@ _MODULES = {
     "Event": "crdtcache.cache.events",
     "JoinRefused": "crdtcache.errors",
     "KeyTypeError": "crdtcache.errors",
+    "Lock": "crdtcache.runtime.lock",
+    "LockError": "crdtcache.errors",
+    "LockNotOwnedError": "crdtcache.errors",
     "MsgpackCodec": "crdtcache.values.custom_codec",
     "Namespace": "crdtcache.loading.namespace",
     "Node": "crdtcache.node",

@@ -13,6 +13,8 @@ __all__ = [
     "EncodeError",
     "JoinRefused",
     "KeyTypeError",
+    "LockError",
+    "LockNotOwnedError",
     "NoAnswer",
     "NotSaved",
     "ValueTooLarge",
@@ -118,6 +120,30 @@ class KeyTypeError(CrdtCacheError, TypeError):
     Traceback (most recent call last):
         ...
     crdtcache.errors.KeyTypeError: ...
+    """
+
+
+class LockError(CrdtCacheError):
+    """Raised when a lock was not acquired within its `timeout`. The block has not run: skip the work, or try later.
+
+    >>> with cache.lock("report"), cache.lock("report", timeout=0):
+    ...     pass
+    Traceback (most recent call last):
+        ...
+    crdtcache.errors.LockError: the lock 'report' was not acquired...
+    """
+
+
+class LockNotOwnedError(CrdtCacheError):
+    """Raised at the end of a block whose lock has expired or was removed. Give the lock a longer `ttl`.
+
+    The block has run, perhaps beside another holder. It is no `LockError`, so that a retry does not run it twice.
+
+    >>> with cache.lock("report"):
+    ...     del cache["report"]
+    Traceback (most recent call last):
+        ...
+    crdtcache.errors.LockNotOwnedError: the lock 'report' expired...
     """
 
 

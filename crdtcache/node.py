@@ -89,6 +89,7 @@ from crdtcache.process.reloads import close_in_supervisor
 from crdtcache.process.steps import await_, block
 from crdtcache.process.wait import await_until, wait_until
 from crdtcache.runtime.blocking_calls import as_version
+from crdtcache.runtime.lock import Lock
 from crdtcache.runtime.lookups import Patience
 from crdtcache.tuning import Tuning
 from crdtcache.values.custom_codec import Codec
@@ -983,6 +984,23 @@ class Node(MutableMapping[K, V]):
             return await self.aset(key, value, ttl, if_absent=True) is not None
         patience = seconds(timeout)
         return await self._waiting.aelect(key, value, ttl, patience if _confirms(confirm) else None, counter=counter)
+
+    def lock(self, name: K, ttl: Seconds | None = 60.0, *, timeout: Seconds | None = None) -> Lock:
+        """A lock between the threads, tasks and processes of this region, for `with` and `async with`.
+
+        It is a confirmed `add` of the key `name`. So each side of a split has a holder, as has each region.
+
+        - `ttl`: when the lock ends by itself, in case its holder dies. It must be longer than the work.
+        - `timeout`: how long to try before `LockError` is raised; 0 for one attempt, None for ever.
+
+        The end of the block raises `LockNotOwnedError` if the lock was lost meanwhile. A plain `with` raises
+        `WouldBlock` inside an event loop.
+
+        >>> with cache.lock("lock:report", ttl="5m", timeout=10):
+        ...     print("one at a time")
+        one at a time
+        """
+        return Lock(self._loads, self._waiting, name, ttl, seconds(timeout))
 
     # ---- loading --------------------------------------------------------------------------------------------------
 

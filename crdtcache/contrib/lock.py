@@ -7,18 +7,19 @@ from __future__ import annotations
 
 import secrets
 import threading
-import time
 from contextlib import suppress
 from importlib import import_module
+from math import inf
 from types import SimpleNamespace
 from typing import Any, Self
 
-from crdtcache import CrdtCacheError
+from crdtcache import errors
 from crdtcache.contrib.adapter import time_to_live
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.outages import USUAL, strictly
 from crdtcache.node import assembly_of
-from crdtcache.process.wait import now
+from crdtcache.process.steps import block
+from crdtcache.runtime.lock import LockEntry
 from crdtcache.runtime.lookups import Patience
 
 _Error: Any = ValueError
@@ -30,11 +31,11 @@ with suppress(ImportError):  # code that comes from django-redis catches the err
 __all__ = ["Lock", "LockError", "LockNotOwnedError"]
 
 
-class LockError(CrdtCacheError, _Error):
+class LockError(errors.LockError, _Error):
     """The lock could not be acquired in time, or was used in a wrong order."""
 
 
-class LockNotOwnedError(LockError, _NotOwned):
+class LockNotOwnedError(LockError, errors.LockNotOwnedError, _NotOwned):
     """The lock has expired, and another process may hold it now."""
 
 
@@ -80,41 +81,33 @@ class Lock:
         token = token or secrets.token_hex(16)
         pause = self.sleep if sleep is None else sleep
         longest = self.blocking_timeout if blocking_timeout is None else blocking_timeout
-        end = now() + (float("inf") if longest is None else longest)
-        node, ttl = self._first_use.node(), time_to_live(self.timeout or None)
-        while not (
-            assembly_of(node).waiting.elect(self.name, token, ttl, self._wait_s, counter=False)
-            or assembly_of(node).loads.is_disabled
-        ):
-            if not (self.blocking if blocking is None else blocking) or now() + pause > end:
-                return False
-            time.sleep(pause)
+        if not (self.blocking if blocking is None else blocking):
+            longest = -inf
+        ttl = time_to_live(self.timeout or None)
+        if not block(self._entry().acquire(token, ttl, pause, inf if longest is None else longest)):
+            return False
         self.local.token = token
         return True
 
     def release(self) -> None:
         """Give the lock up. Raises `LockError` if it was not acquired, and `LockNotOwnedError` if it has expired."""
-        node, token = self._first_use.node(), getattr(self.local, "token", None)
         try:
-            self._check_owned()
-            node.delete(self.name)
-        except LockError:
-            raise
-        except BaseException:  # the caller is cancelled, or the replica is silent
-            threading.Thread(target=self._release_later, args=(token,), name="crdtcache lock", daemon=True).start()
-            raise
+            if not self._entry().release(self._token(), self._has):
+                raise LockNotOwnedError(f"the lock {self.name!r} has expired")
         finally:
             self.local.token = None
-        if self._wait_s is not None:
-            assembly_of(node).waiting.wait_region(self._wait_s)
 
-    def _release_later(self, token: object) -> None:
-        with suppress(CrdtCacheError):
-            if self._has(token, USUAL):
-                self._first_use.node().delete(self.name)
+    def _entry(self) -> LockEntry:
+        assembly = assembly_of(self._first_use.node())
+        return LockEntry(assembly.loads, assembly.waiting, self.name, self._wait_s)
 
-    def _has(self, token: object, patience: Patience) -> bool:
-        return token is not None and self._first_use.fetch(self.name, None, strictly(patience)) == token
+    def _token(self) -> object:
+        if (token := getattr(self.local, "token", None)) is None:
+            raise LockError(f"the lock {self.name!r} was not acquired")
+        return token
+
+    def _has(self, token: object) -> bool:
+        return token is not None and self._first_use.fetch(self.name, None, strictly(self._patience)) == token
 
     def locked(self) -> bool:
         """Whether any process holds the lock."""
@@ -122,7 +115,7 @@ class Lock:
 
     def owned(self) -> bool:
         """Whether this object holds the lock. Raises `NoAnswer` if the replica does not answer."""
-        return self._has(getattr(self.local, "token", None), self._patience)
+        return self._has(getattr(self.local, "token", None))
 
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         """Hold the lock for `additional_time` seconds longer, or with `replace_ttl` for so long from now."""
@@ -141,9 +134,7 @@ class Lock:
         return self.extend(self.timeout or 0, replace_ttl=True)
 
     def _check_owned(self) -> None:
-        if getattr(self.local, "token", None) is None:
-            raise LockError(f"the lock {self.name!r} was not acquired")
-        if not (self.owned() or assembly_of(self._first_use.node()).loads.is_disabled):
+        if not (self._has(self._token()) or assembly_of(self._first_use.node()).loads.is_disabled):
             raise LockNotOwnedError(f"the lock {self.name!r} has expired")
 
     def __enter__(self) -> Self:

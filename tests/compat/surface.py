@@ -36,7 +36,8 @@ REQUIRES = " requires "  # the one kind of line that may shrink: a required argu
 INHERITED = "inherited "  # from a class of another package: it is offered, but not ours to promise
 
 _INTERNAL = {"contrib.first_use", "contrib.outages"}
-_NOT_CONSTRUCTED = {"Namespace", "Subscription", "Watch"}  # a node makes them
+#: A node makes these, so their constructors are not public.
+_NOT_CONSTRUCTED = {"AsyncCached", "Cached", "CachedMany", "Counter", "Lock", "Namespace", "Subscription", "Watch"}
 _TOKEN = "kQ2mVx7TbN4cLw9RfZs1HdJ8pYe5GaU3"
 _TEXTS = ("none", "1", "1MB", "true", "0.1", "lru", "fast", _TOKEN)  # each variable accepts at least one of them
 _REQUESTS = (

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from django.db import connection, transaction
 
+import crdtcache
 from crdtcache import MISSING
 from crdtcache.config.times_and_sizes import DEFAULT
 from crdtcache.contrib.django import CrdtCache
@@ -154,7 +155,10 @@ class Application:
             self.items[key] = value
             return self.items.get(key), self.page(key)
 
-    def try_lock(self, key):
+    def try_lock(self, key, of_node=False):
+        if of_node and hasattr(crdtcache, "Lock"):  # the machine also runs on release 0.4.0
+            with self.node.lock(f"{self.items.name}:{key}", ttl=min(SPANS), timeout=0):
+                return True
         lock = self.django.lock(f"{self.items.name}:{key}", timeout=min(SPANS), blocking=False)
         if is_free := lock.acquire():
             lock.release()

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from copy import copy
 from functools import partial
 
+import crdtcache
 from crdtcache import MISSING
 from crdtcache.config.times_and_sizes import DEFAULT
 from tests.model.reference.cache import Cache, Counter, Namespace
@@ -125,6 +126,13 @@ class Node(Cache):
 
     def counter(self, key, ttl):
         return Counter(self, key, ttl)
+
+    @contextmanager
+    def lock(self, name, ttl, timeout):
+        if not self.add(name, "token", ttl):
+            raise crdtcache.LockError
+        yield
+        self.delete(name)
 
     def namespace(self, name, loader=None, sliding=False, **options):
         return Namespace(self, name, Options(**options), loader, sliding=sliding)

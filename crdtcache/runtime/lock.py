@@ -1,0 +1,138 @@
+"""A lock between the processes of a region: a confirmed `add` of a random token, which only its holder deletes.
+
+`LockEntry` has these rules. `Lock` is the result of `Node.lock`, and `contrib.lock` has the interface of redis-py.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from typing import Any, Final
+
+from crdtcache.cache.loader_api import Loads
+from crdtcache.config.times_and_sizes import Seconds
+from crdtcache.errors import CrdtCacheError, LockError, LockNotOwnedError
+from crdtcache.process.event_loops import aside, refuse_loop
+from crdtcache.process.steps import Poll, StepsTo, await_, block
+from crdtcache.process.wait import now
+from crdtcache.runtime.blocking_calls import BlockingCalls
+from crdtcache.runtime.lookups import Patience
+
+_REGION_S: Final = 1.0  # the longest wait for the acks of the region, as the default of `add`
+_PAUSE_S: Final = 0.02  # between two attempts; an attempt on a lock that is known to be held sends nothing
+_PATIENCE: Final = Patience(20.0, 20.0, strict=True)  # a release outlasts the replacement of a host's replica
+
+
+class LockEntry:
+    """The entry of one lock. `wait_s`: the longest wait for the region; None to decide on this node alone."""
+
+    def __init__(self, loads: Loads, waiting: BlockingCalls, key: Any, wait_s: float | None) -> None:
+        self.key = key
+        self._loads, self._waiting, self._wait_s = loads, waiting, wait_s
+
+    def acquire(self, token: object, ttl: Seconds | None, pause_s: float, longest_s: float) -> StepsTo[bool]:
+        """Try to store `token` for up to `longest_s`. A cancelled attempt takes its write back, as each `add` does."""
+        end_s = now() + longest_s
+        while True:
+            yield (attempt := _Attempt(self._waiting, self.key, token, ttl, self._wait_s))
+            if attempt.has_won or self._loads.is_disabled:
+                return True
+            if now() + pause_s > end_s:
+                return False
+            yield _Pause(self._loads.waiters, lambda: False, pause_s)
+
+    def holds(self, token: object) -> bool:
+        """Whether the entry has `token`. Raises `NoAnswer` if the replica does not answer."""
+        return block(self._waiting.lookups.fetch(self.key, None, _PATIENCE)) == token
+
+    def release(self, token: object, holds: Callable[[object], bool]) -> bool:
+        """Delete the entry if it still `holds` this token, and return whether it did."""
+        try:
+            if not (holds(token) or self._loads.is_disabled):
+                return False
+            self._loads.mapping.delete(self.key)
+        except BaseException:  # the caller is cancelled, or the replica is silent
+            threading.Thread(target=self._release_later, args=(token,), name="crdtcache lock", daemon=True).start()
+            raise
+        if self._wait_s is not None:
+            self._waiting.wait_region(self._wait_s)
+        return True
+
+    def _release_later(self, token: object) -> None:
+        with suppress(CrdtCacheError):
+            if self.holds(token):
+                self._loads.mapping.delete(self.key)
+
+
+class _Attempt:
+    """The step that makes one `add`, with the arguments of `BlockingCalls.elect`."""
+
+    has_won = False
+
+    def __init__(self, waiting: BlockingCalls, *arguments: Any) -> None:
+        self._waiting, self._arguments = waiting, arguments
+
+    def block(self) -> None:
+        self.has_won = self._waiting.elect(*self._arguments, counter=False)
+
+    async def await_(self) -> None:
+        self.has_won = await self._waiting.aelect(*self._arguments, counter=False)
+
+
+class _Pause(Poll):
+    """The step between two attempts. A thread just sleeps, so that the node's traffic does not wake it."""
+
+    def block(self) -> None:
+        time.sleep(self._most_s)
+
+
+class Lock:
+    """The result of `Node.lock`, for `with` and `async with`. It is not reentrant.
+
+    >>> with cache.lock("report"):
+    ...     "report" in cache
+    True
+    """
+
+    def __init__(self, loads: Loads, waiting: BlockingCalls, key: Any, ttl: Seconds | None, timeout_s: float) -> None:
+        self._entry = LockEntry(loads, waiting, key, _REGION_S)
+        self._ttl, self._timeout_s = ttl, timeout_s
+        #: The tokens of the blocks that are open. There are several only if callers share this object and one has
+        #: outlasted the TTL. Each exit takes the oldest, so the lock is not freed while its newest holder works.
+        self._tokens: deque[str] = deque()
+
+    def _acquire(self) -> StepsTo[None]:
+        token = os.urandom(16).hex()
+        if not (yield from self._entry.acquire(token, self._ttl, _PAUSE_S, self._timeout_s)):
+            raise LockError(
+                f"the lock {self._entry.key!r} was not acquired within timeout={self._timeout_s:g} s: it is held "
+                "elsewhere, or this node is not ready"
+            )
+        self._tokens.append(token)
+
+    def __enter__(self) -> None:
+        refuse_loop("with lock()", "async with node.lock(...)")
+        block(self._acquire())
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            if not self._entry.release(self._tokens.popleft(), self._entry.holds):
+                raise LockNotOwnedError(
+                    f"the lock {self._entry.key!r} expired or was removed before its block ended, so another caller "
+                    f"may have held it meanwhile; ttl={self._ttl!r} must be longer than the work"
+                )
+        except CrdtCacheError:
+            if kind is None:  # the block's own exception goes first, above all a cancellation
+                raise
+
+    async def __aenter__(self) -> None:
+        await await_(self._acquire())
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await aside(partial(copy_context().run, self.__exit__, kind))
