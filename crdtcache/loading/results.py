@@ -135,10 +135,11 @@ class Load:
         self.until_ms = 0 if self.is_overdue else self.old_until_ms
 
 
-def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
+def store(cache: Loads, rule: Rule, load: Load, began_ms: int, *, is_guess: bool = False) -> None:
     """Store the value of `load` unless it is outdated, and prepare copies for the callers that wait.
 
     If it is not to be stored, only `refresh` deletes the former value: that would invalidate other regions too.
+    `is_guess`: as in `Loads.put_loaded`.
     """
     key, result, flight = load.key, load.value, load.flight
     try:
@@ -172,7 +173,15 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int) -> None:
         if wanted:
             lag = SourceLag(rule.lag_ms, began_ms) if rule.lag_ms else None
             version = cache.put_loaded(
-                key, stored, ttl, load.as_of, rule.stale_ms, marks=load.marks, lag=lag, until_ms=load.until_ms
+                key,
+                stored,
+                ttl,
+                load.as_of,
+                rule.stale_ms,
+                marks=load.marks,
+                lag=lag,
+                until_ms=load.until_ms,
+                is_guess=is_guess,
             )
             load.is_stored = version is not None
             if result is not None:

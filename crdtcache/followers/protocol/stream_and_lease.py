@@ -189,6 +189,8 @@ class Attachment:
         follower, first = self.follower, not self.welcomed
         # first: frames that were buffered during a stall must not renew the lease
         follower.check_lease(reading.wall_ms)
+        if follower.near.guesses:
+            follower.near.forget([*follower.near.guesses])
         age_ms, tuning = reading.mono_ns // MS - echo_ms, follower.tuning
         if first or abs(wall_ms - reading.wall_ms) > tuning.max_drift_ms // 2:
             reading = self._sync_clock(wall_ms, clock, age_ms, reading)

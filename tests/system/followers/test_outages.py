@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -61,6 +62,43 @@ def test_no_condition_succeeds_on_a_guess(host):
         replica.process.send_signal(signal.SIGCONT)
         assert node.wait_replicated(timeout=30).ok
         assert replica("[cache['key'], cache.ttl('key') > 0]") == [5, True]
+
+
+def test_loaders_shield_their_source_in_an_outage_and_replace_no_value(host):
+    runs = []
+
+    def load(key):
+        runs.append(key)
+        return "loaded"
+
+    with Worker(host, one_copy_per_host=False) as replica, following(replica.address, loader=load) as node:
+        replica("cache.update(read='kept', written='old')")
+        replica.freeze()
+        eventually(lambda: not node.wait_ready(0))
+        with ThreadPoolExecutor(4) as pool:
+            assert [*pool.map(node.__getitem__, ["read"] * 8)] == ["loaded"] * 8
+        assert runs == ["read"]
+        assert node.set("read", "changed", if_present=True) is None
+        assert [node.get_or_set("written", number, tags=["tag"]) for number in (1, 2)] == [1, 1]
+        node.invalidate_tags("tag")
+        assert [node.get_or_set("written", number, tags=["tag"]) for number in (3, 4)] == [3, 3]
+        node["written"] = "own"
+        assert node.set("written", "new", if_present=True)
+        replica.process.send_signal(signal.SIGCONT)
+        assert node.wait_replicated(timeout=30).ok
+        assert [node.fetch("read"), node.fetch("written")] == ["kept", "new"]
+
+
+def test_a_worker_drops_what_it_has_loaded_when_its_paused_replica_goes_on(host):
+    """Unlike a follower of another host, it keeps its connection through the pause."""
+    with Worker(host) as replica:
+        assert replica("cache.wait_ready(60) and cache.set('key', 'kept')")
+        with Worker(host) as worker:
+            assert worker("cache.wait_ready(60)")
+            replica.freeze()
+            eventually(lambda: worker("[cache.get_or_set('key', 1), cache.get('key')]") == [1, 1])
+            replica.process.send_signal(signal.SIGCONT)
+            assert worker("cache.wait_ready(60) and cache.fetch('key')") == "kept"
 
 
 @pytest.mark.usefixtures("patient")
