@@ -107,3 +107,27 @@ def faults(node: Node) -> list[str]:
         ("the cached results", cached_functions(node, "computed again"), ["stored", "stored"]),
     ]
     return [f"{what!a:.40}: {found!a:.60}, not {due!a:.60}" for what, found, due in seen if repr(found) != repr(due)]
+
+
+def fill_0_4_0(node: Node) -> None:
+    """Tagged, pinned and regional values, after `fill`. Those written first are evicted from a memory of 100."""
+    for place in ("evicted", "recent"):
+        node.update({f"before {place}:{number}": number for number in range(150)})
+        node.set(f"{place} tagged", "valid", tags=[place, "both"])
+        node.set(f"{place} revoked", "invalid", tags=[f"{place} revoked", "both"])
+        node.invalidate_tags(f"{place} revoked")
+        node.set(f"{place} pinned", "held", expires_at=FAR, pin=True)
+        node.namespace("home", regional=True)[place] = "regional"
+
+
+def faults_0_4_0(node: Node) -> list[str]:
+    """How the node differs from one that `fill_0_4_0` has filled."""
+    home = node.namespace("home", regional=True)
+    seen = {
+        place: [
+            *(node.fetch(f"{place} {kind}") for kind in ("tagged", "revoked", "pinned")),
+            home.get_or_set(place, "lost"),
+        ]
+        for place in ("evicted", "recent")
+    }
+    return [f"{place}: {found}" for place, found in seen.items() if found != ["valid", None, "held", "regional"]]

@@ -20,17 +20,22 @@ SETTINGS = {"cluster": "golden", "maxsize": 100}
 WRITTEN_AT = 1_735_689_600  # long ago, so the folders are old whenever a test opens them
 
 
+def has_kinds_of_0_4_0(release: str) -> bool:
+    return release not in ("0.2.0", "0.3.0")
+
+
 def write(release: str, tree: Path) -> None:
     archive(release).extractall(tree)
     if (rows := output(tree, "rows")) not in map(Path.read_text, DATA.glob("rows-*.txt")):
         (DATA / f"rows-{release}.txt").write_text(rows)
+    fill = "contents.fill(node), contents.fill_0_4_0(node)" if has_kinds_of_0_4_0(release) else "contents.fill(node)"
     with running(tree, path=str(tree / "closed"), clock=WRITTEN_AT, **SETTINGS) as alone:
-        alone("contents.fill(node)")
+        alone(fill)
     with running(tree, cluster="golden", clock=WRITTEN_AT) as peer:
         peers = [peer("node.status()['address']")]
         member = Service(tree, peers=peers, path=str(tree / "killed"), clock=WRITTEN_AT, **SETTINGS)
         assert member("node.wait_ready(60, min_peers=1)")
-        peer("contents.fill(node)")
+        peer(fill)
         assert peer("node.wait_replicated(timeout=60).ok")
         faults = member("contents.faults(node)")
         assert not faults, faults

@@ -44,7 +44,8 @@ class Service:
 
     def stop(self) -> None:
         """End the service in good order."""
-        self.process.communicate(timeout=_ANSWER_S)
+        if self.process.returncode is None:
+            self.process.communicate(timeout=_ANSWER_S)
         assert self.process.returncode == 0
 
     def kill(self) -> None:

@@ -20,7 +20,7 @@ from crdtcache.storage.disk_format import (
 )
 from sim.engine import released
 from tests.compat import contents
-from tests.compat.golden import SETTINGS
+from tests.compat.golden import SETTINGS, has_kinds_of_0_4_0
 from tests.compat.release import DATA
 from tests.compat.rows import CHANGES, CONTEXT
 from tests.compat.service import running
@@ -84,6 +84,8 @@ def test_a_released_data_folder_opens_whole(packed, maxsize, tmp_path):
     for _ in range(2):  # the second time as this version has left it
         with opened(tmp_path, maxsize=maxsize) as node:
             assert contents.faults(node) == []
+            if has_kinds_of_0_4_0(packed.stem.partition("-")[2]):
+                assert contents.faults_0_4_0(node) == []
             assert not (tmp_path / "aside.db").exists()
 
 
