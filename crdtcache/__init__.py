@@ -9,6 +9,7 @@ takes about 150 ms).
 
 TYPE_CHECKING = False  # type checkers know this name; `from typing import` it would cost milliseconds
 if TYPE_CHECKING:
+    from crdtcache.cache.counter import Counter
     from crdtcache.cache.events import Event
     from crdtcache.cache.subscriptions import Subscription
     from crdtcache.cache.watch import Watch
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from crdtcache.core.entry import Version
     from crdtcache.core.report import Peer
     from crdtcache.errors import (
+        ArgumentTypeError,
         ConfigError,
         CounterError,
         CrdtCacheError,
@@ -30,9 +32,12 @@ if TYPE_CHECKING:
         LockNotOwnedError,
         NoAnswer,
         NotSaved,
+        StateError,
         ValueTooLarge,
         WouldBlock,
     )
+    from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo
+    from crdtcache.loading.cached_many import CachedMany
     from crdtcache.loading.namespace import Namespace
     from crdtcache.node import Node
     from crdtcache.runtime.lock import Lock
@@ -46,6 +51,13 @@ __all__ = [
     "DEFAULT",
     "MISSING",
     "TLS",
+    "Counter",
+    "CachedMany",
+    "CacheInfo",
+    "Cached",
+    "AsyncCached",
+    "StateError",
+    "ArgumentTypeError",
     "ConfigError",
     "Conflict",
     "CounterError",
@@ -80,8 +92,14 @@ _MODULES = {
     "DEFAULT": "crdtcache.config.times_and_sizes",
     "MISSING": "crdtcache.config.times_and_sizes",
     "TLS": "crdtcache.config.security",
+    "ArgumentTypeError": "crdtcache.errors",
+    "AsyncCached": "crdtcache.loading.cached",
+    "CacheInfo": "crdtcache.loading.cached",
+    "Cached": "crdtcache.loading.cached",
+    "CachedMany": "crdtcache.loading.cached_many",
     "ConfigError": "crdtcache.errors",
     "Conflict": "crdtcache.cluster.status",
+    "Counter": "crdtcache.cache.counter",
     "CounterError": "crdtcache.errors",
     "CrdtCacheError": "crdtcache.errors",
     "EncodeError": "crdtcache.errors",
@@ -93,13 +111,14 @@ _MODULES = {
     "LockNotOwnedError": "crdtcache.errors",
     "MsgpackCodec": "crdtcache.values.custom_codec",
     "Namespace": "crdtcache.loading.namespace",
-    "Node": "crdtcache.node",
     "NoAnswer": "crdtcache.errors",
+    "Node": "crdtcache.node",
     "NotSaved": "crdtcache.errors",
     "Peer": "crdtcache.core.report",
     "Region": "crdtcache.cluster.status",
     "RepairReport": "crdtcache.cluster.repair_on_request",
     "Replicated": "crdtcache.cluster.wait_replicated",
+    "StateError": "crdtcache.errors",
     "Subscription": "crdtcache.cache.subscriptions",
     "Tuning": "crdtcache.tuning",
     "ValueTooLarge": "crdtcache.errors",
@@ -110,7 +129,7 @@ _MODULES = {
 }
 
 
-def __getattr__(name: str) -> object:
+def _resolve(name: str) -> object:
     if name == "Unknown":
         import warnings
 
@@ -127,6 +146,10 @@ def __getattr__(name: str) -> object:
     found = getattr(import_module(module), name)
     globals()[name] = found  # the next use costs a dict lookup
     return found
+
+
+if not TYPE_CHECKING:  # a type checker that sees it accepts every misspelt import
+    __getattr__ = _resolve
 
 
 def __dir__() -> list[str]:

@@ -7,6 +7,7 @@ name, and the limit. A bug of the package itself raises `AssertionError`, never 
 from __future__ import annotations
 
 __all__ = [
+    "ArgumentTypeError",
     "ConfigError",
     "CounterError",
     "CrdtCacheError",
@@ -17,6 +18,7 @@ __all__ = [
     "LockNotOwnedError",
     "NoAnswer",
     "NotSaved",
+    "StateError",
     "ValueTooLarge",
     "WouldBlock",
 ]
@@ -36,14 +38,37 @@ class CrdtCacheError(Exception):
 
 
 class ConfigError(CrdtCacheError, ValueError):
-    """Fault: the caller's, in the constructor, `start()` or `Tuning`.
+    """Raised when a setting, a decorator's option or an argument of a call has an invalid value.
 
-    State: nothing was opened and nothing was started. Do: change the argument that the message names.
+    Nothing was opened, started or written. Change the argument that the message names.
 
     >>> Node(ttl="soon")
     Traceback (most recent call last):
         ...
     crdtcache.errors.ConfigError: ttl='soon': not a time; ...
+    """
+
+
+class ArgumentTypeError(CrdtCacheError, TypeError):
+    """Raised when an argument is missing, or of a kind that the call cannot use. Nothing was written.
+
+    >>> cache.on("set", prefix=5)
+    Traceback (most recent call last):
+        ...
+    crdtcache.errors.ArgumentTypeError: prefix=5: ...
+    """
+
+
+class StateError(CrdtCacheError, RuntimeError):
+    """Raised when a valid call comes at the wrong time, as from a signal handler that interrupts a change.
+
+    The call has done nothing. The message says what stands in its way.
+
+    >>> from crdtcache.testing import LocalCluster
+    >>> LocalCluster(2)[0]
+    Traceback (most recent call last):
+        ...
+    crdtcache.errors.StateError: a LocalCluster has its nodes from its `with` on...
     """
 
 

@@ -68,7 +68,7 @@ from crdtcache.config.times_and_sizes import (
 from crdtcache.core.entry import EXPIRES, VALUE, Entry, Packed, Version, version_of
 from crdtcache.core.report import STATS, Peer
 from crdtcache.core.wire.regional import regional_key
-from crdtcache.errors import ConfigError, EncodeError
+from crdtcache.errors import ArgumentTypeError, ConfigError, EncodeError
 from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo, Options, check_times, make_cached
 from crdtcache.loading.cached_many import CachedMany, make_cached_many
 from crdtcache.loading.call_keys import Tags, flattened, listed
@@ -318,7 +318,7 @@ class Node(MutableMapping[K, V]):
         return cls(**arguments)
 
     def __reduce_ex__(self, protocol: object) -> NoReturn:
-        raise TypeError(
+        raise ArgumentTypeError(
             "a Node cannot be copied or pickled: it is one member of a cluster, with an origin and sockets of its own; "
             "make another Node(...) with the same arguments, or take the contents, dict(node.items())"
         )
@@ -1541,13 +1541,13 @@ class Node(MutableMapping[K, V]):
             self._waiting.acks(version, to, timeout, skip_stalled=skip_stalled), timeout, "wait_replicated"
         )
 
-    def wait_seen(self, version: Version | str, timeout: Seconds | None = 5.0) -> bool:
+    def wait_seen(self, version: Version | str | None, timeout: Seconds | None = 5.0) -> bool:
         """Wait until the write of `version`, or a later one that replaces it, is here, with all earlier writes of its
         node.
 
         To read your own write on another node, send `str(version)` with the request. Returns whether it came within
         `timeout`. Raises ValueError for text that is no version, and `WouldBlock` inside an event loop: use `await
-        node.aseen()` there.
+        node.aseen()` there. None, the result of a `set` that wrote nothing, counts as seen.
 
         >>> version = cache.set("a", 1)
         >>> cache.wait_seen(str(version))
@@ -1555,12 +1555,16 @@ class Node(MutableMapping[K, V]):
         """
         refuse_loop("wait_seen()", "await node.aseen()")
         self._state.use()
+        if version is None:
+            return True
         seen = self._assembly.roles.cluster.seen(as_version(version), seconds(timeout))
         return self._waiting.wait(seen, timeout, "wait_seen")
 
-    async def aseen(self, version: Version | str, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
+    async def aseen(self, version: Version | str | None, timeout: Seconds | None = 5.0) -> bool:  # noqa: ASYNC109
         """Wait in trio or asyncio until the write of `version` is here. See `wait_seen`."""
         self._state.use()
+        if version is None:
+            return True
         seen = self._assembly.roles.cluster.seen(as_version(version), seconds(timeout))
         return await self._waiting.await_(seen, timeout, "wait_seen")
 
@@ -1758,7 +1762,7 @@ class _Decorator(Protocol):
 
 def _confirms(confirm: object) -> bool:
     if confirm not in (None, "region"):
-        raise ValueError(f"add(confirm={confirm!r}): 'region' or None")
+        raise ConfigError(f"add(confirm={confirm!r}): 'region' or None")
     return confirm is not None
 
 

@@ -14,7 +14,7 @@ from crdtcache.config.times_and_sizes import DEFAULT, MAX_MS, Default, Seconds, 
 from crdtcache.core.entry import Key, Packed, Value
 from crdtcache.core.map.internal_keys import counter_of, space_of
 from crdtcache.core.wire.regional import home_of, plain_key_of
-from crdtcache.errors import KeyTypeError
+from crdtcache.errors import ConfigError, KeyTypeError
 from crdtcache.native import compiled, extension
 from crdtcache.process.fork_hooks import rng
 from crdtcache.tuning import LONGEST_KEY
@@ -174,18 +174,18 @@ class ArgumentConverter:
             return now_ms + span - self.jitter_ms(span) if span else 0
         if expires_at is not None:
             if ttl is not DEFAULT:
-                raise ValueError("give ttl= or expires_at=, not both")
+                raise ConfigError("give ttl= or expires_at=, not both")
             expires = moment_ms(expires_at, "expires_at")
             if expires <= now_ms:
-                raise ValueError(f"expires_at={expires_at!r}: {now_ms - expires} ms ago; use delete(key)")
+                raise ConfigError(f"expires_at={expires_at!r}: {now_ms - expires} ms ago; use delete(key)")
             return expires
         if ttl is None:
             return 0
         span = milliseconds(ttl, "ttl")
         if span <= 0:
-            raise ValueError(f"ttl={ttl!r}: must be positive; ttl=None means never, and delete(key) removes")
+            raise ConfigError(f"ttl={ttl!r}: must be positive; ttl=None means never, and delete(key) removes")
         if now_ms + span > MAX_MS:
-            raise ValueError(f"ttl={ttl!r}: ends after Unix ms {MAX_MS}; ttl=None means never")
+            raise ConfigError(f"ttl={ttl!r}: ends after Unix ms {MAX_MS}; ttl=None means never")
         return now_ms + span
 
     def jitter_ms(self, span: int) -> int:

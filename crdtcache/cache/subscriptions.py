@@ -28,6 +28,7 @@ from crdtcache.cache.events import CHANGES, KINDS, LOCAL_KINDS, Event, Handler, 
 from crdtcache.core.entry import Key, Packed, key_bytes
 from crdtcache.core.events import Change
 from crdtcache.core.events import Event as Outcome
+from crdtcache.errors import ArgumentTypeError, ConfigError
 
 _MOST_WAITING = 10_000  # events for each handler
 _MOST_BYTES = 16_000_000  # of values in one buffer
@@ -124,9 +125,11 @@ class Subscription:
     def __call__(self, handler: Handler) -> Handler:
         """Subscribe `handler` and return it. Raises TypeError for an `async def`, because nothing would await it."""
         if not callable(handler):
-            raise TypeError(f"{handler!r} is not callable; a handler takes one Event")
+            raise ArgumentTypeError(f"{handler!r} is not callable; a handler takes one Event")
         if inspect.iscoroutinefunction(handler):
-            raise TypeError(f"{handler!r} is async; a handler is a plain function (put the event into your own queue)")
+            raise ArgumentTypeError(
+                f"{handler!r} is async; a handler is a plain function (put the event into your own queue)"
+            )
         self._handlers = (*self._handlers, handler)
         self._owner.add(self)
         return handler
@@ -259,12 +262,12 @@ class Subscriptions:
         Raises ValueError for an unknown kind or scope, TypeError for a prefix of another type.
         """
         if scope not in ("every", "one"):
-            raise ValueError(f"scope={scope!r}: 'every' node runs the handler, or only 'one'")
+            raise ConfigError(f"scope={scope!r}: 'every' node runs the handler, or only 'one'")
         for kind in kinds:
             if kind not in KINDS:
-                raise ValueError(f"on({kind!r}): there is no such event; there are {', '.join(KINDS)}")
+                raise ConfigError(f"on({kind!r}): there is no such event; there are {', '.join(KINDS)}")
         if prefix.__class__ not in (str, bytes, tuple):
-            raise TypeError(f"prefix={prefix!r}: text for str keys, bytes for bytes keys, a tuple for tuples")
+            raise ArgumentTypeError(f"prefix={prefix!r}: text for str keys, bytes for bytes keys, a tuple for tuples")
         hash(prefix)  # a tuple with a list in it begins no key
         subscription = Subscription(self, tuple(dict.fromkeys(kinds)) or KINDS, prefix, once=scope == "one")
         if handler is not None:

@@ -15,6 +15,7 @@ from types import TracebackType
 
 from crdtcache.cache.events import Event
 from crdtcache.cache.subscriptions import Buffer, Subscription
+from crdtcache.errors import ConfigError
 from crdtcache.process.event_loops import refuse_loop, sleeper
 
 _POLL_S = 0.5  # how often a thread that waits checks whether the process ends
@@ -72,7 +73,7 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
     def __init__(self, subscription: Subscription, buffer: int) -> None:
         self._subscription = subscription
         if buffer < 1:
-            raise ValueError(f"buffer={buffer!r}: a number of events, at least 1")
+            raise ConfigError(f"buffer={buffer!r}: a number of events, at least 1")
         self._inbox = _Inbox(subscription, buffer)
         self._buffer, self._wakers = self._inbox.buffer, self._inbox.wakers
 

@@ -17,7 +17,7 @@ from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Key, Value, Version
 from crdtcache.core.map.internal_keys import text_of
 from crdtcache.core.report import Peer, peer_of
-from crdtcache.errors import JoinRefused
+from crdtcache.errors import ConfigError, JoinRefused
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.calls import Done, Until, Wait, cancel
 from crdtcache.followers.protocol.messages import portable_value
@@ -325,7 +325,7 @@ class _Asking(Generic[T]):
             if not call.done:
                 self._connection.follower.calls.abandon(call)
         if call.error:
-            raise ValueError(call.error)
+            raise ConfigError(call.error)
         return self._result(result, call.sent)
 
     def cancel(self) -> None:

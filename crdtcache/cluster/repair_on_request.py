@@ -14,6 +14,7 @@ from contextlib import AbstractContextManager
 from typing import NamedTuple
 
 from crdtcache.core.replica import Replica
+from crdtcache.errors import ConfigError
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable, now
 
@@ -58,7 +59,7 @@ class Repairing:
             up = [each for each in replica.report.peers() if each.connected and peer in (None, each.name)]
             self._before = replica.report.stats()
         if peer is not None and not up:
-            raise ValueError(f"repair({peer!r}): no peer of that name is connected")
+            raise ConfigError(f"repair({peer!r}): no peer of that name is connected")
         self._to_come = [each.origin for each in up if not each.indirect]  # partial members of 0.2.0 run no sessions
 
     def step(self) -> bool:

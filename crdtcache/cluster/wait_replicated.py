@@ -17,6 +17,7 @@ from typing import Literal, NamedTuple
 from crdtcache.core.entry import Version
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import MemberRow
+from crdtcache.errors import ConfigError
 from crdtcache.followers.protocol.barrier import Barrier, Barriers
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.served_followers import FollowerState
@@ -60,7 +61,7 @@ Stalled = dict[int, list[Version]]
 def check_reach(to: object) -> None:
     """Raise ValueError unless `to` is a `Reach`."""
     if to not in ("one", "region", "majority", "regions", "all") and (type(to) is not int or to < 0):
-        raise ValueError(f"wait_replicated(to={to!r}): one, region, majority, regions, all, or a number of nodes")
+        raise ConfigError(f"wait_replicated(to={to!r}): one, region, majority, regions, all, or a number of nodes")
 
 
 def report_losses(result: Replicated, writer: FollowerState | Queue) -> Replicated:

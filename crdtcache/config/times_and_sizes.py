@@ -17,7 +17,7 @@ from enum import Enum
 from numbers import Real
 from typing import Final, TypeAlias
 
-from crdtcache.errors import ConfigError
+from crdtcache.errors import ArgumentTypeError, ConfigError
 
 Seconds: TypeAlias = "float | int | timedelta | str"
 
@@ -112,15 +112,15 @@ def milliseconds(time: object, name: str) -> int:
         ms = whole + bool(rest)
     elif isinstance(time, (int, float)) and not isinstance(time, bool):
         if not -MAX_MS < time * 1_000 < MAX_MS:  # also refuses NaN
-            raise ValueError(f"{name}={time!r}: not a time; {name}=None means never")
+            raise ConfigError(f"{name}={time!r}: not a time; {name}=None means never")
         # Rounded first: 1.1 * 1000 is 1100.0000000000002, which would become 1101.
         ms = -int(-round(time * 1_000, 6) // 1) or int(time > 0)
     elif isinstance(time, (Real, Decimal)) and not isinstance(time, bool):  # of numpy, or of a database
         ms = milliseconds(float(time), name)
     else:
-        raise TypeError(f"{name}={time!r}: a number of seconds, a timedelta, or text such as '1h30m'")
+        raise ArgumentTypeError(f"{name}={time!r}: a number of seconds, a timedelta, or text such as '1h30m'")
     if not -MAX_MS < ms < MAX_MS:
-        raise ValueError(f"{name}={time!r}: beyond {MAX_MS // 1000} seconds; {name}=None means never")
+        raise ConfigError(f"{name}={time!r}: beyond {MAX_MS // 1000} seconds; {name}=None means never")
     return ms
 
 
@@ -137,7 +137,7 @@ def span_ms(time: object, name: str) -> int:
     """As `milliseconds`, for a span that may be zero but not negative."""
     ms = milliseconds(time, name)
     if ms < 0:
-        raise ValueError(f"{name}={time!r}: must not be negative")
+        raise ConfigError(f"{name}={time!r}: must not be negative")
     return ms
 
 
@@ -168,7 +168,7 @@ def _parse_time(text: str, name: str) -> int:
         total += float(part[1]) * _TIME_UNITS[part[2]]
         at = part.end()
     if not stripped or at < len(stripped):
-        raise ValueError(f"{name}={text!r}: not a time; write 90, '90s', '1h30m' or '250ms' (units: ms s m h d w)")
+        raise ConfigError(f"{name}={text!r}: not a time; write 90, '90s', '1h30m' or '250ms' (units: ms s m h d w)")
     ms = -int(-round(min(total, MAX_MS), 6) // 1)
     if not months and len(_parsed) < _MOST_PARSED:
         _parsed[text] = ms
@@ -186,7 +186,7 @@ def moment_ms(moment: object, name: str) -> int:
     """
     if isinstance(moment, datetime):
         if moment.tzinfo is None:
-            raise ValueError(f"{name}={moment!r}: has no time zone; use datetime.now(timezone.utc) + ...")
+            raise ConfigError(f"{name}={moment!r}: has no time zone; use datetime.now(timezone.utc) + ...")
         return milliseconds(moment.timestamp(), name)
     return milliseconds(moment, name)
 
@@ -220,12 +220,12 @@ def byte_count(size: object, name: str, *, may_be_zero: bool = False) -> int:
         part = _SIZE.fullmatch(size.strip().lower())
         unit = part[2].removesuffix("b") if part is not None else ""
         if part is None or unit not in _SIZE_UNITS:
-            raise ValueError(f"{name}={size!r}: not a size; write 1000000, '256MB' or '256MiB'")
+            raise ConfigError(f"{name}={size!r}: not a size; write 1000000, '256MB' or '256MiB'")
         count = int(min(float(part[1]) * _SIZE_UNITS[unit], _MOST_BYTES))
     else:
-        raise TypeError(f"{name}={size!r}: a whole number of bytes, or text such as '256MB'")
+        raise ArgumentTypeError(f"{name}={size!r}: a whole number of bytes, or text such as '256MB'")
     if count < 0 or not (count or may_be_zero):
-        raise ValueError(f"{name}={size!r}: must be positive")
+        raise ConfigError(f"{name}={size!r}: must be positive")
     return count
 
 

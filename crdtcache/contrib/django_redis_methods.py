@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from crdtcache.contrib.adapter import Adapter
+from crdtcache.errors import ConfigError
 from crdtcache.node import assembly_of
 from crdtcache.server.redis.glob import matcher
 
@@ -51,7 +52,9 @@ class DjangoRedisMethods(Adapter):
         prefix, version = self.key_prefix if prefix is None else prefix, self.version if version is None else version
         before, found, after = self.key_func("\0", prefix, version).partition("\0")
         if not found:
-            raise ValueError("keys cannot be searched, because the KEY_FUNCTION of this cache does not keep their text")
+            raise ConfigError(
+                "keys cannot be searched, because the KEY_FUNCTION of this cache does not keep their text"
+            )
         node, matches = self._reach(before), matcher(pattern.encode())
         known: list[Any] = assembly_of(node).reader.known_keys(before)
         named = {

@@ -23,6 +23,7 @@ except ImportError as error:
 
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import Seconds
+from crdtcache.errors import StateError
 
 __all__ = ["Cache", "current", "lifespan"]
 
@@ -57,7 +58,7 @@ async def current(connection: HTTPConnection) -> Node[Any, Any]:
     """
     node: Node[Any, Any] | None = getattr(connection.state, "crdtcache", None)
     if node is None:
-        raise RuntimeError("this app has no node: make it with FastAPI(lifespan=lifespan(node))")
+        raise StateError("this app has no node: make it with FastAPI(lifespan=lifespan(node))")
     return node
 
 

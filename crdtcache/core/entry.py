@@ -26,7 +26,7 @@ import msgpack
 import xxhash
 
 from crdtcache.core.clock import GUARDING, MARKED, PIN, STEP
-from crdtcache.errors import EncodeError, KeyTypeError
+from crdtcache.errors import ConfigError, EncodeError, KeyTypeError
 
 Key: TypeAlias = "str | bytes | int | tuple[Key, ...]"
 
@@ -101,7 +101,7 @@ class Version(NamedTuple):
         except ValueError:
             version = cls(0, 0)
         if str(version) != text:  # int() takes signs, spaces and underscores as well
-            raise ValueError(f"{text!r} is not a version: 16 hex digits, '-', 16 hex digits")
+            raise ConfigError(f"{text!r} is not a version: 16 hex digits, '-', 16 hex digits")
         return version
 
 

@@ -23,13 +23,13 @@ import functools
 import inspect
 from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping
 from types import MethodType
-from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, Self, TypeVar, cast, overload
 
 from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.special_marks import is_shared
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
-from crdtcache.errors import ConfigError
+from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.loading.after_commit import Saving
 from crdtcache.loading.call_keys import KeyOf, Tags, TagsOf, key_maker, tag_maker
 from crdtcache.loading.failure_backoff import Errors, checked_errors
@@ -59,7 +59,11 @@ _MOST: Final = 1_024  # keys that each function remembers
 
 
 class CacheInfo(NamedTuple):
-    """As `functools.lru_cache` reports it. `maxsize` is the node's; a function has no room of its own."""
+    """As `functools.lru_cache` reports it. `maxsize` is the node's; a function has no room of its own.
+
+    >>> cache.cache_info().currsize
+    0
+    """
 
     hits: int
     misses: int
@@ -72,6 +76,10 @@ class Cached(functools.partial[Any], Generic[P, R]):
 
     The calls raise what the function raises, and TypeError if an argument cannot be part of a key. A result that
     cannot be stored is returned all the same (`results`).
+
+    >>> square = cache.cached(key="square:{x}")(lambda x: x * x)
+    >>> square(3), square.key(3), square.invalidate(3)
+    (9, 'square:3', True)
     """
 
     __wrapped__: Callable[P, R]
@@ -110,7 +118,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
         if not self.args and self.key_of.names[:1] == ("cls",) and not (args and isinstance(args[0], type)):
             # From Python 3.13 on, `classmethod` binds only calls. The first argument would be taken for the class.
             name = self.__wrapped__.__qualname__
-            raise TypeError(
+            raise ArgumentTypeError(
                 f"the class is missing: write {name}.__func__.key({name.rpartition('.')[0]}, ...), or the like"
             )
         return self.rule.stored_key(self.key_of(self.args + args, kwargs))
@@ -215,10 +223,21 @@ class Cached(functools.partial[Any], Generic[P, R]):
         """A method. Its `__call__` would ask `mock.create_autospec` for `self`, too."""
         self.__dict__.pop("__call__", None)
 
+    # `self` is a Callable here, because only then does mypy choose an overload by the first parameter.
+    @overload  # the first parameter takes anything, so the kind of method is unknown
+    def __get__(  # type: ignore[misc]
+        self: Callable[Concatenate[object, ...], R], obj: object, owner: type
+    ) -> Cached[..., R]: ...
+    @overload  # a class method
+    def __get__(  # type: ignore[misc]
+        self: Callable[Concatenate[type[Any], Q], R], obj: object, owner: type
+    ) -> Cached[Q, R]: ...
     @overload
-    def __get__(self, obj: None, owner: type | None = None) -> Cached[P, R]: ...
+    def __get__(self, obj: None, owner: type | None = None) -> Self: ...
     @overload
-    def __get__(self: Cached[Concatenate[S, Q], R], obj: S, owner: type | None = None) -> Cached[Q, R]: ...
+    def __get__(self: Callable[Concatenate[S, Q], R], obj: S, owner: type | None = None) -> Cached[Q, R]: ...
+    @overload  # a static method
+    def __get__(self, obj: object, owner: type | None = None) -> Self: ...
     def __get__(self, obj: object, owner: type | None = None) -> Any:
         if obj is None:
             return self
@@ -242,7 +261,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
 
 
 class AsyncCached(Cached[P, Coroutine[Any, Any, T]]):
-    """A cached coroutine function: calling and refreshing is awaited in trio or asyncio, the rest is plain."""
+    """As `Cached`, for a coroutine function. Calls and `refresh` are awaited; the other methods are plain."""
 
     async def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Run the function whatever is cached, and store what it returns."""
@@ -307,11 +326,11 @@ def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
         if not kwargs and (key := key_of.quick(args)) is not None:
             return key
         if key_of.later:
-            raise TypeError(key_of)
+            raise ArgumentTypeError(key_of)
         for argument in (*args, *kwargs.values()):
             kind = argument.__class__
             if kind not in _REMEMBERED or (kind in (str, bytes) and len(argument) > _LONGEST):
-                raise TypeError(argument)
+                raise ArgumentTypeError(argument)
         return key_of(args, kwargs)
 
     # `typed`: 1 and True are two arguments.

@@ -24,11 +24,11 @@ import functools
 import re
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
 
 from crdtcache.cache.loader_api import Loads
 from crdtcache.config.times_and_sizes import MISSING
-from crdtcache.errors import ConfigError
+from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.loading import id_spellings
 from crdtcache.loading.cached import Cached, Options, check_function, is_async
 from crdtcache.loading.call_keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
@@ -40,7 +40,9 @@ from crdtcache.loading.sync_and_async import Steps
 from crdtcache.process.steps import await_, block
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
 R = TypeVar("R")
+S = TypeVar("S")
 
 _ID_FIELD: Final = re.compile(r"\{\{|\{0?(?=[}:!.\[])")  # the beginning of "{}", "{0}" or "{:08d}"; or a literal brace
 
@@ -64,14 +66,14 @@ class _Ids:
     def given(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         """The argument of a call."""
         if len(args) <= self._position and self.name not in kwargs:
-            raise TypeError(f"{self.function}() is missing its argument {self.name}")
+            raise ArgumentTypeError(f"{self.function}() is missing its argument {self.name}")
         return args[self._position] if len(args) > self._position else kwargs[self.name]
 
     def of(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[Any]:
         """The ids of a call, each once."""
         ids = self.given(args, kwargs)
         if isinstance(ids, str | bytes) or not isinstance(ids, Iterable):
-            raise TypeError(
+            raise ArgumentTypeError(
                 f"the argument {self.name} of {self.function} is a {type(ids).__name__}, and a list of ids is needed; "
                 f"if another parameter takes the list, write ignore=[{self.name!r}] or name {{{self.name}}} in key="
             )
@@ -139,7 +141,9 @@ class _Batch(Call):
     def split(self, result: Any, loads: list[Load]) -> Sequence[Any]:
         if not isinstance(result, Mapping):
             name, kind = self._function.ids.function, type(result).__name__
-            raise TypeError(f"{name} has returned a {kind}; cached_many needs a mapping, such as {{row.id: row, ...}}")
+            raise ArgumentTypeError(
+                f"{name} has returned a {kind}; cached_many needs a mapping, such as {{row.id: row, ...}}"
+            )
         # By key: the id "7" from a URL comes back from the database as 7, and must not be stored as missing.
         by_key = {self._keys[each]: value for each, value in result.items() if each in self._keys}
         unasked = dict.fromkeys(each for each in result if each not in self._keys)
@@ -166,11 +170,29 @@ class _Batch(Call):
 
 
 class CachedMany(Cached[P, R]):
-    """A function of `cached_many`. `key`, `peek` and `put` take one id in the place of the list."""
+    """As `Cached`, for a function of `cached_many`. `key`, `peek` and `put` take one id in the place of the list."""
 
     ids: _Ids
     is_async: bool
     _declared: Any  # this object, or the method of which it is a bound copy
+
+    if TYPE_CHECKING:  # a bound copy is a `CachedMany` too
+
+        @overload  # the first parameter takes anything, so the kind of method is unknown
+        def __get__(  # type: ignore[misc]
+            self: Callable[Concatenate[object, ...], R], obj: object, owner: type
+        ) -> CachedMany[..., R]: ...
+        @overload  # a class method
+        def __get__(  # type: ignore[misc]
+            self: Callable[Concatenate[type[Any], Q], R], obj: object, owner: type
+        ) -> CachedMany[Q, R]: ...
+        @overload
+        def __get__(self, obj: None, owner: type | None = None) -> Self: ...
+        @overload
+        def __get__(self: Callable[Concatenate[S, Q], R], obj: S, owner: type | None = None) -> CachedMany[Q, R]: ...
+        @overload  # a static method
+        def __get__(self, obj: object, owner: type | None = None) -> Self: ...
+        def __get__(self, obj: object, owner: type | None = None) -> Any: ...
 
     def key(self, /, *args: Any, **kwargs: Any) -> Any:
         """The key of one id."""

@@ -34,7 +34,7 @@ import msgpack
 from crdtcache.cache.long_keys import SHORT_TEXT
 from crdtcache.core.entry import Key, Packed, key_bytes
 from crdtcache.core.map.internal_keys import begins_with
-from crdtcache.errors import ConfigError, EncodeError
+from crdtcache.errors import ArgumentTypeError, ConfigError, EncodeError
 from crdtcache.loading.function_names import Names, class_name, has_identity, identity, outer_names, plain_name
 from crdtcache.values.format import HALVES, encode_tree
 from crdtcache.values.subclasses import scalar_of
@@ -240,7 +240,7 @@ class _ByArguments(KeyOf):
 
     def _refuse(self, name: str, error: EncodeError) -> NoReturn:
         shared = " if all objects share their results" if name == "self" else ""
-        raise TypeError(
+        raise ArgumentTypeError(
             f"the argument {name} of {self.name} cannot be part of a key: {error}; leave it out with "
             f"ignore=[{name!r}]{shared}, give its class a __cache_key__, or give key= a template such as "
             f"'name:{{{name}.id}}'"
@@ -411,7 +411,7 @@ class _ByTemplate(KeyOf):
         """The value of a field, and its text."""
         value, _ = _formatter.get_field(field, (), bound)
         if not isinstance(value, _PLAIN):
-            raise TypeError(
+            raise ArgumentTypeError(
                 f"{self.given} of {self.name}: {{{field}}} is a {value.__class__.__name__}, whose text "
                 f"may differ from run to run; use an attribute such as {{{field}.id}}, or give a function instead"
             )
@@ -489,7 +489,7 @@ class _ByFunction(KeyOf):
         return isinstance(writer, _ByFunction) and writer.make is self.make and not self.version
 
     def owns(self, key: object) -> bool:  # noqa: ARG002 - it cannot be known from the key
-        raise TypeError(
+        raise ArgumentTypeError(
             f"cache_clear() of {self.name}: key= is a function, which does not say which keys it can make; "
             f"use invalidate(...) per call"
         )
@@ -561,7 +561,7 @@ def by_name(key_of: KeyOf, bound: Mapping[str, Any]) -> Call:
             given[name] = bound[name]
         elif parameter.default is parameter.empty and parameter.kind not in _VARIADIC:
             if name not in key_of.ignored:
-                raise TypeError(f"{key_of.name} needs {name}")
+                raise ArgumentTypeError(f"{key_of.name} needs {name}")
             given[name] = None
     call = inspect.BoundArguments(key_of.signature, given)
     call.apply_defaults()

@@ -19,7 +19,7 @@ from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Final, TypeVar, cast
 
-from crdtcache.errors import ConfigError
+from crdtcache.errors import ConfigError, StateError
 from crdtcache.loading.transactions import Transaction, current, owner, unseen, worker_of
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -90,7 +90,7 @@ class Deferred:
         block.end(committed=error is None)
         if unseen.end(block, removes=was_blind):
             if error is None:
-                raise RuntimeError(_CURE)
+                raise StateError(_CURE)
             error.add_note(_CURE)
 
     async def __aenter__(self) -> None:

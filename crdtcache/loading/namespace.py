@@ -226,7 +226,7 @@ class Namespace(MutableMapping[K, V]):
     def _ttl_of_add(self, ttl: Seconds | Default | None, confirm: object, *, counter: bool) -> Seconds | Default | None:
         """The time to live of an `add`. Raises ValueError for options that a regional value cannot have."""
         if self._loading.rule.home is not None and (confirm or counter):
-            raise ValueError(
+            raise ConfigError(
                 "a regional value can be neither pinned nor a counter; use an ordinary namespace for add(confirm=...) "
                 "and add(counter=True)"
             )

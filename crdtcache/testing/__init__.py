@@ -33,6 +33,7 @@ import trio
 from crdtcache import Node, Tuning
 from crdtcache.config.times_and_sizes import Seconds, moment_ms, seconds, span_ms
 from crdtcache.core.clock import Reading
+from crdtcache.errors import ArgumentTypeError, ConfigError, StateError
 from crdtcache.node import assembly_of
 from crdtcache.process.event_loops import refuse_loop
 from crdtcache.process.wait import await_until, wait_until
@@ -104,9 +105,9 @@ class LocalCluster(Sequence[Node[Any, Any]]):
 
     def __init__(self, n: int = 3, *, regions: Sequence[str] = ("node",), **settings: Any) -> None:
         if n < 1 or not regions or isinstance(regions, str):
-            raise ValueError(f"LocalCluster({n}, regions={regions!r}): at least one node, and a list of regions")
+            raise ConfigError(f"LocalCluster({n}, regions={regions!r}): at least one node, and a list of regions")
         if own := ", ".join(sorted(_OWN & settings.keys())):
-            raise TypeError(f"LocalCluster gives each node its own {own}; regions=[...] says where they are")
+            raise ArgumentTypeError(f"LocalCluster gives each node its own {own}; regions=[...] says where they are")
         self._settings = {"cluster": f"test-{secrets.token_hex(4)}", "tuning": _QUICK, **settings}
         dealt = [regions[i % len(regions)] for i in range(n)]
         self._regions = {f"{region}-{dealt[: i + 1].count(region)}": region for i, region in enumerate(dealt)}
@@ -151,7 +152,7 @@ class LocalCluster(Sequence[Node[Any, Any]]):
 
     def _check_began(self) -> None:
         if not self._nodes:
-            raise RuntimeError("a LocalCluster has its nodes from its `with` on: with LocalCluster(2) as cluster: ...")
+            raise StateError("a LocalCluster has its nodes from its `with` on: with LocalCluster(2) as cluster: ...")
 
     def _have_met(self) -> bool:
         return all(len(node.peers) >= len(self) - 1 and node.status()["ready"] is True for node in self)
@@ -230,7 +231,7 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         places = enumerate(self._regions.items())
         found = [name for number, (name, region) in places if place in (number, number - len(self), name, region)]
         if not found:
-            raise ValueError(f"{place!r} is no node and no region of this cluster: {', '.join(self._regions)}")
+            raise ConfigError(f"{place!r} is no node and no region of this cluster: {', '.join(self._regions)}")
         return found
 
     # ---- results --------------------------------------------------------------------------------------------------

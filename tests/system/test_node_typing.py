@@ -1,8 +1,7 @@
 """The types that a user sees: mypy and pyright agree with every line of `typed_use.py`, the refused ones included.
 
 pyright is no dependency of the tests, because it fetches its own program when it first runs: where it is installed
-(`pip install pyright && pyright --version`), it is asked too. What neither can see is a cached function below
-@classmethod: only a plain function loses its first parameter there.
+(`pip install pyright && pyright --version`), it is asked too.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from pathlib import Path
 import pytest
 
 USE = Path(__file__).with_name("typed_use.py")
-TOP = USE.parent.parent
+TOP = USE.parents[2]
 
 
 @pytest.mark.slow

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from typing import Any, assert_type
 
-from crdtcache import MISSING, Event, Namespace, Node, RepairReport, Version
+import crdtcache
+from crdtcache import MISSING, Cached, CacheInfo, Counter, Event, Lock, Namespace, Node, RepairReport, Version
 from crdtcache.testing import LocalCluster
 
 untyped = Node(["10.0.0.1"], ttl="5m")
@@ -219,3 +220,43 @@ Node(codec=5)  # type: ignore[arg-type]
 Node(loader=lambda key: 5)
 cache.on("set", prefix="a", call=lambda event: print(event.key, event.value))
 cache.on("sett")  # type: ignore[arg-type]
+
+
+class Catalogue:
+    @classmethod
+    @cache.cached
+    def of_class(cls, number: int) -> str:
+        return str(number)
+
+    @staticmethod
+    @cache.cached
+    def static(number: int) -> str:
+        return str(number)
+
+    @staticmethod
+    @cache.cached
+    def of_anything(thing: object) -> str:
+        return str(thing)
+
+    @cache.cached_many(key="item:{}")
+    def many(self, numbers: list[int]) -> dict[int, str]:
+        return dict.fromkeys(numbers, "")
+
+
+assert_type(Catalogue.of_class(1), str)
+assert_type(Catalogue().of_class(1), str)
+Catalogue.of_class("1")  # type: ignore[arg-type]
+assert_type(Catalogue.of_anything(1), str)
+assert_type(Catalogue.static(1), str)
+assert_type(Catalogue().static(1), str)
+Catalogue().static("1")  # type: ignore[arg-type]
+assert_type(Catalogue().many([1]), dict[int, str])
+Catalogue().many.invalidate(1)
+
+named: Cached[[int], str | None] = kept
+assert_type(cache.wait_seen(cache.set("a", 1)), bool)
+assert_type(cache.counter("a"), Counter)
+assert_type(cache.cache_info(), CacheInfo)
+assert_type(cache.lock("a"), Lock)
+cache.namespace("n").set("a", 1, if_absnt=True)  # type: ignore[call-arg]
+crdtcache.Nod()  # type: ignore[attr-defined]
