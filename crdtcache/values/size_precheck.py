@@ -6,13 +6,18 @@ when it is packed.
 Decision: two steps. `room_after` makes a generous estimate, on every write that the extension does not encode. It
 visits each part, because a sample would miss one large item among small ones. Only if the estimate is above the limit
 does the slower `least_size` count.
+
+Decision: the pickler measures long runs of plain data. A loop in Python takes several times as long as packing them.
+The pickler walks them in C and reports every 64 KiB, so it can be stopped. Its output is only counted, and it calls no
+method of the value. It does copy a text before it reports it, so a refusal can take the memory of one text.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import Any, Final
+from pickle import Pickler
+from typing import Any, Final, NoReturn
 
 import msgpack
 
@@ -21,6 +26,9 @@ CONTAINERS: Final = frozenset({dict, list, tuple, set, frozenset})
 _BUFFERS: Final = frozenset({bytes, bytearray, memoryview})
 _ITEM: Final = 16  # bytes that the estimate takes for an item, besides its text
 _DEEPEST: Final = 1_100  # levels; the packer gives up before
+_MANY: Final = 32  # parts; fewer do not repay the start of a pickler
+_MANY_ROWS: Final = 2  # the same, if the parts are dicts
+_PER_PICKLED: Final = 3  # bytes that the estimate takes for a pickled byte, so that tiny parts end it soon too
 _REMEMBERED: Final = 256  # bytes; a smaller part is counted again each time it appears
 
 
@@ -31,6 +39,7 @@ def room_after(container: Any, room: int) -> int:
     (79, True)
     """
     level: list[Any] = [container]
+    may_be_plain = True
     for _ in range(_DEEPEST):  # level by level, which saves a call for each container
         inner: list[Any] = []
         for part in level:
@@ -48,8 +57,47 @@ def room_after(container: Any, room: int) -> int:
                 room -= len(part)
         if not inner:
             return room
+        if may_be_plain and len(inner) > (_MANY_ROWS if type(inner[0]) is dict else _MANY):
+            if (left := _room_after_plain(inner, room)) is not None:
+                return left
+            may_be_plain = False
         level = inner
     return -1
+
+
+class _Stop(Exception):
+    """Ends the work of a `_PlainPickler`."""
+
+
+class _Meter:
+    """A file that only counts down its `room`."""
+
+    def __init__(self, room: int) -> None:
+        self.room = room
+
+    def write(self, data: Any) -> None:
+        self.room -= _PER_PICKLED * memoryview(data).nbytes
+        if self.room < 0:
+            raise _Stop
+
+
+class _PlainPickler(Pickler):
+    """Stops at the first object that is not a built-in scalar or container."""
+
+    def reducer_override(self, _part: object) -> NoReturn:
+        raise _Stop
+
+
+def _room_after_plain(parts: list[Any], room: int) -> int | None:
+    """As `room_after`. None if `parts` hold an object of another class, a ring, or very many levels."""
+    meter = _Meter(room)
+    pickler = _PlainPickler(meter, protocol=5)
+    pickler.fast = True  # no memo: a part counts each time it appears, as in MessagePack
+    try:
+        pickler.dump(parts)
+    except (_Stop, ValueError, RecursionError):
+        return meter.room if meter.room < 0 else None
+    return meter.room
 
 
 def least_size(value: object, limit: int, instead: Callable[[Any], object]) -> int:

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from crdtcache import EncodeError, KeyTypeError, Node, ValueTooLarge, register
 from crdtcache.values.format import decode, encode
+from crdtcache.values.size_precheck import room_after
 
 LIMIT = 1_000_000
 TEXT = "x" * 100_000
@@ -55,6 +56,10 @@ LARGE = {
     "half an emoji": lambda: ["\ud83d", *[TEXT] * 600],
     "hidden in a list": lambda: [*range(5), [TEXT] * 600, *range(5)],
     "hidden in a row": lambda: [{"id": 1}, {"id": [TEXT] * 600}, {"id": 3}],
+    "hidden in many rows": lambda: [{"id": [TEXT] * 600 if number == 77 else number} for number in range(200)],
+    "hidden behind an object": lambda: [*range(50), Report(0), [TEXT] * 600],
+    "wide and doubled": lambda: [nested(lambda inner: [inner, inner], [], 60)] * 50,
+    "wide ring": lambda: [*range(50), ring()],
     "hidden in a key": lambda: {(TEXT,) * 600: 0},
     "set of objects": lambda: {Report((number, TEXT)) for number in range(600)},
     "object in a set": lambda: {0, Report((TEXT,) * 600)},
@@ -76,6 +81,14 @@ def test_a_value_far_above_the_limit_is_refused_before_it_is_packed(each_encoder
     finally:
         tracemalloc.stop()
     assert peak < 5 * LIMIT
+
+
+def test_the_estimate_calls_no_method_of_a_value():
+    class Lazy(list):
+        def __reduce_ex__(self, protocol):
+            pytest.fail("the value was pickled")
+
+    assert room_after([*range(50), Lazy()], LIMIT) > 0
 
 
 atoms = st.none() | st.booleans() | st.integers() | st.floats() | st.text() | st.binary() | st.decimals(0, 9)
