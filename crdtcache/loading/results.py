@@ -20,7 +20,7 @@ from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, millisec
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.core.wire.regional import home_of, regional_key
-from crdtcache.errors import ConfigError, EncodeError, NotSaved, ValueTooLarge
+from crdtcache.errors import ArgumentTypeError, ConfigError, EncodeError, NotSaved, ValueTooLarge
 from crdtcache.loading.failure_backoff import Errors
 from crdtcache.loading.single_flight import Flight
 from crdtcache.loading.transactions import at_end, current
@@ -252,7 +252,7 @@ def source(default_or_factory: object, loader: Callable[[Any], object] | None, k
     if default_or_factory is not MISSING:
         return default_or_factory if callable(default_or_factory) else lambda: default_or_factory
     if loader is None:
-        raise TypeError("get_or_set(key) needs a default, a function, or a loader=")
+        raise ArgumentTypeError("get_or_set(key) needs a default, a function, or a loader=")
     return lambda: loader(key)
 
 
@@ -264,7 +264,9 @@ def plainly(produce: Callable[[], Any]) -> Callable[[], Any]:
         if inspect.isawaitable(value):
             if inspect.iscoroutine(value):
                 value.close()
-            raise TypeError("the function that makes the value (or loader=) is async: use `await aget_or_set(...)`")
+            raise ArgumentTypeError(
+                "the function that makes the value (or loader=) is async: use `await aget_or_set(...)`"
+            )
         return value
 
     return plain

@@ -15,6 +15,7 @@ WRONG_VALUES = [
     lambda cache: cache.set("a", 1, ttl=0),
     lambda cache: cache.add("a", 1, confirm="all"),
     lambda cache: cache.lock("a", ttl=0).__enter__(),
+    lambda cache: cache.set("a", 1, pin=True),
     lambda cache: cache.on("sett"),
     lambda cache: cache.watch(buffer=0),
     lambda cache: cache.wait_seen("soon"),
@@ -25,6 +26,8 @@ WRONG_TYPES = [
     lambda cache: cache.add("a", "one", counter=True),
     lambda cache: cache.on("set", call=5),
     lambda cache: cache.cached(lambda thing: 1)(object()),
+    lambda cache: cache.incr("a", 1.5),
+    lambda cache: cache.get_or_set("a"),
     pickle.dumps,
 ]
 
