@@ -150,10 +150,10 @@ class Forwarding:
 
     def _is_row_due(self, link: Link, last: int) -> bool:
         """Rows to another region are at least `graft_delay` apart. One for each write could fill a thin link."""
-        if link.window.size and (last - link.feed.last_announced >> COUNTER_BITS) * MS < self._wait_ns:
+        if link.is_paced and (last - link.feed.last_announced >> COUNTER_BITS) * MS < self._wait_ns:
             return False
         since, link.feed.last_announced = link.feed.last_announced, last
-        return not (link.window.size and self._deferral.can_wait(self._map.origin, since))  # H2: a keepalive will do
+        return not (link.is_paced and self._deferral.can_wait(self._map.origin, since))  # H2: a keepalive will do
 
     def turn(self, origin: int) -> int:
         """X3: how many members of this region pull writes of `origin` from another one before this replica does."""
@@ -177,7 +177,7 @@ class Forwarding:
         """
         reached: dict[tuple[str, int], int] = {}
         for link in self._links.values():
-            if link.window.size:
+            if link.is_paced:
                 yield from link.feed.cursors.items()
                 for origin, stamp in link.rows.items():
                     reached[link.hello.region, origin] = max(stamp, reached.get((link.hello.region, origin), 0))
@@ -207,7 +207,7 @@ class Forwarding:
         regions = self.detours.requested(source, ahead.origin)
         for member, delivery in self._spread.onward(ahead.origin, regions, self.link_of).items():
             link = self.link_of[member]
-            if delivery is Delivery.GATEWAY and link.window.size and link.waiting < _MOST_WAITING:
+            if delivery is Delivery.GATEWAY and link.is_paced and link.waiting < _MOST_WAITING:
                 link.send(encode(ahead))
                 self._ready[link.number] = None
 

@@ -471,7 +471,7 @@ class Fetches:
             or not (transfer.got or (transfer.source == transfer.announcer and self._map.large.is_awaited(fetch.key)))
         ):
             self._answer_soon(link, fetch)
-        elif transfer.got or transfer.far_ns is None or not link.hello.regional:  # up to 0.3.0, no peer knows PUSH
+        elif transfer.got or transfer.far_ns is None or not link.accepts_push:
             transfer.waiters.append((link.number, fetch))
         else:
             link.values.requested -= 1
