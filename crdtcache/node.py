@@ -44,11 +44,10 @@ from crdtcache.cache.events import Handler, Kind, Prefix, Scope
 from crdtcache.cache.reading import Items, Values
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.watch import Watch
-from crdtcache.cluster.inspect_key import sentence
+from crdtcache.cluster.inspector import Inspector
 from crdtcache.cluster.repair_on_request import RepairReport
-from crdtcache.cluster.similar_keys import DJANGO_DEFAULT, is_djangos, similar_keys
+from crdtcache.cluster.stats import stats_of
 from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, regions_of, status_json, summary
-from crdtcache.cluster.view import Readiness
 from crdtcache.cluster.wait_replicated import Reach, Replicated
 from crdtcache.config.env_and_url import from_env, from_url, in_variables
 from crdtcache.config.ports import read_token
@@ -66,9 +65,8 @@ from crdtcache.config.times_and_sizes import (
     span_ms,
 )
 from crdtcache.core.entry import EXPIRES, VALUE, Entry, Packed, Version, version_of
-from crdtcache.core.report import STATS, Peer
-from crdtcache.core.wire.regional import regional_key
-from crdtcache.errors import ArgumentTypeError, ConfigError, EncodeError
+from crdtcache.core.report import Peer
+from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo, Options, check_times, make_cached
 from crdtcache.loading.cached_many import CachedMany, make_cached_many
 from crdtcache.loading.call_keys import Tags, flattened, listed
@@ -1588,57 +1586,8 @@ class Node(MutableMapping[K, V]):
         >>> cache.inspect("user:42")
         "'user:42' is here: written ... ago by this node, expires in ... s, no peer is connected, version ..."
         """
-        own = self._explain(key)
-        if not isinstance(key, str) or self._reader.visible(key) is not None:
-            return own
-        if self._assembly.roles.cluster.readiness() is Readiness.SILENT:
-            return own
-        for stored in similar_keys(self._reader, key):
-            if is_djangos(stored, key):
-                return f"{own}; but Django's cache has it under another key: {self._explain(stored)}"
-        usual = self._assembly.forms.as_key(DJANGO_DEFAULT + key)
-        if self._assembly.roles.cluster.trace(usual).entry is not None:  # it was deleted, or has expired
-            return f"{own}; Django's cache had it under another key: {self._explain(cast('K', usual))}"
-        return own
-
-    def _explain(self, key: K) -> str:
-        own_key = self._assembly.forms.as_key(key)
-        self._state.fetch_entry(own_key)
-        reading = self._state.clock.reading()
-        entry, mark, seen, peers, evicted, here = self._assembly.roles.cluster.trace(own_key)
-        if entry is None and self._assembly.roles.cluster.readiness() is Readiness.SILENT:
-            return f"{key!r} is not here, and the replica that this node follows does not answer"
-        bootstrapping = not self._assembly.roles.cluster.can_serve()
-        unreadable = ""
-        try:
-            if entry is not None and isinstance(entry[VALUE], Packed):
-                self._assembly.forms.unpack(entry[VALUE], own_key)
-        except EncodeError as error:
-            unreadable = str(error)
-        if self._loads.is_guard(key):
-            regional = cast("K", regional_key(self.region, key))
-            return f"{key!r} has a value of its own in each region: {self.inspect(regional)}"
-        if (tag := self._reader.invalid_tag(self._reader.visible(key))) is not None:
-            why = f"its tag {tag!r} was invalidated or lost" if tag else "it was invalidated"
-            return f"{key!r} is not here: {why} after the value was made"
-        refused = [each for each in list(self._loads.refused) if each[0] == key]
-        return sentence(
-            key,
-            entry,
-            mark,
-            seen,
-            peers,
-            own=self._state.backend.origin,
-            cluster=self._assembly.settings.cluster,
-            region=self.region,
-            evicted=evicted,
-            here=here,
-            largest=self._assembly.forms.largest,
-            unreadable=unreadable,
-            bootstrapping=bootstrapping,
-            refused=refused[-1][1:] if refused else None,
-            now_ms=reading.wall_ms,
-        )
+        assembly = self._assembly
+        return Inspector(self._state, self._loads, assembly.settings, lambda: assembly.roles.cluster).inspect(key)
 
     def stats(self) -> dict[str, int]:
         """Counters since the constructor, and current sizes. Hits of several threads at once may be missing from the
@@ -1648,23 +1597,7 @@ class Node(MutableMapping[K, V]):
         >>> cache.stats()["writes"], cache.stats()["live"]
         (1, 1)
         """
-        self._state.refuse_interrupt("stats()")
-        with self._state.lock:
-            counts = dict.fromkeys(STATS, 0) | self._state.stats()
-        hits, misses = self._state.lookups()
-        own = {
-            "hits": hits,
-            "misses": misses,
-            "fetched": self._state.usage.fetches,
-            "writes": self._state.writes,
-            "unreadable": self._reader.unreadable,
-        }
-        for name in "hits", "misses", "writes":
-            own[name] += getattr(self._assembly.port_counts, name)
-        own |= {"unstored": self._loads.unstored, "unstored_in_transaction": self._loads.unstored_in_transaction}
-        own |= {"stale_answers": self._loads.stale_answers, "failed_renewals": self._loads.failed_renewals}
-        own |= {"handlers_failed": self._state.subscriptions.failed}
-        return {**own, **counts}
+        return stats_of(self._state, self._loads, self._assembly.port_counts)
 
     def hot_keys(self, limit: int = 10) -> list[tuple[K, float]]:
         """The keys that this process has looked up most in the last minute, each with its share of all lookups.

@@ -1,0 +1,78 @@
+"""`Node.inspect`: collects what a node knows about one key. `inspect_key` puts it into words."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.state import State
+from crdtcache.cluster.inspect_key import sentence
+from crdtcache.cluster.similar_keys import DJANGO_DEFAULT, is_djangos, similar_keys
+from crdtcache.cluster.view import Cluster, Readiness
+from crdtcache.config.settings import Settings
+from crdtcache.core.entry import VALUE, Packed
+from crdtcache.core.wire.regional import regional_key
+from crdtcache.errors import EncodeError
+
+
+class Inspector:
+    """Explains the keys of one node. `cluster` is a function, because the node's role may change during a lookup."""
+
+    def __init__(self, state: State, loads: Loads, settings: Settings, cluster: Callable[[], Cluster]) -> None:
+        self._state, self._loads, self._reader = state, loads, loads.reader
+        self._settings, self._cluster = settings, cluster
+
+    def inspect(self, key: Any) -> str:
+        """Why `key` is here or missing. For a missing key, it also explains Django's key of that name."""
+        own = self._explain(key)
+        if not isinstance(key, str) or self._reader.visible(key) is not None:
+            return own
+        if self._cluster().readiness() is Readiness.SILENT:
+            return own
+        for stored in similar_keys(self._reader, key):
+            if is_djangos(stored, key):
+                return f"{own}; but Django's cache has it under another key: {self._explain(stored)}"
+        usual = self._loads.forms.as_key(DJANGO_DEFAULT + key)
+        if self._cluster().trace(usual).entry is not None:  # it was deleted, or has expired
+            return f"{own}; Django's cache had it under another key: {self._explain(usual)}"
+        return own
+
+    def _explain(self, key: Any) -> str:
+        own_key = self._loads.forms.as_key(key)
+        self._state.fetch_entry(own_key)
+        reading = self._state.clock.reading()
+        entry, mark, seen, peers, evicted, here = self._cluster().trace(own_key)
+        if entry is None and self._cluster().readiness() is Readiness.SILENT:
+            return f"{key!r} is not here, and the replica that this node follows does not answer"
+        bootstrapping = not self._cluster().can_serve()
+        unreadable = ""
+        try:
+            if entry is not None and isinstance(entry[VALUE], Packed):
+                self._loads.forms.unpack(entry[VALUE], own_key)
+        except EncodeError as error:
+            unreadable = str(error)
+        if self._loads.is_guard(key):
+            regional = regional_key(self._settings.region, key)
+            return f"{key!r} has a value of its own in each region: {self.inspect(regional)}"
+        if (tag := self._reader.invalid_tag(self._reader.visible(key))) is not None:
+            why = f"its tag {tag!r} was invalidated or lost" if tag else "it was invalidated"
+            return f"{key!r} is not here: {why} after the value was made"
+        refused = [each for each in list(self._loads.refused) if each[0] == key]
+        return sentence(
+            key,
+            entry,
+            mark,
+            seen,
+            peers,
+            own=self._state.backend.origin,
+            cluster=self._settings.cluster,
+            region=self._settings.region,
+            evicted=evicted,
+            here=here,
+            largest=self._loads.forms.largest,
+            unreadable=unreadable,
+            bootstrapping=bootstrapping,
+            refused=refused[-1][1:] if refused else None,
+            now_ms=reading.wall_ms,
+        )
