@@ -162,6 +162,8 @@ class Roles:
         """Make `replica` the backend. After a takeover, the other arguments go to `ReplicaReadiness.take_over`."""
         state, run, settings = self._state, self._components.run, self.settings
         saver, store = self._storages_for(replica, succeeds=bool(killed))
+        if saver is not None:
+            saver.inherits = was_ready and not killed and bool(settings.one_copy_per_host)
         readiness = ReplicaReadiness(replica, state.lock, run, state.clock, has_seeds=bool(settings.peers))
         readiness.take_over(killed, was_ready=was_ready)  # first: lookups ask `cluster` without the lock
         commit = saver.commit if saver else None

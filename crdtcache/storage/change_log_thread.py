@@ -57,6 +57,7 @@ _READ_S = 60.0  # a start waits so long for the file
 _SAVE_S = 0.5
 _RETRY_S = 5.0
 _DYING_S = 1.0  # the system releases the locks of a killed process one after the other
+_HANDOVER_S = 30.0  # a replica that leaves keeps the folder until its successor has all entries
 _LAST_S = 10.0  # at the end of the process, for the last changes
 _PART = 65_536  # unsaved changes in one dict; to resize one of a million would hold the lock for 100 ms
 _HUNG_S = 20.0  # without progress of a save
@@ -117,6 +118,7 @@ class Saver:
 
     `max_disk_bytes`: the room for evicted values. `changed`: called after a change of the replica (`Overflow`).
     `succeeds`: the process that saved here was just killed, and may hold the folder for another moment.
+    `inherits`: that process is handing over to this one. Lookups and `commit` wait until it has left the folder.
     """
 
     def __init__(
@@ -129,7 +131,7 @@ class Saver:
         changed: Callable[[], object] = lambda: None,
     ) -> None:
         self.conditions = Conditions()
-        self.succeeds = False
+        self.succeeds = self.inherits = False
         self._state = "loading"
         self._folder = folder
         self._replica = replica
@@ -179,7 +181,7 @@ class Saver:
     def commit(self) -> Callable[[], bool]:
         """Save all earlier changes now. Returns a function that says whether that is done, or cannot be done."""
         done = self._commits.ask()
-        return lambda: self.state != "saving" or done()
+        return lambda: self.state not in ("saving", "standby") or done()
 
     def poll(self) -> None:
         """Report a disk that hangs, which raises no error. Call it often. A pause of the process counts as a second."""
@@ -269,7 +271,8 @@ class Saver:
         former.wait()  # no join: Python 3.11 counts a thread as ended once a join was interrupted
         last = False  # after `close`, there is one more attempt
         patient_until = time.monotonic() + _DYING_S if self.succeeds else 0.0
-        self.succeeds = False
+        expected_until = time.monotonic() + _HANDOVER_S if self.inherits else 0.0
+        self.succeeds = self.inherits = False
         while True:
             pause_s = _RETRY_S
             try:
@@ -281,12 +284,18 @@ class Saver:
                     continue
                 pause_s = _SAVE_S  # if the other process ends, the changes since then are on no disk
                 self._state = "standby"
+                if time.monotonic() < expected_until and not closing.is_set():
+                    self.overflow.expect()
+                    loaded.set()
+                    closing.wait(_SAVE_S / 10)
+                    continue
                 self.conditions.end("disk", f"another process saves its cache in {self._folder}")
                 self._commits.fail(f"another process saves its cache in {self._folder}, so this one does not")
             except Exception as error:  # noqa: BLE001 - no such folder, no rights, no memory
                 self._fails(error)
                 if not loaded.is_set():  # a folder that cannot be written may still have entries
                     self._salvage()
+            self.overflow.give_up()
             loaded.set()
             if last:
                 return

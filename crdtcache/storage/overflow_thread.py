@@ -20,6 +20,7 @@ from contextlib import AbstractContextManager
 from itertools import starmap
 from pathlib import Path
 
+from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
@@ -73,6 +74,31 @@ class Overflow(EvictedValues):
         self._file: ValueFile | None = None  # for `read_now`
         #: The versions that `read_now` has found since values were last dropped. They need not be written again.
         self._on_disk: dict[Key, tuple[int, int]] = {}
+        self._is_expected = False  # from `expect` until the file is open, or `give_up`
+
+    def expect(self) -> None:
+        """The former replica of this host still has the folder. Let lookups and evicted values wait for the file."""
+        if self._most_bytes and not self._is_expected:
+            with self._lock:
+                self._replica.persistence.keep_evicted(self._keep)
+                self._open = self._is_expected = True
+
+    def give_up(self) -> None:
+        """End the waits of `expect`, because the folder has not become free."""
+        if self._is_expected:
+            self._is_expected = False
+            self._stop()
+
+    def fetch_value(self, key: Key, within_ms: int = NEVER) -> bool:
+        """While the file is only expected, the members are asked at once. The former replica is one of them."""
+        is_wanted = super().fetch_value(key, within_ms)
+        if is_wanted and self._is_expected:
+            self._replica.operations.ask_members(key, self._clock.reading(), within_ms)
+        return is_wanted
+
+    def is_reading(self, key: Key) -> bool:
+        """A lookup waits no longer for an expected file once a member has sent the value."""
+        return super().is_reading(key) and not (self._is_expected and self._ghost(key) is None)
 
     def read_now(self, key: Key) -> bool:
         """Take a small value back in the caller's thread, unless the file is busy. Returns whether that was done."""
@@ -153,6 +179,7 @@ class Overflow(EvictedValues):
             begun.wait()  # the block loads entries, and memory may not have room for all their values
         except (RuntimeError, MemoryError) as error:
             self._fails(error)
+            self.give_up()
             yield
             return
         try:
@@ -200,7 +227,7 @@ class Overflow(EvictedValues):
         """Read and write until `closing`, and then write once more."""
         with self._lock:
             self._replica.persistence.keep_evicted(self._keep, self._request)
-        self._file, self._on_disk, self._open = file, {}, True
+        self._file, self._on_disk, self._open, self._is_expected = file, {}, True, False
         begun.set()
         self._forgets = True
         last, due_s = False, 0.0

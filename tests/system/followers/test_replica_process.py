@@ -133,6 +133,29 @@ def test_workers_with_new_settings_get_a_new_replica_that_has_the_entries(host, 
             assert len(replicas_in(host)) == 1
 
 
+@pytest.mark.parametrize("sharing", [True, "process"])
+def test_no_evicted_value_is_missed_or_lost_while_the_folder_changes_hands(host, sharing):
+    settings = {"path": str(host / "saved"), "one_copy_per_host": sharing, "listen": ANY}
+    with Worker(host, maxsize=20, **settings) as old:
+        assert old("cache.wait_ready(60) and cache.set_many({n: str(n) for n in range(100)})")
+        assert old("cache.wait_replicated(to='region', timeout=60).ok")
+        former, written = old("cache.status()['host']['full_node']"), 100
+        with Worker(host, maxsize=21, **settings) as new:
+            assert new("cache.wait_ready(60)")
+            print("sys.exit(cache.close())", file=old.process.stdin, flush=True)
+
+            def has_changed_hands():
+                nonlocal written
+                new(f"cache.set({written}, '{written}')")
+                written += 1
+                assert new("[n for n in range(100) if cache.fetch(n, None, 60) != str(n)]") == []
+                return new("cache.status()['host']['full_node']") not in (former, "") and len(replicas_in(host)) < 2
+
+            eventually(has_changed_hands)
+            eventually(lambda: has_changed_hands() and new("cache.status()['disk']") == "saving")
+            assert new(f"[n for n in range({written}) if cache.fetch(n, None, 60) != str(n)]") == []
+
+
 @pytest.mark.parametrize("with_disk", [False, True], ids=["maxsize", "path"])
 def test_a_replica_without_a_port_peers_or_a_disk_passes_its_entries_on(host, with_disk):
     settings = {"path": str(host / "saved")} if with_disk else {"maxsize": 200}
