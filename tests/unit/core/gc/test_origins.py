@@ -237,6 +237,7 @@ def test_what_one_has_pruned_and_the_other_has_not_is_no_difference() -> None:
     context.prune([C], last)
     later = [origins.lasts(world[name].map, WALL_MS + world.now_ms) for name in "ab"]
     assert later[0] != later[1], "for now: nobody can have pruned it yet"
+    world["b"].links._prune_ns = world.reading("b").mono_ns + BRIEF.forget_ms * 1_000_000  # many comparisons later
     world.run(BRIEF.forget_ms // 2 - 150)
     assert known(world, "b") == [C], "or this shows nothing"
     counts = watched(world)[1]
@@ -244,6 +245,21 @@ def test_what_one_has_pruned_and_the_other_has_not_is_no_difference() -> None:
     assert set(counts) <= {"Open", "Equal"}
     assert counts["Equal"] > 5
     assert known(world, "a") == known(world, "b") == []
+
+
+def test_the_mark_does_not_pass_writes_that_are_being_pulled() -> None:
+    """A third member without their row would adopt that mark, and answer them with GONE."""
+    world = met("ab")
+    last = max([wrote(world, name, C, "k") for name in "ab"])
+    world.run(1_000)
+    world["a"]._state.gaps.want(D, last - 1, world.reading("a").mono_ns, 0)
+    world.now_ms += BRIEF.forget_ms
+    world["a"].links.prune(world.reading("a"))
+    assert not world["a"].map.context.covers(last - 1, D)
+    world["a"]._state.gaps.clear()
+    world.now_ms += BRIEF.compare_ms
+    world["a"].links.prune(world.reading("a"))
+    assert known(world, "a") == []
 
 
 def test_a_joiner_of_an_empty_map_adopts_rows_that_somebody_may_have_pruned_by_now() -> None:
