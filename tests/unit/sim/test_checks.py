@@ -17,9 +17,12 @@ from crdtcache.core.map import counter_writes
 from sim.bugs import planted
 from sim.checks.base import Check, Violation
 from sim.checks.clients import Clients
+from sim.checks.confirmed import LoggedOut, OneHolder
 from sim.checks.counters import Counted, KeptExpiry
 from sim.checks.ending import ENDING, Arrived, Bounded, Converges, Digests, NothingLost, Quiet
 from sim.checks.followers import FOLLOWERS
+from sim.checks.history import Call
+from sim.checks.losses import CONFIRMED, LOCK
 from sim.checks.oracle import Oracle, Write
 from sim.checks.pruning import Prunes
 from sim.checks.regions import REGIONS
@@ -597,6 +600,20 @@ def test_a_value_that_only_a_client_can_tell_is_stale(world):
     check(world, Clients).final()
     world.nodes[1].record(1, "get", "gone", "", 0, live_entry(1, 2, 0, "old"))
     expect("J3", check(world, Clients).final)
+
+
+def test_a_second_holder_of_a_lock(world):
+    won, returned = Call((0, 1), "add", LOCK, 2_900, 3_000, value=True, ttl_ms=1_000), check(world, OneHolder).returned
+    returned(won)
+    returned(won._replace(process=(1, 1), value=False))
+    expect("J11", returned, won._replace(process=(1, 1)))
+
+
+def test_a_session_that_outlives_its_confirmed_delete(world):
+    wait = Call((0, 1), "sync", CONFIRMED, 2_900, 3_000, "region", 1_000)
+    check(world, LoggedOut).returned(wait)
+    world.nodes[1].replica.operations.put(CONFIRMED, "user", 0, world.nodes[1].reading())
+    expect("J12", check(world, LoggedOut).returned, wait)
 
 
 def test_every_check_is_made_to_fail_here():

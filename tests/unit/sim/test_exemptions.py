@@ -123,13 +123,17 @@ EXEMPTIONS = {
         "values-in-use-are-not-named",
     ),
     "a slow clock dates a write back by the age of pruned rows": (
-        kitchen_sink(9701806),
+        {
+            "scenario": "older-than-the-mark",
+            "faults": [Fault("rogue", 4_000, 7_000, nodes=(3,), amount=-30_000)],
+            "stubborn": True,
+        },
         Covered,
         "prune-mark-adopted-at-once",
     ),
     "a full queue drops writes": ({"scenario": "followers", "queue_bytes": 4_000}, Safe, "queue-is-full-too-soon"),
     "a full replica drops rows": (
-        {"scenario": "back-while-others-prune", "max_bytes": 10**8},
+        {"scenario": "back-while-others-prune", "seed": 1, "max_bytes": 10**8},
         Covered,
         "pruned-before-all-was-taken",
     ),
