@@ -204,15 +204,15 @@ def _print(options: argparse.Namespace, answer: object, *lines: str) -> None:
     write_lines(sys.stdout, [json.dumps(answer)] if options.json else lines)
 
 
-def _name_similar(ask: _Ask, name: Any, *, is_prefix: bool = False) -> bool:
-    """Name on stderr the stored keys that the user may have meant by `name`. Returns whether there are any."""
+def _name_similar(ask: _Ask, name: Any, *, is_prefix: bool = False) -> list[Any]:
+    """Name on stderr the stored keys that the user may have meant by `name`, and return them."""
     try:
         answer = ask(do="similar", name=name, is_prefix=is_prefix)
     except (ConfigError, OSError):  # releases up to 0.4 do not know this request, and the command works without it
-        return False
+        return []
     if answer["keys"]:
         write_lines(sys.stderr, [similar_line(name, answer["keys"], django=answer["django"])])
-    return bool(answer["keys"])
+    return list(answer["keys"])
 
 
 def _nodes(options: argparse.Namespace) -> int:
@@ -301,8 +301,10 @@ def _set(options: argparse.Namespace, ask: _Ask) -> int:
 
 def _del(options: argparse.Namespace, ask: _Ask) -> int:
     answer = ask(do="del", key=_key(options))
-    if _name_similar(ask, _key(options)):
-        _print(options, answer, f"deleted only {options.key!r}" if answer["was_visible"] else "no such key is here")
+    if similar := _name_similar(ask, _key(options)):
+        absent = "" if answer["was_visible"] else ", which was not visible here"
+        kept = ", ".join(map(text_of, similar))
+        _print(options, {**answer, "similar": similar}, f"still stored: {kept}; deleted only {options.key!r}{absent}")
     else:
         _print(
             options, answer, "deleted" if answer["was_visible"] else "not visible here; deleted everywhere all the same"

@@ -167,6 +167,13 @@ def test_all_commands_name_the_key_of_a_framework_until_it_is_deleted(run, store
         assert run("del", "price")[2] == ""
 
 
+def test_del_tells_a_script_which_keys_it_has_left(run):
+    with Node(listen=None) as node:
+        node[":1:price"] = -1
+        assert run("del", "price")[1] == "still stored: :1:price; deleted only 'price', which was not visible here"
+        assert json.loads(run("del", "price", "--json")[1])["similar"] == [":1:price"]
+
+
 def test_commands_name_tuples_numbers_counters_and_prefixes(run):
     with Node(listen=None) as node:
         node.set_many({("user", 42): "Ada", 7: "seven", ":1:page:1": "home"})
