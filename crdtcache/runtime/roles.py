@@ -186,9 +186,9 @@ class Roles:
         if settings.path is not None:
             from crdtcache.storage.change_log_thread import Saver
 
-            most_bytes = settings.max_disk_bytes if store is None else 0
-            saver = Saver(Path(settings.path), replica, state.lock, state.clock, most_bytes, self._read_back)
-            saver.succeeds, saver.evicted = succeeds, store or saver.overflow
+            folder, most_bytes = Path(settings.path), settings.max_disk_bytes
+            saver = Saver(folder, replica, state.lock, state.clock, most_bytes, self._read_back, store)
+            saver.succeeds = succeeds
         return saver, store
 
     def _read_back(self) -> None:

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
@@ -43,9 +43,13 @@ from crdtcache.storage.disk_format import (
     encode_used,
     portions,
 )
+from crdtcache.storage.earlier_values import EarlierValues
 from crdtcache.storage.evicted_values import EvictedValues
 from crdtcache.storage.overflow_thread import Overflow
 from crdtcache.storage.sqlite_file import is_damage
+
+if TYPE_CHECKING:  # it needs redis-py
+    from crdtcache.storage.store_threads import Store
 
 _LONGEST_COMMIT_S = 10.0
 
@@ -117,6 +121,7 @@ class Saver:
     """Keeps the entries of `replica` in a file in `folder`. `lock` is that of the node.
 
     `max_disk_bytes`: the room for evicted values. `changed`: called after a change of the replica (`Overflow`).
+    `store`: that of `overflow=`, which gets the evicted values in place of the folder.
     `succeeds`: the process that saved here was just killed, and may hold the folder for another moment.
     `inherits`: that process is handing over to this one. Lookups and `commit` wait until it has left the folder.
     """
@@ -129,6 +134,7 @@ class Saver:
         clock: TimeSource,
         max_disk_bytes: int = 0,
         changed: Callable[[], object] = lambda: None,
+        store: Store | None = None,
     ) -> None:
         self.conditions = Conditions()
         self.succeeds = self.inherits = False
@@ -138,9 +144,14 @@ class Saver:
         self._lock = lock
         self._clock = clock
         self._max_value_bytes = replica.profile.limits.value_bytes
-        self.overflow = Overflow(folder, replica, lock, clock, self.conditions, max_disk_bytes, changed)
+        arguments = folder, replica, lock, clock, self.conditions, max_disk_bytes, changed
+        if store is None:
+            self.overflow = Overflow(*arguments)
+        else:
+            self.overflow = earlier = EarlierValues(*arguments)
+            store.read_earlier = earlier.read
         #: Where evicted values go: to this disk, or to the store of `overflow=`. The log has those that still wait.
-        self.evicted: EvictedValues = self.overflow
+        self.evicted: EvictedValues = store or self.overflow
         self._fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
         self._thread: threading.Thread | None = None
         self._closing = threading.Event()

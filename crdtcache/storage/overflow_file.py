@@ -81,7 +81,10 @@ class ValueFile(SqliteFile):
     # ---- reading and writing --------------------------------------------------------------------------------------
 
     def read(self, key: Key, entry: Entry, *, small_only: bool = False) -> Entry | None:
-        """`entry` with its value, or None if the value is not here. With `small_only`, any thread may call it."""
+        """`entry` with its value, or None if the value is not here.
+
+        Any thread may call it with `small_only`, or if no values are being added.
+        """
         number = _id(key, entry)
         for proof, kind, value in self._run("SELECT proof, kind, value FROM evicted WHERE id = ?", number):
             content = self._read_large(number) if value is None and not small_only and number in self._sizes else value
@@ -152,7 +155,7 @@ class ValueFile(SqliteFile):
         for number in numbers:  # first, because SQLite needs some room to delete rows
             if number in self._sizes:
                 self._path(number).unlink(missing_ok=True)
-                self._large_bytes -= self._sizes.pop(number)
+                self._large_bytes -= self._sizes.pop(number, 0)
         with self._fork_lock:
             self._connection.execute("BEGIN")
             self._connection.executemany("DELETE FROM evicted WHERE id = ?", [(number,) for number in numbers])
@@ -177,7 +180,7 @@ class ValueFile(SqliteFile):
         try:
             return self._path(number).read_bytes()
         except FileNotFoundError:
-            self._large_bytes -= self._sizes.pop(number)  # so it can be written again
+            self._large_bytes -= self._sizes.pop(number, 0)  # so it can be written again
             return None
 
     def _find_large(self) -> None:
@@ -202,6 +205,11 @@ def _is_current(number: int, packed: bytes, current: Current) -> bool:
     key = _key(packed)
     entry = current(key)
     return entry is not None and _id(key, entry) == number
+
+
+def has_values(folder: Path) -> bool:
+    """Whether `folder` has a file of evicted values."""
+    return (folder / _NAME).exists()
 
 
 def remove_values(folder: Path) -> None:

@@ -70,6 +70,8 @@ class Store(EvictedValues):
         super().__init__(replica, lock, clock, changed)
         assert settings.overflow is not None
         self.conditions = Conditions()
+        #: Reads a value that the folder of `path=` had before there was a store.
+        self.read_earlier: Callable[[Key, Entry], Entry | None] | None = None
         self._url, self._title = settings.overflow, f"the overflow store {shown_url(settings.overflow)}"
         self._records = Records(settings.cluster, settings.region, settings.secret)
         #: The versions whose records may need a renewal or a removal, each with its key. None: remove it in any case.
@@ -173,6 +175,14 @@ class Store(EvictedValues):
         client.close()
 
     def _read(self, client: StoreClient, ghosts: Sequence[tuple[Key, Entry]]) -> list[Entry | None]:
+        if self.read_earlier is None:
+            return self._read_records(client, ghosts)
+        earlier = [self.read_earlier(key, ghost) for key, ghost in ghosts]
+        rest = [each for each, entry in zip(ghosts, earlier, strict=True) if entry is None]
+        stored = iter(self._read_records(client, rest) if rest else ())
+        return [entry or next(stored) for entry in earlier]
+
+    def _read_records(self, client: StoreClient, ghosts: Sequence[tuple[Key, Entry]]) -> list[Entry | None]:
         found: list[Entry | None] = [None] * len(ghosts)
         if not self._is_reachable:
             return found

@@ -12,7 +12,7 @@ import pytest
 
 from crdtcache import ConfigError, Node
 from crdtcache.node import assembly_of
-from crdtcache.storage import evicted_values, store_client, store_threads
+from crdtcache.storage import earlier_values, evicted_values, store_client, store_threads
 from tests.redis_servers import RedisServer, redis_cluster
 from tests.system.contrib.support import script
 from tests.waiting import eventually
@@ -90,6 +90,27 @@ def test_with_a_disk_values_outlive_a_restart_and_a_change_of_the_secret(server,
     with lone(server, path=tmp_path, secret=[NEW, OLD]) as node:
         assert [node.fetch(f"key:{number}") for number in range(10)] == [f"value {number}" for number in range(10)]
     assert not (tmp_path / "evicted.db").exists()
+
+
+def test_values_that_the_disk_had_before_the_store_stay_until_they_are_deleted(server, tmp_path, monkeypatch):
+    monkeypatch.setattr(earlier_values, "_ROUND_S", 0.02)
+    monkeypatch.setattr(earlier_values, "_PASS_S", 0.02)
+    values = {number: os.urandom(50_000 if number % 2 else 50) for number in range(10)}
+    with lone(server, path=tmp_path, overflow=None) as node:
+        node.update(values)
+        node.update(a=1, b=2)
+    for overflow in (server.url, None, server.url):  # with a rollback
+        with lone(server, path=tmp_path, overflow=overflow) as node:
+            assert {key: node.fetch(key) for key in values} == values
+            assert node.status()["conditions"] == []
+    with lone(server, path=tmp_path) as node:
+        node[0] = "new"
+        fill(node)
+        assert node.fetch(0) == "new"
+        node.clear()
+        eventually(lambda: not list(tmp_path.glob("evicted.db")) + list(tmp_path.glob("evicted/*")))
+        fill(node)
+        assert node.fetch("key:0") == "value 0"
 
 
 def test_records_follow_touches_rewrites_deletes_and_clears(server):

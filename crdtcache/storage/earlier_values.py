@@ -1,0 +1,67 @@
+"""The evicted values that a folder had before `overflow=` was added beside `path=`.
+
+They stay readable until their entries are replaced or end. No value is added, and the file goes with the last one.
+
+Decision: they are not moved into the store. It may be away or too small at the first start, and must not get
+regional values. A value reaches the store when it has been read and is evicted again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+import threading
+
+from crdtcache.core.entry import Entry, Key
+from crdtcache.storage.overflow_file import ValueFile, has_values, remove_values
+from crdtcache.storage.overflow_thread import Overflow
+
+_ROUND_S = 0.5
+_PASS_S = 1_800.0  # each value is looked at once in this time
+
+
+class EarlierValues(Overflow):
+    """An overflow whose thread only deletes values. The store takes the evictions and lookups, and calls `read`."""
+
+    _is_empty = False
+
+    def read(self, key: Key, ghost: Entry) -> Entry | None:
+        """The entry of `ghost` with its value, or None if the folder does not have it."""
+        try:
+            return file.read(key, ghost) if (file := self._file) is not None else None
+        except (sqlite3.Error, OSError, ValueError, TypeError):  # the file is damaged, or was just closed
+            return None
+
+    def running(self, loaded: threading.Event) -> contextlib.AbstractContextManager[None]:  # type: ignore[override]
+        """Keep the file open while the block runs, if the folder has one."""
+        return super().running(loaded) if has_values(self._folder) else contextlib.nullcontext()
+
+    def expect(self) -> None:
+        """Nothing waits for the folder during a handover, because the store is open already."""
+
+    def after_fork(self) -> None:
+        """In a forked child: leave the file to the parent."""
+        self._file = None
+        super().after_fork()
+
+    def _serve(
+        self, file: ValueFile, closing: threading.Event, loaded: threading.Event, begun: threading.Event
+    ) -> None:
+        self._file, self._forgets = file, False
+        begun.set()
+        self._conditions.end("disk evicted", f"evicted values are read from {self._folder} again")
+        while file.count() and not closing.is_set():
+            self._wake.wait(_ROUND_S)
+            self._wake.clear()
+            self._give_way(file)
+            if loaded.is_set():
+                file.sweep(self._current, round(_PASS_S / _ROUND_S))
+        self._is_empty = not file.count()
+        closing.set()
+
+    def _stop(self) -> None:
+        self._file = None
+        is_empty, self._is_empty = self._is_empty, False
+        if is_empty:
+            with contextlib.suppress(OSError):
+                remove_values(self._folder)
