@@ -7,10 +7,12 @@ with tags are opened for that, and the table finds them quickly.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from itertools import filterfalse
 from typing import Final, TypeAlias, TypeVar
 
 from crdtcache.cache.backend import Backend
 from crdtcache.cache.presence import accept_all
+from crdtcache.cache.special_marks import is_shared
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
 from crdtcache.core.gc.evicted_keys import is_note
@@ -97,7 +99,10 @@ class Listing:
             entry = self._table.shown(key)
             marks = marks_in(entry)
             if (is_valid := verdicts.get(marks)) is None or home_of(key) is not None:
-                is_valid = accept_all(self._entry_of, key, marks, max_drift_ms, self._reading)
+                shared, own = tuple(filter(is_shared, marks)), tuple(filterfalse(is_shared, marks))
+                if shared not in verdicts:  # the results of a batch may differ in their own tags
+                    verdicts[shared] = accept_all(self._entry_of, key, shared, max_drift_ms, self._reading)
+                is_valid = verdicts[shared] and accept_all(self._entry_of, key, own, max_drift_ms, self._reading)
                 if home_of(key) is None:  # a guard treats its own regional key apart
                     verdicts[marks] = is_valid
             if entry is None or not is_valid:

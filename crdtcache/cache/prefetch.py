@@ -65,7 +65,8 @@ class Prefetch:
             keys = [key for key in self._keys if not self._to_read or must_ask(state, key)]
             with state.lock:
                 remote, wall_ms = state.remote, state.wall_ms()
-                unknown = [each for key in keys for each in remote.hold(self._held, (), key, wall_ms)]
+                lists = len(keys) == 1  # the keys of a batch would each name the same list
+                unknown = [each for key in keys for each in remote.hold(self._held, (), key, wall_ms, lists=lists)]
             if not unknown or (has_ended := remote.request(unknown)) is None:
                 return
             await await_until(has_ended, ASK_NS / 1e9, waiters=state.waiters)

@@ -16,8 +16,10 @@ from collections.abc import Callable
 
 from crdtcache.cache import tags as tagging
 from crdtcache.cache.backend import Backend
+from crdtcache.cache.special_marks import is_shared, list_key, listed_in
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import VALUE, Entry, Key, is_guard, is_tagged, lacks_marks
+from crdtcache.core.entry import EXPIRES, VALUE, Entry, Key, is_guard, is_tagged, lacks_marks
+from crdtcache.core.map.tag_lifetime import ends_before
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CounterError
 from crdtcache.values.tag_envelope import Marks, marks_in
@@ -42,10 +44,14 @@ def accept_all(
     entry_of: Callable[[Key, Reading], Entry | None], key: Key, marks: Marks, max_drift_ms: int, reading: Reading
 ) -> bool:
     """Whether the tags accept all `marks` of the value of `key`. `entry_of` looks up the visible entry of a tag."""
-    for tag_key, stamp, origin in marks:
-        tag = entry_of(tag_key, reading)
-        if tag is None or not tagging.accepts(tag, stamp, origin, max_drift_ms, key):
+    for mark in marks:
+        listed = listed_in(entry_of(list_key(mark), reading)) if is_shared(mark) else (mark,)
+        if not listed:
             return False
+        for tag_key, stamp, origin in listed:
+            tag = entry_of(tag_key, reading)
+            if tag is None or not tagging.accepts(tag, stamp, origin, max_drift_ms, key):
+                return False
     return True
 
 
@@ -60,7 +66,12 @@ def touch(backend: Backend, key: Key, expires_at: int, reading: Reading) -> bool
     entry = present(backend, key, reading)
     if entry is None or not backend.touch(key, expires_at, reading):
         return False
-    tagging.keep_alive(backend, marks_in(backend.table.former.get(key, entry)), expires_at, reading)
+    marks = marks_in(backend.table.former.get(key, entry))
+    tagging.keep_alive(backend, marks, expires_at, reading)
+    for name in map(list_key, filter(is_shared, marks)):
+        if (found := backend.entry(name, reading)) is not None and ends_before(found[EXPIRES], expires_at):
+            backend.touch(name, expires_at, reading)
+            tagging.keep_alive(backend, listed_in(found), expires_at, reading)
     return True
 
 

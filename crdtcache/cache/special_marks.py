@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from crdtcache.core.entry import Key
+from crdtcache.core.entry import Entry, Key
 from crdtcache.core.map.internal_keys import TAG
+from crdtcache.values.tag_envelope import Marks, marks_in
 
 PROVISIONAL: Final = TAG + "__provisional__"
 """The tag of a result that expires early, because one of its parts was loaded within a `source_lag`.
@@ -14,7 +15,10 @@ Nothing invalidates it. It tells a function that uses the result, in any process
 """
 
 SHARED: Final = "__marks__"
-"""The key in a mark that stands for a whole list of marks (`loading.shared_marks`). No lookup accepts such a mark."""
+"""The key in a mark that stands for a whole list of marks (`loading.shared_marks`)."""
+
+NO_LIST: Final = (SHARED, 0, 0)
+"""A shared mark that has no list, so it is never valid. As the first mark of each list, it hides that entry."""
 
 
 def is_shared(mark: tuple[Key, int, int]) -> bool:
@@ -25,3 +29,8 @@ def is_shared(mark: tuple[Key, int, int]) -> bool:
 def list_key(mark: tuple[Key, int, int]) -> str:
     """The key of the entry that has the list of the shared `mark`."""
     return f"{SHARED}:{mark[2]:x}"
+
+
+def listed_in(entry: Entry | None) -> Marks:
+    """The marks in the entry of a list; none if it is lost."""
+    return marks_in(entry)[1:]

@@ -26,7 +26,6 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, Self, TypeVar, cast, overload
 
 from crdtcache.cache.loader_api import Loads
-from crdtcache.cache.special_marks import is_shared
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ArgumentTypeError, ConfigError
@@ -38,14 +37,12 @@ from crdtcache.loading.loader import Loader
 from crdtcache.loading.miss import Call
 from crdtcache.loading.native_hits import awaiting, native_call
 from crdtcache.loading.results import Load, Rule, Ttl, invalidate, remove
-from crdtcache.loading.shared_marks import SharedMarks
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.sync_and_async import inside
 from crdtcache.loading.transactions import at_end, current, entered, is_changing, unseen
 from crdtcache.native import compiled
 from crdtcache.process.steps import await_, block
 from crdtcache.values.registry import register_result
-from crdtcache.values.tag_envelope import marks_in
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -125,12 +122,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
 
     def peek(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """The cached result of the call with these arguments, or MISSING; nothing is run or counted."""
-        cache, key = self._cache, self.key(*args, **kwargs)
-        value = cache.mapping.peek(key, MISSING)
-        if value is not MISSING or not any(map(is_shared, marks_in(cache.reader.shown(key)))):
-            return value
-        value, _, is_valid = cache.value_with_marks(key, MISSING, SharedMarks(cache).checked)
-        return value if is_valid else MISSING
+        return self._cache.mapping.peek(self.key(*args, **kwargs), MISSING)
 
     @overload
     def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> bool: ...

@@ -27,6 +27,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
 
 from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.reading import checking_lists_once
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.loading import id_spellings
@@ -113,13 +114,14 @@ class _Batch(Call):
         cache, found = self._cache, []
         with cache.prefetch(self._ids, to_read=True) as prefetch:
             yield prefetch
-            for key in cache.reader.prefetched(self._ids):
-                value = cache.mapping.get(key, MISSING)
-                if self._source.is_hit(key, value):
-                    self._hits[key] = value
-                else:
-                    self._add_load(key)
-                    found.append(value)
+            with checking_lists_once():
+                for key in cache.reader.prefetched(self._ids):
+                    value = cache.mapping.get(key, MISSING)
+                    if self._source.is_hit(key, value):
+                        self._hits[key] = value
+                    else:
+                        self._add_load(key)
+                        found.append(value)
         yield from self.steps(found)
 
     def reloads(self) -> Steps:

@@ -4,8 +4,8 @@ Any result of a batch may depend on anything that its function used, so each nee
 id, a copy in each result would be quadratic: 6 MB for 400 tiny values. So the marks go into one hidden entry, the list,
 and each result gets one shared mark that names it. If the list is lost, the results are misses.
 
-Decision: only loads follow a shared mark. To plain lookups and to earlier releases it is an invalid mark, so they have
-a miss. They check each key by itself, some under the node's lock, and would be quadratic again.
+Plain lookups and conditions follow a shared mark too, but check its whole list for each key. To earlier releases it is
+an invalid mark, so they have a miss.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final
 import xxhash
 
 from crdtcache.cache.loader_api import Loads
-from crdtcache.cache.special_marks import SHARED, is_shared, list_key
+from crdtcache.cache.special_marks import NO_LIST, SHARED, is_shared, list_key
 from crdtcache.cache.tags import VOID
 from crdtcache.core.entry import Key
 from crdtcache.errors import ValueTooLarge
@@ -53,7 +53,7 @@ class SharedMarks:
 
         The lists that this call has found invalid are deleted, or each invalidation would leave one behind.
         """
-        cache, key, marks = self._cache, list_key(mark), (mark, *self._lists[mark])  # its own mark hides it
+        cache, key, marks = self._cache, list_key(mark), (NO_LIST, *self._lists[mark])
         try:
             stored = cache.forms.encoded(None, key=key, marks=marks)
         except ValueTooLarge as error:
@@ -61,7 +61,7 @@ class SharedMarks:
             return False
         with suppress_not_saved(cache, name):
             for each, verdict in self._verdicts.items():
-                if verdict == (each,):
+                if verdict == (NO_LIST,):
                     cache.mapping.delete(list_key(each))
             ttl, extra_ms = (None, 0) if lasting_ms is None else (1, lasting_ms + _SPARE_MS)  # jitter shortens a ttl
             return cache.put_loaded(key, stored, ttl, cache.began(key), extra_ms, marks=marks) is not None
@@ -96,5 +96,5 @@ class SharedMarks:
             reader = self._cache.reader
             invalid = (each for each in reader.prefetched(marks, itemgetter(0)) if not reader.accepts(*each))
             kept = set(map(self._cache.is_kept, invalid))
-            self._verdicts[mark] = () if not kept else (VOID,) if all(kept) else (mark,)
-        return self._verdicts.get(mark, (mark,))
+            self._verdicts[mark] = () if not kept else (VOID,) if all(kept) else (NO_LIST,)
+        return self._verdicts.get(mark, (NO_LIST,))

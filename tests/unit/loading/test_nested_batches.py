@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from crdtcache import MISSING, Node
+from crdtcache.cache.reading import Reader
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
 from tests.waiting import eventually
@@ -77,6 +78,8 @@ REMOVALS = {
     "cache_clear": lambda site: site.cards.cache_clear(),
     "delete_many": lambda site: site.cache.delete_many(["card:7"]),
     "pop": lambda site: site.cache.pop("card:7", None),
+    "iteration": lambda site: site.cache.delete_many([key for key in site.cache if key.startswith("card:")]),
+    "if present": lambda site: "card:7" in site.cache and site.cache.delete("card:7"),
     "clear": lambda site: site.cache.clear(),
     "namespace": lambda site: site.cache.namespace("card").clear(),
     "writes": lambda site: site.cache.writes("card:7")(str)(),
@@ -150,3 +153,28 @@ def test_another_node_has_hits_and_sees_the_invalidation():
             cluster.advance("1s")
             assert (there.cards(IDS)[7], there.runs) == ("aa", runs)
             here.rename()
+
+
+@pytest.mark.parametrize("tags", [[], ["card:{}"]])
+def test_results_are_ordinary_entries(tags):
+    site = Site(tags=tags)
+    cache = site.cache
+    site.cards(IDS)
+    assert (cache["card:7"], cache.add("card:7", 0), cache.pop("card:8")) == ("aa", False, "aa")
+    assert not any(key.startswith("__marks__") for key in cache)
+    del cache["card:9"]
+    assert cache.touch("card:7", "9d")
+    site.clock.tick("8d")
+    assert (cache["card:7"], "card:7" in list(cache)) == ("aa", True)
+    site.rename()
+    assert ("card:7" in cache, "card:7" in list(cache), cache.add("card:7", 0)) == (False, False, True)
+
+
+@pytest.mark.parametrize("change", [bool, lambda site: site.cache.invalidate_tags("user:99")])
+def test_a_batch_does_not_check_the_list_for_each_id(monkeypatch, change):
+    site, checks, accepts = Site(), [], Reader.accepts
+    site.cards(range(100))
+    change(site)
+    monkeypatch.setattr(Reader, "accepts", lambda *arguments: checks.append(1) or accepts(*arguments))
+    site.cards(range(100))
+    assert 100 <= len(checks) < 1_500
