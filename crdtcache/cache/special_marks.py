@@ -1,11 +1,11 @@
-"""Two marks that loads give to their results, beside those of the tags that users name."""
+"""The marks that loads give to their results, beside those of the tags that users name."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from crdtcache.core.entry import Entry, Key
-from crdtcache.core.map.internal_keys import TAG
+from crdtcache.core.map.internal_keys import TAG, is_tag
 from crdtcache.values.tag_envelope import Marks, marks_in
 
 PROVISIONAL: Final = TAG + "__provisional__"
@@ -34,3 +34,20 @@ def list_key(mark: tuple[Key, int, int]) -> str:
 def listed_in(entry: Entry | None) -> Marks:
     """The marks in the entry of a list; none if it is lost."""
     return marks_in(entry)[1:]
+
+
+def with_learned(own: Marks, learned: Marks) -> Marks:
+    """The marks of a result that has its `own` tags, and has inherited or added the `learned` ones.
+
+    One learned mark appears twice. That tells a writer in any program that the tags follow from the data. Unlike a
+    new field or tag, a repeated mark changes nothing for lookups and for earlier releases.
+    """
+    further = [mark for mark in dict.fromkeys(learned) if mark not in own]
+    tags = [mark for mark in further if is_tag(mark[0]) and mark[0] != PROVISIONAL]
+    return (*dict.fromkeys(own), *further, *tags[:1])
+
+
+def has_learned(entry: Entry | None) -> bool:
+    """Whether the load that stored `entry` has inherited or added tags."""
+    marks = marks_in(entry)
+    return len(set(marks)) < len(marks) or any(map(is_shared, marks))

@@ -26,6 +26,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, Self, TypeVar, cast, overload
 
 from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.special_marks import has_learned
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ArgumentTypeError, ConfigError
@@ -147,11 +148,13 @@ class Cached(functools.partial[Any], Generic[P, R]):
         """Store `value` as the result of the call with these arguments.
 
         Inside a transaction the old result is deleted now, `value` is stored after the commit, and None is returned.
-        If the function inherits or adds tags, `value` gets those of the old result. Without one, the key is deleted.
+        If the function inherits or adds tags, only a run can tell them, so the key is deleted and None is returned.
         """
         cache, key, ttl = self._cache, self.key(*args, **kwargs), self.rule.ttl_of(value)
-        tags = [*self._tags(args, kwargs), *cache.loaded_with(key)[1]]  # the function may have learned some
-        if cache.reader.shown(key) is None and self._learns_tags(self):
+        tags = [*self._tags(args, kwargs), *cache.loaded_with(key)[1]]
+        if has_learned(cache.reader.visible(key)):
+            cache.learning.add(self.rule.name)
+        if self._learns_tags(self):
             invalidate(cache, key, (value, *args, *kwargs.values()))
             return cast("Version", None)
         transactions = current((value, *args, *kwargs.values()))

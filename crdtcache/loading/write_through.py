@@ -27,6 +27,7 @@ from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
 from crdtcache.cache.loader_api import Loads
+from crdtcache.cache.special_marks import has_learned
 from crdtcache.config.times_and_sizes import DEFAULT, Default, Seconds, milliseconds
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
@@ -146,8 +147,10 @@ def _begin_at(
     call: Call,
 ) -> _Begun:
     """Begin the save of the key `at`. `tags_of` and `ttl` are those of the writer, which go before its readers'."""
-    replaced = _as_replaced(cache, at)  # it also has the tags that its function learned while it ran
+    replaced = _as_replaced(cache, at, key_of)
     found = readers.of(at, key_of, call) or [replaced]
+    if replaced.learns_tags:
+        cache.learning.update(each.rule.name for each in found)  # the next save may find no entry that tells
     if cache.is_guard(at) or any(each.rule.home is not None for each in found):
         marks = None  # a value under the plain key would cross to all regions
     elif any(each.learns_tags or each.rule.name in cache.learning for each in found):
@@ -162,10 +165,10 @@ def _begin_at(
     return _Begun(Saving(cache, key_of.name, at, marks), rules)
 
 
-def _as_replaced(cache: Loads, key: Hashable) -> StoreOptions:
+def _as_replaced(cache: Loads, key: Hashable, writer: KeyOf) -> StoreOptions:
     """If the reader of `key` is in another program, the entry that it has loaded gives the TTL and the tags."""
     ttl, tags = cache.loaded_with(key)
-    return StoreOptions(Rule("writes", ttl), tags)
+    return StoreOptions(Rule(f"the reader of {writer.name}", ttl), tags, has_learned(cache.reader.visible(key)))
 
 
 def _save(cache: Loads, begun: _Begun, run: Run, result: object, arguments: tuple[object, ...]) -> bool:

@@ -36,7 +36,7 @@ class Cached:
 
     def put(self, value, key):
         former = self._replaced(key)
-        if former is None and self._learns_tags():
+        if self._learns_tags():
             self.invalidate(key)
             return None
         self._store(key, value, self._tags_after(former), loaded=False)

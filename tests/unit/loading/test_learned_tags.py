@@ -145,13 +145,14 @@ def test_a_transaction_reads_past_a_result_whose_learned_tag_it_has_invalidated(
     assert page.peek() is MISSING
 
 
-def test_a_value_that_is_put_in_place_of_a_result_keeps_its_learned_tags(cache):
-    page = cache.cached(key="page")(lambda: cache.add_tags("rows"))
+def test_a_value_that_is_put_in_place_of_a_result_does_not_outlive_its_new_tag(cache):
+    row = {"team": "old"}
+    page = cache.cached(key="page")(lambda: cache.add_tags(row["team"]) or "loaded")
     page()
-    page.put(1)
-    assert cache["page"] is not None
-    cache.invalidate_tags("rows")
-    assert "page" not in cache
+    row["team"] = "new"
+    page.put("by hand")
+    cache.invalidate_tags("new")
+    assert page() == "loaded"
 
 
 def test_tags_stay_with_their_node_and_their_run(cache):

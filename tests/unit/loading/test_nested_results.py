@@ -147,3 +147,25 @@ def test_put_stores_nothing_if_no_former_result_tells_the_tags():
     shop.page()
     shop.page.invalidate()
     assert (shop.page.put("by hand"), shop.page.peek()) == (None, MISSING)
+
+
+SAVERS = {
+    "writes": lambda cache: cache.writes("user:ada")(lambda right: right),
+    "with tags": lambda cache: cache.writes("user:ada", tags=["users"])(lambda right: right),
+    "put": lambda cache: cache.cached(key="user:ada")(lambda: None).put,
+}
+
+
+@pytest.mark.parametrize("saver", SAVERS)
+def test_a_result_tells_a_writer_in_another_program_that_its_tags_were_learned(saver):
+    with MemoryCluster(2) as cluster:
+        site, admin = cluster
+        save = SAVERS[saver](admin)
+        site.get_or_set("user:ada", lambda: site.add_tags("team:7") or "read")
+        cluster.advance("1s")
+        assert admin["user:ada"] == "read"
+        for _ in range(2):  # the second save finds no entry
+            save("refund")  # a right of team 8
+            admin.invalidate_tags("team:8")
+            cluster.advance("1s")
+            assert "user:ada" not in site
