@@ -197,22 +197,22 @@ class Cached(functools.partial[Any], Generic[P, R]):
         It misses results that this node has not heard of: one that another node is computing just now, or has stored
         beyond a partition. `invalidate_tags` and `Namespace.clear` remove those, too.
         """
-        self._invalidate_where(self.key_of.below, self.key_of.owns)
+        self._plan_sweep(self.key_of.below, self.key_of.owns)()
         self._loader.hits = self._loader.misses = 0
         if self._native is not None:
             self._native.hits = 0
 
-    def _invalidate_where(self, below: str, chosen: Callable[[Any], bool], *, keep_stale: bool = False) -> None:
-        """Invalidate the `chosen` keys that begin with `below`, now and when the caller's transactions end."""
+    def _plan_sweep(self, below: str, chosen: Callable[[Any], bool], *, keep_stale: bool = False) -> Callable[[], None]:
+        """The call that invalidates the `chosen` keys under `below`. The caller's transactions also end with it."""
 
         def sweep() -> None:
             remove(self._cache, list(filter(chosen, self._loader.known_keys(below))), keep_stale=keep_stale)
 
-        sweep()
         transactions = current()
         at_end(transactions, self._cache, sweep, sweep)
         if transactions:  # until then, they read past all results of this function
             at_end(transactions, self._cache, self._loader, lambda: None)
+        return sweep
 
     def __set_name__(self, owner: type, name: str) -> None:
         """A method. Its `__call__` would ask `mock.create_autospec` for `self`, too."""

@@ -23,6 +23,7 @@ import inspect
 import warnings
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import copy_context
 from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
@@ -40,6 +41,7 @@ from crdtcache.loading.readers import Readers, StoreOptions
 from crdtcache.loading.results import Rule, invalidate, remove, suppress_not_saved
 from crdtcache.loading.sync_and_async import Run, learning
 from crdtcache.loading.transactions import at_end, current
+from crdtcache.process.event_loops import aside
 from crdtcache.values.registry import register_result
 from crdtcache.values.type_hints import signature
 
@@ -258,6 +260,58 @@ class _Invalidations(NamedTuple):
     arguments: tuple[object, ...]
 
 
+class _Remover(NamedTuple):
+    """Carries out the invalidations of the function `name`."""
+
+    cache: Loads
+    name: str
+    keep_stale: bool
+
+    def delete(self, gone: _Invalidations) -> None:
+        """Invalidate now, and again when the caller's transactions end."""
+        self._sweep(self._delete_named(gone))
+
+    async def delete_after(self, running: Awaitable[Any], gone: _Invalidations) -> Any:
+        """Await the function, and invalidate however it ends."""
+        try:
+            result = await running
+        except Exception:
+            await self._adelete(gone)
+            raise
+        except BaseException:  # a cancelled task cannot await
+            self.delete(gone)
+            raise
+        await self._adelete(gone)
+        return result
+
+    async def _adelete(self, gone: _Invalidations) -> None:
+        try:
+            await _prefetch(self.cache, gone.keys, gone.tags)  # the lease may have ended during the run
+        except BaseException:
+            self.delete(gone)
+            raise
+        if (sweeps := self._delete_named(gone)) and self.cache.follows:  # each waits for the upstream's list of keys
+            await aside(functools.partial(copy_context().run, self._sweep, sweeps))
+        else:
+            self._sweep(sweeps)
+
+    def _delete_named(self, gone: _Invalidations) -> list[Callable[[], None]]:
+        """Invalidate the keys and tags. Returns the calls that find and invalidate the variants."""
+        (cache, name, keep_stale), transactions = self, current(gone.arguments)
+        for key in gone.keys:
+            at_end(transactions, cache, key, functools.partial(remove, cache, [key], keep_stale=keep_stale))
+        with suppress_not_saved(cache, name):
+            invalidate_tags(cache, gone.tags, keep_stale=keep_stale)
+        with suppress_not_saved(cache, name):
+            remove(cache, gone.keys, keep_stale=keep_stale)
+        return [target._plan_sweep(*variants, keep_stale=keep_stale) for target, variants in gone.variants]  # noqa: SLF001
+
+    def _sweep(self, sweeps: list[Callable[[], None]]) -> None:
+        for sweep in sweeps:
+            with suppress_not_saved(self.cache, self.name):
+                sweep()
+
+
 def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags: Tags, *, keep_stale: bool) -> Any:
     """The decorated `function`, for `Node.invalidates`."""
     check_function(function, "invalidates")
@@ -276,25 +330,8 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
             each(call, gone)
         return gone
 
-    def delete(gone: _Invalidations) -> None:
-        name, transactions = getattr(function, "__qualname__", repr(function)), current(gone.arguments)
-        for key in gone.keys:
-            at_end(transactions, cache, key, functools.partial(remove, cache, [key], keep_stale=keep_stale))
-        with suppress_not_saved(cache, name):
-            invalidate_tags(cache, gone.tags, keep_stale=keep_stale)
-        with suppress_not_saved(cache, name):
-            remove(cache, gone.keys, keep_stale=keep_stale)
-        for target, variants in gone.variants:
-            with suppress_not_saved(cache, name):
-                target._invalidate_where(*variants, keep_stale=keep_stale)  # noqa: SLF001
-
-    async def finish(running: Awaitable[Any], gone: _Invalidations) -> Any:
-        try:
-            result = await running
-            await _prefetch(cache, gone.keys, gone.tags)  # the lease may have ended meanwhile
-            return result
-        finally:
-            delete(gone)
+    remover = _Remover(cache, getattr(function, "__qualname__", repr(function)), keep_stale)
+    delete, finish = remover.delete, remover.delete_after
 
     if inspect.iscoroutinefunction(function):
 

@@ -14,7 +14,7 @@ from crdtcache import Node
 from crdtcache.followers.connection import Connection
 from crdtcache.process.event_loops import event_loop
 from tests.extras import needed
-from tests.system.followers.support import Worker, following
+from tests.system.followers.support import Worker, following, led
 
 pytestmark = [pytest.mark.skipif(not hasattr(signal, "SIGSTOP"), reason="no SIGSTOP here"), pytest.mark.slow]
 
@@ -114,4 +114,25 @@ def test_no_awaited_call_blocks(host, blocked, calls_of, monkeypatch):
         monkeypatch.setattr("crdtcache.followers.connection._LIST_NS", 10**9)  # or `reset` waits 30 s in its thread
         replica.freeze()
         trio.run(at_once)
+    assert not blocked, "\n".join(blocked)
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("run", [trio.run, lambda main: asyncio.run(main())], ids=["trio", "asyncio"])
+def test_invalidates_lists_the_variants_of_a_result_outside_the_loop(blocked, run):
+    async def save(key):
+        if key == "failing":
+            raise KeyError(key)
+
+    async def main():
+        await node.invalidates(page)(save)("saved")
+        with pytest.raises(KeyError):
+            await node.invalidates(page)(save)("failing")
+
+    with led() as (replica, node):
+        page = node.cached(key="page:{key}:{language}")(lambda key, language="en": 1)
+        replica.update({page.key(key, "de"): 1 for key in ("saved", "failing", "other")})
+        run(main)
+        assert node.wait_replicated(timeout=30).ok
+        assert list(replica) == ["page:other:de"]
     assert not blocked, "\n".join(blocked)
