@@ -41,7 +41,7 @@ from crdtcache.cache import fast_path
 from crdtcache.cache.arguments import several
 from crdtcache.cache.counter import Counter
 from crdtcache.cache.events import Handler, Kind, Prefix, Scope
-from crdtcache.cache.reading import Items, Values
+from crdtcache.cache.reading import Items, Values, checking_lists_once
 from crdtcache.cache.subscriptions import Subscription
 from crdtcache.cache.watch import Watch
 from crdtcache.cluster.inspector import Inspector
@@ -389,7 +389,8 @@ class Node(MutableMapping[K, V]):
         >>> cache.get_many(["a", "b"])
         {'a': 1}
         """
-        found = {key: self.get(key, MISSING) for key in self._reader.prefetched(several(keys))}
+        with checking_lists_once():
+            found = {key: self.get(key, MISSING) for key in self._reader.prefetched(several(keys))}
         return {key: value for key, value in found.items() if value is not MISSING}
 
     def __contains__(self, key: object) -> bool:

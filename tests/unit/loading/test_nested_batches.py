@@ -177,4 +177,5 @@ def test_a_batch_does_not_check_the_list_for_each_id(monkeypatch, change):
     change(site)
     monkeypatch.setattr(Reader, "accepts", lambda *arguments: checks.append(1) or accepts(*arguments))
     site.cards(range(100))
+    assert len(site.cache.get_many([f"card:{each}" for each in range(100)])) == 100
     assert 100 <= len(checks) < 1_500
