@@ -9,6 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from crdtcache.network import link
+from crdtcache.network.direct_send import Wakeup
 from crdtcache.process.fork_hooks import unforked
 from tests.system.network.support import Party
 from tests.system.network.test_thread import started
@@ -77,3 +78,34 @@ def test_a_write_does_not_wait_while_another_thread_is_in_openssl(pair):
     leave.set()
     other.join()
     eventually(lambda: reader.get("key") == "value")
+
+
+@both
+@pytest.mark.skipif(not Wakeup.IS_AVAILABLE, reason="only then does the network thread send for the writers")
+@pytest.mark.parametrize("fault", ["short write", "bug"])
+def test_each_of_several_peers_gets_a_write_whose_first_send_fails(pair, secret, monkeypatch, fault):
+    writer, reader = pair
+    third = Party("c", secret=secret, peers=[writer.driver.address])
+    write, failed = os.write, []
+
+    def failing_write(number, data):
+        if failed or len(data) < 1_000:
+            return write(number, data)
+        failed.append(data)
+        if fault == "bug":
+            raise ZeroDivisionError
+        return write(number, data[:9])
+
+    def write_to_both():
+        value = os.urandom(1_000)
+        writer.set("key", value)
+        eventually(lambda: reader.get("key") == third.get("key") == value)
+        return failed
+
+    with started(third), monkeypatch.context() as patch:
+        eventually(lambda: writer.links() == 2)
+        run = writer.driver._nursery
+        patch.setattr(link.os, "write", failing_write)
+        eventually(write_to_both)
+        assert writer.driver._nursery is run
+    assert reader.stats()["frames_bad"] == third.stats()["frames_bad"] == 0
