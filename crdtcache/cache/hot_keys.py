@@ -63,11 +63,11 @@ class HotKeys:
         return 1 if self.mean_gap == 1 else 1 + int(rng.expovariate(1 / (self.mean_gap - 0.5)))
 
     def adapt(self, now_s: float) -> None:
-        """Fit the gaps to the rate of lookups, and let old counts fade. Call it several times a second."""
-        if now_s - self._period_s >= _PERIOD_S:
-            gap = self.mean_gap if self._lately else self.mean_gap // 2
+        """Fit the gaps to the rate of lookups, and let old counts fade. Call it at least once a second."""
+        if periods := max(0, int((now_s - self._period_s) / _PERIOD_S)):
+            gap = self.mean_gap * min(self._lately, periods) // periods if self._lately else self.mean_gap >> periods
             if self._samples > _FIRST:
-                gap = max(_LEAST_GAP, 2 * gap if self._lately > _STEADY else gap)
+                gap = max(_LEAST_GAP, 2 * gap if self._lately > _STEADY * periods else gap)
             self.mean_gap = max(1, gap)
             self._lately, self._period_s = 0, now_s
         if now_s - self._halved_s >= _HALVED_S:

@@ -70,3 +70,12 @@ def test_old_counts_fade():
     hot.adapt(now + 62)
     hot.adapt(now + 93)
     assert hot.top(10) == []
+
+
+@pytest.mark.parametrize("ticks", [1, 2, 8])
+def test_the_gaps_shrink_after_a_burst_however_rarely_the_driver_ticks(ticks):
+    hot, now = HotKeys(Counts()), time.monotonic()
+    hot.mean_gap = 2**16
+    for number in range(1, 2 * ticks + 1):
+        hot.adapt(now + number / ticks)
+    assert hot.mean_gap == 1
