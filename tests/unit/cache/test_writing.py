@@ -203,3 +203,15 @@ def test_a_stack_that_is_full_leaves_the_accounts_exact(act: Callable[[Node], ob
             deep(node, frames)
         except RecursionError:
             checked(node)
+
+
+@pytest.mark.replica_only("a follower has a driver, and no index")
+def test_a_node_without_a_driver_completes_the_index_that_its_second_clear_begins(monkeypatch):
+    cache = Node()
+    cache.update({f"page:{number}": 1 for number in range(100)})
+    table = cache._assembly.state.table
+    monkeypatch.setattr(type(table), "scans_above", 10)
+    cache.namespace("cart").clear()
+    cache.namespace("cart").clear()
+    assert table.prefixes.levels
+    assert table.prefixes.waiting is None
