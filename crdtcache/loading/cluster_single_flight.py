@@ -26,6 +26,7 @@ from crdtcache.process.steps import Step
 from crdtcache.process.wait import now
 
 SLOW_S: Final = 0.01  # a function that takes as long is announced to other nodes
+_SLOW_FOR_NEW_KEY_S: Final = 0.025  # the same for a key that has no history here
 _LONGEST_MS: Final = 10_000  # for so long other nodes wait
 _LONGEST_S: Final = _LONGEST_MS / 1_000
 _PAUSE_S: Final = 0.25  # the longest pause before a load, in which an earlier one may be heard of
@@ -52,6 +53,15 @@ def fetch(cache: Loads, name: str, loads: list[Load], far_s: float) -> Generator
     if asked:
         yield Until(name, cache.waiters, lambda: not any(cache.is_fetching(key, far_s) for key in asked), _LONGEST_S)
     return bool(asked)
+
+
+def is_worth_announcing(cache: Loads, loads: list[Load], took_s: float) -> bool:
+    """Whether a run of `took_s` for `loads` probably saves the other nodes more than its announcement costs.
+
+    Decision: a higher threshold for new keys. An announcement costs six workers 5 to 11 ms of CPU. All nodes miss a key
+    together after its expiry or invalidation, but rarely at its first use.
+    """
+    return took_s >= _SLOW_FOR_NEW_KEY_S or (took_s >= SLOW_S and any(cache.has_history(load.key) for load in loads))
 
 
 def announce(cache: Loads, rule: Rule, loads: list[Load], pause_s: float, near_s: float) -> Steps:

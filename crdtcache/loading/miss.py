@@ -27,7 +27,6 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading import caller_state, cluster_single_flight
 from crdtcache.loading.background_refresh import Renewal
 from crdtcache.loading.call_keys import Call as Arguments
-from crdtcache.loading.cluster_single_flight import SLOW_S
 from crdtcache.loading.failure_backoff import is_outage
 from crdtcache.loading.results import Load
 from crdtcache.loading.run_and_store import Execution, Source, arguments_of
@@ -211,7 +210,7 @@ class Call(Execution):
                 cache.usage.note_fetch(load.key)
         theirs: set[Load] = set()
         # A renewal is announced even if the function is usually quick: nobody waits for it, and today it may hang.
-        is_slow = took_s >= SLOW_S or self._is_detached
+        is_slow = self._is_detached or cluster_single_flight.is_worth_announcing(cache, loads, took_s)
         if is_slow or any(load.is_stale for load in loads):
             joins = is_slow and may_wait and not any(run.flights for run in running())
             announced = [load for load in loads if load.leads and (joins or load.is_stale)]

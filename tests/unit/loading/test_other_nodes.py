@@ -7,6 +7,7 @@ import threading
 import pytest
 import trio
 
+from crdtcache.loading.cluster_single_flight import SourceStats
 from tests.memory import MemoryCluster
 from tests.unit.loading.test_cached import in_threads
 from tests.waiting import aeventually, eventually
@@ -190,3 +191,27 @@ def test_a_load_waits_until_the_others_have_heard_of_it_and_no_longer(nodes):
     one._loads.announce("k", 10_000)
     eventually(lambda: one._loads.is_announced("k"))
     assert two._loads.loads_elsewhere("k")
+
+
+@pytest.mark.parametrize("end", ["invalidation", "tag", "expiry"])
+@pytest.mark.parametrize(
+    ("took_s", "first", "again"), [(0.009, False, False), (0.01, False, True), (0.025, True, True)]
+)
+def test_the_first_load_of_a_key_is_announced_only_if_it_is_slower(nodes, monkeypatch, end, took_s, first, again):
+    node, announced = nodes[0], []
+    monkeypatch.setattr(SourceStats, "note", lambda stats, _: setattr(stats, "took_s", took_s))
+    load = node.cached(ttl=60, key="{name}", tags=["all"])(lambda name: name)
+    load("timed")
+    monkeypatch.setattr(node._loads, "announce_new", lambda keys, _: announced.extend(keys) or [])
+    load("k")
+    assert len(announced) == first
+    if end == "invalidation":
+        load.invalidate("k")
+    elif end == "tag":
+        node.invalidate_tags("all")
+    else:
+        node.touch("k", 0.001)
+        eventually(lambda: "k" not in node)
+        node.check_expiry()
+    load("k")
+    assert len(announced) == first + again
