@@ -518,10 +518,16 @@ class Roles:
         self._state.listen()
 
     def changed(self, wake: Callable[[], None] | None) -> None:
-        """Wake the driver, because followers have written or are waiting. `wake` is called once, at the next wakeup."""
+        """Send what followers have written or wait for. `wake` is called once, at the next wakeup.
+
+        If it can, the server's thread sends by itself, which saves waking the network thread.
+        """
+        waiters, driver = self._state.waiters, self._state.driver
         if wake is not None:
-            self._state.waiters.wakes[wake] = True
-        self._state.changed()
+            waiters.wakes[wake] = True
+        waiters.defer(self._state.changed)
+        if driver is not None:
+            driver.flush()
 
 
 def _now_ns() -> int:
