@@ -205,6 +205,7 @@ class Call(Execution):
         loads = self._still_needed(loads)
         shared = [load for load in loads if not load.is_private]
         if may_wait and (yield from cluster_single_flight.fetch(cache, name, shared, took_s)):
+            yield from self._prefetch(loads)  # the tags of the values that have arrived
             loads = self._still_needed(loads)
             for load in {*shared} - {*loads}:
                 cache.usage.note_fetch(load.key)
@@ -227,6 +228,7 @@ class Call(Execution):
                 self._release(load)
         if self._error is None and (loads := [load for load in loads if load.value is MISSING]):
             yield from cluster_single_flight.await_loads(cache, name, loads, took_s)
+            yield from self._prefetch(loads)
             if loads := self._still_needed(loads):
                 yield from self._run(loads)
 

@@ -14,7 +14,7 @@ from crdtcache import Node
 from crdtcache.followers.connection import Connection
 from crdtcache.process.event_loops import event_loop
 from tests.extras import needed
-from tests.system.followers.support import Worker, following, led
+from tests.system.followers.support import Worker, address_of, following, led
 
 pytestmark = [pytest.mark.skipif(not hasattr(signal, "SIGSTOP"), reason="no SIGSTOP here"), pytest.mark.slow]
 
@@ -136,3 +136,22 @@ def test_invalidates_lists_the_variants_of_a_result_outside_the_loop(blocked, ru
         assert node.wait_replicated(timeout=30).ok
         assert list(replica) == ["page:other:de"]
     assert not blocked, "\n".join(blocked)
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_load_awaits_the_tags_of_a_value_from_the_disk(tmp_path, monkeypatch):
+    """It watches `ask`, because `blocked` does not see a lookup that is answered within a millisecond."""
+    asked, ask = [], Connection.ask
+
+    def checked(connection, key, **options):
+        if key not in connection.follower.table.entries:
+            asked.append(key)
+        return ask(connection, key, **options)
+
+    with Node(listen="127.0.0.1:0", path=tmp_path, maxsize=10) as replica, following(address_of(replica)) as node:
+        replica.set("key", "stored", tags=["tag"])
+        replica.update({number: number for number in range(50)})
+        assert replica.peek("key") is None
+        monkeypatch.setattr(Connection, "ask", checked)
+        assert asyncio.run(node.aget_or_set("key", "loaded")) == "stored"
+    assert asked == []
