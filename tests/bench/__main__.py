@@ -18,6 +18,7 @@ from tests.bench.goals import GOALS
 from tests.bench.measure import OURS, Figure, Unsupported
 
 SECTIONS = {
+    "requests": "CPU time of whole requests, in all processes",
     "everyday": "CPU time of ordinary calls",
     "local": "calls without a ttl, 100,000 keys",
     "calls": "everyday calls with a ttl, 50,000 keys",

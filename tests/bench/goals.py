@@ -77,3 +77,20 @@ GOALS = {
     ("drifting Zipf, lru, 5,000 values", "libcachesim"): Goal(1.003, 1.0),
     ("drifting Zipf, sieve, 5,000 values", "libcachesim"): Goal(1.001, 1.0),
 }
+
+_REQUESTS = {  # the musts with one replica per host and with one in each worker, and the aim of both
+    "`fetch` of an absent key": (0.3, 0.3, 0.1),
+    "a sliding session": (1.2, 1.0, 0.5),
+    "Django's session, saved at each request": (1.0, 1.0, 0.6),
+    "a cached `TemplateResponse` of 500 kB": (1.0, 1.0, 1.0),
+    "a cached function with a tag, 90 % hits": (1.3, 1.0, 0.6),
+    "the same, if the function takes 15 ms": (2.2, 2.2, 1.0),
+    "a lock: confirmed `add`, and `delete`": (12, 12, 5),
+    "a rate limit by `incr`": (7.5, 7.5, 3),
+    "requests without a cache call": (5, 6, 2),
+}
+GOALS |= {
+    (f"{row}; {setup}", "redis"): Goal(must, aim)
+    for row, (*musts, aim) in _REQUESTS.items()
+    for setup, must in zip(("one replica per host", "a replica in each worker"), musts, strict=True)
+}
