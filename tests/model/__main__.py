@@ -9,9 +9,11 @@ import argparse
 import asyncio
 import itertools
 import logging
+import math
 import secrets
 import sys
 import tempfile
+import time
 import warnings
 from contextlib import closing
 from logging.handlers import BufferingHandler
@@ -40,9 +42,10 @@ _SETTINGS = hypothesis.settings(
 )
 
 
-def search(trial: Trial, seed: str, calls: int, most_differences: int) -> None:
+def search(trial: Trial, seed: str, calls: int, most_differences: int, minutes: float) -> None:
+    end_s = time.monotonic() + 60 * minutes
     for number in itertools.count():
-        if trial.calls.total() >= calls or len(trial.differences) >= most_differences:
+        if trial.calls.total() >= calls or len(trial.differences) >= most_differences or time.monotonic() > end_s:
             return
         run_state_machine_as_test(hypothesis.seed(f"{seed} {number}")(lambda: Machine(trial)), settings=_SETTINGS)
 
@@ -53,6 +56,7 @@ def main() -> int:
     parser.add_argument("--calls", type=int, default=2_000, help="in each set-up")
     parser.add_argument("--seed", default=secrets.token_hex(3), help="default: a fresh one")
     parser.add_argument("--differences", type=int, default=1, help="leave a set-up after so many")
+    parser.add_argument("--minutes", type=float, default=math.inf, help="leave a set-up after so long")
     parser.add_argument("--shrink", action="store_true", help="shorten the first failing example; it takes minutes")
     given = parser.parse_args()
     if unknown := set(given.set_ups) - SET_UPS.keys():
@@ -75,7 +79,7 @@ def main() -> int:
             with closing(SetUp(name, Path(folder, name), clock)) as set_up:
                 set_up.start()
                 trial = Trial(set_up, loop, given.shrink)
-                search(trial, f"{given.seed} {name}", given.calls, given.differences)
+                search(trial, f"{given.seed} {name}", given.calls, given.differences, given.minutes)
             faults = [*trial.differences, *map(errors.format, errors.buffer)]
             errors.flush()
             print(

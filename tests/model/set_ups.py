@@ -7,6 +7,7 @@ timeouts of the product are stretched. Between two steps of the clock, all calls
 from __future__ import annotations
 
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import redis
@@ -40,7 +41,6 @@ _TUNING = Tuning(
     max_frame_age_ms=3 * _HOUR_MS,
     min_dead_age_ms=6 * _HOUR_MS,
     silent_ms=_NEVER_MS,
-    keepalive_ms=_NEVER_MS // 2,  # a follower that has missed a keepalive refuses conditions
     suspect_ms=_NEVER_MS,
     probe_timeout_ms=_NEVER_MS,
     probe_timeout_remote_ms=_NEVER_MS,
@@ -98,6 +98,8 @@ class SetUp:
 
     def _start_node(self, number: int) -> Node:
         settings, replica = _COMMON | SET_UPS[self._name][number], number % len(self._peers)
+        if len(self._peers) == 1:  # a follower that has missed a keepalive refuses conditions
+            settings["tuning"] = replace(_TUNING, keepalive_ms=_NEVER_MS // 2)
         if not settings.get("follow"):
             settings |= {"listen": self._peers[replica], "path": self._folder / str(replica)}
         if settings.get("one_copy_per_host") or number == len(SET_UPS[self._name]) - 1:

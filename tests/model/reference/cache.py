@@ -278,8 +278,9 @@ class Cache:
             self._world.state.entries.clear()
 
     def evict(self, key):
+        """Its result is about one memory, which may also hold a value that has expired."""
         self._world.evict([self._slot(key).key])
-        return self._slot(key) in self._world.state.entries and not self._world.may(Freedom.EVICT_NOTHING)
+        return not self._world.may(Freedom.EVICT_NOTHING)
 
     def check_expiry(self, key=None):
         """A running node may have expired the entries already."""
@@ -320,7 +321,7 @@ class Namespace(Cache):
             self._world.evict([self._slot(key).key for key in self._all_keys()])
             return
         for slot in map(self._slot, self._all_keys()):
-            self._world.invalidate(slot.key) if slot.region else self._world.remove(slot)
+            self._world.remove(slot)
 
 
 class Counter:

@@ -37,7 +37,7 @@ class Cached:
     def put(self, value, key):
         former = self._replaced(key)
         if self._learns_tags():
-            self.invalidate(key)
+            self._space.delete(key)
             return None
         self._store(key, value, self._tags_after(former), loaded=False)
         return A_VERSION
@@ -89,11 +89,12 @@ class Cached:
         return was_visible
 
     def cache_clear(self):
-        for key in self._space._all_keys():
-            slot = self._space._slot(key)
-            self._world.state.just_written |= {slot.key}
-            if isinstance(key, str) and any(slot.key == other.key for other in self._world.state.entries):
-                self._world.invalidate(slot.key)
+        """It deletes the keys that the node knows. Those may include keys without a valid value."""
+        world = self._world
+        in_use = {slot.key for slot, entry in world.state.entries.items() if entry.status != "invalidated"}
+        for slot in map(self._space._slot, self._space._all_keys()):
+            if isinstance(slot.key, str) and (slot.key in in_use or world.may(Freedom.COUNT_INVALIDATED)):
+                world.remove(slot)
 
 
 class CachedMany(Cached):

@@ -136,7 +136,7 @@ class Loader:
             if slot.key in changed or self._is_private(slot, subjects):
                 continue
             if not (self.accepts(value) and trusted_until):
-                if replaces and slot in world.state.entries:
+                if replaces and (self._space._present(key) or self._space._lingers(key)):
                     world.remove(slot)
             elif not is_outdated:
                 world.store(slot, value, min(self.expiry(value), trusted_until), tags, loaded=True)

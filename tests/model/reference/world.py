@@ -108,8 +108,10 @@ class World:
                 self.update(slot, status="kept" if keep_stale else "invalidated")
 
     def remove(self, slot: Slot) -> None:
+        """A regional value may be only hidden, by the removal of its guard."""
         self.invalidate(slot.key)
-        self.state.entries.pop(slot, None)
+        if slot.region is None:
+            self.state.entries.pop(slot, None)
 
     def now_and_after_transaction(self, invalidate: Callable):
         if self.transaction:
