@@ -49,7 +49,10 @@ class SourceStats:
 
 def fetch(cache: Loads, name: str, loads: list[Load], far_s: float) -> Generator[Step, None, bool]:
     """Wait for the values that the disk or another node has, `far_s` for other regions. Whether any was asked for."""
-    asked = cache.begin_fetches([load.key for load in loads if load.old is MISSING], far_s)
+    keys = [load.key for load in loads if load.old is MISSING]
+    if cache.has_regional:  # only the value of a guard says whether `keep_stale` has kept the former result
+        keys += [guard for key in keys if cache.has_entry(key) for guard in cache.forms.guards(key, ())]
+    asked = cache.begin_fetches(keys, far_s)
     if asked:
         yield Until(name, cache.waiters, lambda: not any(cache.is_fetching(key, far_s) for key in asked), _LONGEST_S)
     return bool(asked)

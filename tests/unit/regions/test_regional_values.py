@@ -249,6 +249,16 @@ def test_keep_stale_serves_the_regional_value_if_the_source_fails(cache):
     assert (profile.peek(), profile()) == (MISSING, "old")
 
 
+def test_keep_stale_outlasts_the_eviction_of_the_guard(tmp_path):
+    with Node(listen=None, control=False, path=tmp_path) as node:
+        answers = ["old"]
+        profile = node.cached(key="user:1", regional=True)(lambda: answers.pop(0))
+        profile()
+        profile.invalidate(keep_stale=True)
+        assert node.evict("user:1")
+        assert profile() == "old"
+
+
 def test_setdefault_keeps_a_stale_value_that_was_evicted(tmp_path):
     clock = FakeClock()
     with Node(listen=None, control=False, path=tmp_path, clock=clock) as node:
