@@ -1,6 +1,6 @@
 """The CPU time of ordinary calls: query results, single calls, workers and cached functions.
 
-`python -m tests.bench everyday` prints the first two tables of docs/performance.md. "Redis" is redis-py and the server.
+`python -m tests.bench everyday` prints two tables of docs/performance.md. "Redis" is redis-py and the server.
 """
 
 from __future__ import annotations
