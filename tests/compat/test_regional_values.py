@@ -9,13 +9,15 @@ from tests.compat.service import running
 from tests.system.followers.support import address_of
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("each_release", ["0.2.0", "0.3.0"], indirect=True)]
+pytestmark = pytest.mark.slow
+without_regions = pytest.mark.parametrize("each_release", ["0.2.0", "0.3.0"], indirect=True)
 
 
 def conditions(node: Node) -> str:
     return " ".join(node.status()["conditions"])
 
 
+@without_regions
 def test_an_older_member_of_the_region_gets_no_value_and_can_invalidate_it(each_release):
     with (
         running(each_release, region="eu") as old,
@@ -33,6 +35,7 @@ def test_an_older_member_of_the_region_gets_no_value_and_can_invalidate_it(each_
         eventually(lambda: "small" not in users)
 
 
+@without_regions
 def test_a_release_that_opens_the_folder_finds_no_regional_value(each_release, tmp_path):
     settings = {"region": "eu", "path": str(tmp_path), "maxsize": 10}
     values = {f"user{number}": "private" * 10 ** (number % 5) for number in range(30)}  # most are evicted to the disk
