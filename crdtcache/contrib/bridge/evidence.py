@@ -7,7 +7,6 @@ have failed to join the cluster, which are those that the operator must hear of.
 from __future__ import annotations
 
 import logging
-import random
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -17,7 +16,7 @@ from typing import Any, Final
 from crdtcache import ConfigError
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
-from crdtcache.process.fork_hooks import in_children
+from crdtcache.process.fork_hooks import in_children, rng
 from crdtcache.process.wait import now
 
 DEFAULT_SHARE: Final = 0.01
@@ -56,7 +55,7 @@ class Evidence:
     def read(self, keys: Sequence[Any], name_of: Callable[[Any], str]) -> None:
         """Count the reads of `keys`, and compare a sample."""
         for key in keys:
-            if random.random() < self._share:
+            if rng.random() < self._share:
                 self._compare(name_of(key))
         self.count("reads", len(keys))
 
