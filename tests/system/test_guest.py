@@ -26,7 +26,7 @@ def run(code, *options):
 
 
 def test_no_module_draws_from_the_applications_random_or_switches_the_collector():
-    allowed = {"random": {"Random", "SystemRandom"}, "gc": set()}
+    allowed = {"random": {"Random", "SystemRandom"}, "gc": {"get_referents"}}  # which only reads
     found = []
     for file in TOP.glob("crdtcache/**/*.py"):
         text = file.read_text()
