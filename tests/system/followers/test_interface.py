@@ -113,6 +113,7 @@ def test_each_follower_hears_each_change_once(nodes):
         for node, events in zip(nodes, heard, strict=True):
             stack.enter_context(node.on("set", "deleted", call=events.append))
         for number, writer in enumerate(nodes):
+            assert writer.wait_handled(20)  # an ack does not cover events, so its own could overtake the last one
             writer[number] = number
             assert writer.wait_replicated(to="all", timeout=20).ok
             del writer[number]
