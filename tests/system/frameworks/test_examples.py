@@ -95,6 +95,16 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         forget_pages()
         assert view(RequestFactory().get("/")).content == b"8" and cache.get("session") == 1
     """,
+    ("docs/moving-from-redis.md", "bridge.django.Bridge"): """
+        from django.conf import settings
+        from crdtcache import Node
+        with Node(listen=None, resp="127.0.0.1:0") as stand_in:
+            CACHES["default"]["REDIS"]["LOCATION"] = "redis://127.0.0.1:" + stand_in.status()["resp"].rpartition(":")[2]
+            settings.configure(CACHES=CACHES)
+            from django.core.cache import cache
+            cache.set("moved", [1])
+            assert ":1:moved" in stand_in and cache.get("moved") == cache.node[":1:moved"] == [1]
+    """,
 }
 FOUND = [
     (page, example) for page in PAGES for example in examples(page) if needs_a_host(example) and "dask" not in example
