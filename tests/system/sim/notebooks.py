@@ -56,7 +56,8 @@ def executed(path: Path) -> nbformat.NotebookNode:
         cell.metadata = {}
         if cell.cell_type == "code":
             cell.update(outputs=[], execution_count=None)
-    client = NotebookClient(notebook, timeout=300, record_timing=False, resources={"metadata": {"path": TOP}})
+    beside_it = {"metadata": {"path": path.parent}}  # Jupyter starts the kernel there
+    client = NotebookClient(notebook, timeout=300, record_timing=False, resources=beside_it)
     asyncio.run(client.async_execute())  # `execute` leaves the event loop of its thread open
     notebook.metadata = METADATA
     return notebook
