@@ -37,54 +37,124 @@ class Tuning:
     False
     """
 
-    # pushing
-    frame_bytes: int = 65_536  # the size of a sent frame; larger ones batch better, smaller ones delay probes less
-    graft_delay_ms: int = 100  # a missing slice is pulled after this time
-    context_ms: int = 500  # between context messages; a lost push is noticed within this time
-    keepalive_ms: int = 1_000  # an idle link sends a keepalive this often
-    silent_ms: int = 3_000  # a link that is silent for so long is closed; > 2 x keepalive_ms
-    full_mesh: int = 64  # up to so many members are all linked; above it, only those that exchange writes
-    star_members: int = 24  # in a region of up to so many, one member sends to all; in a larger one, a tree
-    fan_out: int = 8  # of that tree
-    log_records: int = 131_072  # recent writes kept for slices, all origins together
-    dots_per_origin: int = 4_096  # accounted versions beyond a frontier
-    # sessions
-    window_entries: int = 512  # entries per window of a streamed map; the lock is held for one window
-    windows_in_flight: int = 4  # unanswered windows per session; four times as many during a bootstrap
-    compare_ms: int = 10_000  # between comparisons of digests with a random member of the region
-    compare_remote_ms: int = 30_000  # the same with a remote one
-    list_entries: int = 16  # a branch with so few entries on both sides is listed; 64 sends twice the bytes
-    session_leaves: int = 512  # branches listed in one session; at least 16
-    session_bytes: int = 1_048_576  # sent in one session by each side, without streamed entries
-    session_idle_ms: int = 10_000  # a session without progress for so long ends
-    busy_ms: int = 1_000  # the mean wait after BUSY, about; at random up to twice as long
-    # data
-    max_drift_ms: int = 1_000  # a stamp further ahead is parked; above the clock error of healthy hosts
-    reject_ms: int = 60_000  # a stamp further ahead is rejected and its link closed
-    max_frame_age_ms: int = 60_000  # an older frame is discarded; a stalled link must not replay the past
-    min_dead_age_ms: int = 120_000  # a tombstone is kept at least this long; > 2 x max_frame_age_ms
-    gc_hold_ms: int = 3_600_000  # tombstones wait so long for a member that is down
-    fold_ms: int = 86_400_000  # parts of a counter that were not written for so long are added up in one
-    dead_share: float = 0.10  # of the index, for tombstones that wait for a member beyond gc_hold_ms
-    inline_bytes: int = 32_768  # a larger value is fetched in chunks of this size, after its write
-    # membership
-    probe_ms: int = 1_000  # others are asked if a member of the own region is silent for so long + timeout
-    probe_remote_ms: int = 5_000  # the same of a member elsewhere
-    probe_timeout_ms: int = 200  # at least, and 3 x the round trip
-    probe_timeout_remote_ms: int = 1_000  # the same of a member elsewhere
-    helpers: int = 3  # members that are asked about one that has fallen silent
-    suspect_ms: int = 4_000  # the least time that a suspect has to refute; x log10 of the members
-    forget_ms: int = 7_776_000_000  # members that are gone are kept so long, with addresses and rows (90 days)
-    origins: int = 4_096  # rows of processes; above it, rows of processes that ended first are pruned
-    # links
-    dial_timeout_ms: int = 1_000  # for a TCP connection; up to four times as long after a failure
-    redial_ms: int = 1_000  # the cap of the back-off in the first redial_patience_ms
+    # Pushing
+
+    # The size of a sent frame. Raising it batches better, but delays probes.
+    frame_bytes: int = 65_536
+    # The wait before missing writes are pulled. Raising it avoids duplicates, but repairs a loss later.
+    graft_delay_ms: int = 100
+    # The interval at which a node tells which writes it has. Raising it saves traffic, but a lost push is noticed
+    # later.
+    context_ms: int = 500
+    # The interval of keepalives on an idle link. Raising it saves idle traffic.
+    keepalive_ms: int = 1_000
+    # The silence after which a link is closed, at least twice keepalive_ms. Raising it keeps stalled and dead
+    # links longer.
+    silent_ms: int = 3_000
+    # The most members that are all linked; beyond it, only those that exchange writes are. Raising it costs
+    # connections.
+    full_mesh: int = 64
+    # The largest region in which one member sends to all, without a tree. Raising it saves hops, but loads the
+    # sender.
+    star_members: int = 24
+    # The children of each member in that tree. Raising it saves hops, but each parent sends more.
+    fan_out: int = 8
+    # The recent writes kept for resending, of all origins together. Raising it bridges longer gaps, and costs
+    # memory.
+    log_records: int = 131_072
+    # The versions remembered beyond an origin's frontier. Raising it tolerates more reordering, and costs memory.
+    dots_per_origin: int = 4_096
+
+    # Sessions
+
+    # The entries in one window of a streamed map. Raising it holds the node's lock longer.
+    window_entries: int = 512
+    # The unanswered windows of a session, times four in a bootstrap. Raising it streams faster over long
+    # distances.
+    windows_in_flight: int = 4
+    # The interval of digest comparisons with a random member of the region. Raising it finds differences later.
+    compare_ms: int = 10_000
+    # The interval of digest comparisons with another region. Raising it finds differences later.
+    compare_remote_ms: int = 30_000
+    # The most entries of a branch that is listed instead of split. Raising it saves round trips; 64 sends twice
+    # the bytes.
+    list_entries: int = 16
+    # The branches listed in one session, at least 16. Raising it repairs in fewer, longer sessions.
+    session_leaves: int = 512
+    # What each side sends in a session, without streamed entries. Raising it repairs in fewer, longer sessions.
+    session_bytes: int = 1_048_576
+    # The time without progress that ends a session. Raising it tolerates slower peers, but retries later.
+    session_idle_ms: int = 10_000
+    # The mean of the random wait after a peer answers BUSY. Raising it spares that peer, but delays the repair.
+    busy_ms: int = 1_000
+
+    # Data
+
+    # How far ahead a stamp may be before its write is parked; keep it above the clock error of healthy hosts.
+    # Raising it lets fast clocks win more conflicts.
+    max_drift_ms: int = 1_000
+    # How far ahead a stamp may be before it is rejected and its link closed. Raising it parks writes for longer.
+    reject_ms: int = 60_000
+    # The age at which a delayed frame is discarded. Raising it tolerates longer stalls, but needs older
+    # tombstones.
+    max_frame_age_ms: int = 60_000
+    # The least time that a tombstone is kept, at least twice max_frame_age_ms. Raising it costs memory.
+    min_dead_age_ms: int = 120_000
+    # How long tombstones wait for a member that is down. Raising it protects deletes in longer partitions, and
+    # costs memory.
+    gc_hold_ms: int = 3_600_000
+    # The idle time after which parts of a counter are added up in one. Raising it keeps counters exact in longer
+    # partitions, and costs memory.
+    fold_ms: int = 86_400_000
+    # The share of the index for tombstones that wait beyond gc_hold_ms. Raising it leaves less room for keys.
+    dead_share: float = 0.10
+    # The largest value sent with its write, and the chunk size of larger ones. Raising it saves fetches, but
+    # delays other writes.
+    inline_bytes: int = 32_768
+
+    # Membership
+
+    # How long a member of the region may be silent, plus the timeout, before others are asked about it. Raising
+    # it detects failures later.
+    probe_ms: int = 1_000
+    # As probe_ms, for a member of another region. Raising it detects failures later.
+    probe_remote_ms: int = 5_000
+    # The wait for a probe's answer, or three round trips if that is longer. Raising it avoids false suspicions,
+    # but detects failures later.
+    probe_timeout_ms: int = 200
+    # As probe_timeout_ms, for a member of another region. Raising it has the same effect.
+    probe_timeout_remote_ms: int = 1_000
+    # The members that are asked about a silent one. Raising it avoids false suspicions, and costs messages.
+    helpers: int = 3
+    # The least time that a suspect has to refute, scaled by log10 of the members. Raising it tolerates longer
+    # pauses, but detects failures later.
+    suspect_ms: int = 4_000
+    # How long the addresses and rows of former members are kept (90 days). Raising it allows longer absences.
+    forget_ms: int = 7_776_000_000
+    # The rows of processes that are kept; those that ended first are pruned. Raising it costs memory and traffic.
+    origins: int = 4_096
+
+    # Links
+
+    # The wait for a TCP connection, up to four times as long after a failure. Raising it gives up on a dead
+    # address later.
+    dial_timeout_ms: int = 1_000
+    # The longest pause between dials during the first redial_patience_ms. Raising it reconnects later.
+    redial_ms: int = 1_000
+    # How long an unreachable peer is dialled at the fast rate. Raising it costs more failed dials.
     redial_patience_ms: int = 600_000
-    redial_slow_ms: int = 60_000  # the cap afterwards
-    # housekeeping
-    sweep_ms: int = 100  # how late an expiry event may be
-    step_entries: int = 512  # entries handled per step of clearing, collecting and evicting
-    # deprecated and ignored
+    # The longest pause between dials after redial_patience_ms. Raising it heals a long partition later.
+    redial_slow_ms: int = 60_000
+
+    # Housekeeping
+
+    # The interval at which expired entries are swept. Raising it delays expiry events.
+    sweep_ms: int = 100
+    # The entries in one step of clearing, collecting or evicting. Raising it holds the node's lock longer.
+    step_entries: int = 512
+
+    # Deprecated and ignored
+
     key_bytes: InitVar[int] = _Fixed(LONGEST_KEY)  # noqa: RUF009 - an int is immutable
     max_frame_bytes: InitVar[int] = _Fixed(LARGEST_FRAME)  # noqa: RUF009
 
