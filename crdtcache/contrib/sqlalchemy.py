@@ -106,7 +106,10 @@ def _enter(session: Any) -> None:
 
 
 def _in_arguments(arguments: Iterable[Any]) -> None:
-    """FastAPI runs a dependency and its endpoint in different contexts."""
+    """Find open transactions through the arguments of a call.
+
+    A session from a FastAPI dependency begins in another context, so the endpoint's context does not show it.
+    """
     for argument in arguments:
         kind = type(argument)
         if is_mapped(kind):

@@ -38,7 +38,9 @@ class Context:
         self.prune_mark = 0  # a stamp
         self._dots: dict[int, dict[int, None]] = {}  # origin -> covered stamps beyond its frontier
         self.cap = dots_per_origin
-        self.uncovered = False  # entries were forgotten for which a saved context may account
+        # Whether this replica has dropped entries that a context saved on disk may still cover. Such a context must
+        # not be adopted, since a covered entry that is absent counts as deleted (O3).
+        self.uncovered = False
 
     def covers(self, stamp: int, origin: int) -> bool:
         """Whether the context accounts for the version, even if the map does not store it."""

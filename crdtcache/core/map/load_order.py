@@ -39,7 +39,9 @@ class LoadOrder:
         self._of_all = 0  # the latest forgotten change that may concern any key
         self._of_any = 0  # the latest one that may concern any key outside `loaded`
         self.latest_forgotten = 0  # no forgotten change of any key is later
-        self.needed = False  # whether a load may depend on forgotten changes; else single keys are not noted
+        # Whether the last change of each forgotten key is recorded. A load uses that record to notice that its key
+        # was invalidated meanwhile. It is off until a load may need it.
+        self.needed = False
 
     def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
         """The `as_of` of a load of `key` that begins now: above every change that is known here, and below the next.

@@ -16,7 +16,8 @@ from crdtcache.tuning import Tuning
 MOST = 1 << 60
 """A greater generation or incarnation is made up, and cannot be exceeded later."""
 
-_HEDGE_NS = 5 * MS  # beyond two round trips, a caller does not wait for one member
+# The margin on top of two round trips that a member gets to answer. After that, the caller turns to another.
+_HEDGE_NS = 5 * MS
 _LAST_NS = 1_000 * MS  # if no other member can be asked
 _MOST_MEMBERS = 4_096  # with those that are gone; a cluster has up to 1,000
 _MOST_LEFT = 64  # of those that left so long ago that no peer names them any more
