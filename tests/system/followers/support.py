@@ -120,7 +120,9 @@ def led(**settings: Any) -> Iterator[tuple[Node, Node]]:
 def distant(address: str, delay_s: float, bits_per_second: float = 0) -> Iterator[str]:
     """Another address of a replica without a secret, at which each byte takes `delay_s` in each direction."""
     name, _, port = address.rpartition(":")
-    relay = Relay({"far": "default"}, field="region", target=lambda _: (name, int(port)), delay=lambda *_: delay_s)
+    # Two places give each direction its own bottleneck. In a shared one, keepalives would wait behind the peer's data.
+    places = {"caller": "default", "far": "far"}
+    relay = Relay(places, field="region", target=lambda _: (name, int(port)), delay=lambda *_: delay_s)
     if bits_per_second:
         relay.throttle(lambda *_: True, bits_per_second)
     opened: Future[tuple[int, Callable[[], None]]] = Future()
