@@ -937,6 +937,7 @@ def test_members_of_enums_are_arguments(node):
     assert [size.price() for size in [*Size] * 2] == ["price of SMALL", "price of LARGE"] * 2
 
 
+@pytest.mark.replica_only("a follower only queues the clear, and its upstream removes the keys")
 def test_a_large_namespace_is_cleared_while_other_tasks_run(node):
     pages = node.namespace("page")
     pages.set_many({str(number): "text" for number in range(3_000)})

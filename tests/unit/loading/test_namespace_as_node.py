@@ -71,7 +71,7 @@ def test_the_twins_use_the_ttl_of_the_namespace(cache, regional, options, writte
 
 
 @pytest.mark.parametrize("regional", [False, True])
-def test_the_options_of_a_call_replace_those_of_the_namespace(cache, regional):
+def test_the_options_of_a_call_replace_those_of_the_namespace(cache, regional, backend):
     space = cache.namespace("s", ttl=60, stale_ttl=5, regional=regional)
     space.get_or_set("a", 1, ttl=10, tags=["t"])
     space.get_or_set("b", 2, stale_ttl=20)
@@ -81,7 +81,7 @@ def test_the_options_of_a_call_replace_those_of_the_namespace(cache, regional):
     assert space.pop("a", MISSING) is MISSING
     cache["other"] = 1
     space.clear(local=True)
-    assert (space.get("b"), cache["other"]) == (None, 1)
+    assert (space.get("b"), cache["other"]) == (2 if backend == "follower" else None, 1)  # its upstream still has it
 
 
 def test_the_plain_key_invalidates_a_regional_value_however_it_was_written(cache):
