@@ -206,9 +206,9 @@ static PyObject *keys_by_use(Table *table, PyObject *arguments)
 /* _sample(skipped, count, base, certain): one step of `Table.sample`, over `count` records. */
 static PyObject *sample(Table *table, PyObject *arguments)
 {
-    unsigned int skipped, count;
+    int skipped, count;
     double base, certain;
-    PyObject *keys = PyArg_ParseTuple(arguments, "IIdd", &skipped, &count, &base, &certain) ? PyList_New(0) : NULL;
+    PyObject *keys = PyArg_ParseTuple(arguments, "iidd", &skipped, &count, &base, &certain) ? PyList_New(0) : NULL;
     for (uint64_t i = skipped; keys != NULL && i < (uint64_t)skipped + count && i < table->count; i++) {
         const Record *record = record_at(table, (Number)(i + 1));
         double draw = (uint32_t)(i * 0x9E3779B9u) / 4294967296.0;
