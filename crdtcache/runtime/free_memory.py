@@ -15,9 +15,10 @@ from __future__ import annotations
 import mmap
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
@@ -39,7 +40,8 @@ class MemoryReturn:
         self._bytes, self._changes = 0, self._journal.replaced  # at the last tick
         self._most_bytes = 0  # of the table, so far
         self._turnover = 0  # an estimate of the bytes that were stored or removed since the last watch began
-        self._least_surplus = self._surplus()  # since the last trim
+        #: The least private memory beyond the table since the last trim: that of the application, and free pages.
+        self._least_surplus = _private_bytes() - self._table.budget.bytes
         self._until_s = 0.0
         self._thread: threading.Thread | None = None
 
@@ -53,32 +55,36 @@ class MemoryReturn:
             return
         self._turnover, self._until_s = 0, now() + _WATCH_S
         if self._thread is None or not self._thread.is_alive():
-            self._thread = threading.Thread(target=self._watch, name="crdtcache memory", daemon=True)
+            # The thread must not keep the table alive: a replica that runs out of memory drops it, and follows another.
+            watch = partial(MemoryReturn._watch, weakref.proxy(self))
+            self._thread = threading.Thread(target=watch, name="crdtcache memory", daemon=True)
             with suppress(RuntimeError):  # the system refuses a thread; a later tick tries again
                 self._thread.start()
 
     def _slack(self) -> int:
         return max(_LEAST_BYTES, self._most_bytes // _SHARE)
 
-    def _surplus(self) -> int:
-        """The private memory of the process beyond the table: that of the application, and free pages."""
-        try:
-            _, resident, shared, *_ = map(int, Path("/proc/self/statm").read_bytes().split())
-        except (OSError, ValueError):
-            resident = shared = 0
-        return (resident - shared) * mmap.PAGESIZE - self._table.budget.bytes
-
     def _watch(self) -> None:
-        while True:
-            shared_memory.shrink(self._table)
-            surplus = self._surplus()
-            self._least_surplus = min(surplus, self._least_surplus)
-            if surplus - self._least_surplus > self._slack():
-                _malloc_trim()(0)
-                self._least_surplus = min(surplus, self._surplus())
-            if now() > self._until_s:
-                return
-            time.sleep(_PAUSE_S)
+        with suppress(ReferenceError):  # the replica is gone
+            while True:
+                shared_memory.shrink(self._table)
+                surplus = _private_bytes() - self._table.budget.bytes
+                self._least_surplus = min(surplus, self._least_surplus)
+                if surplus - self._least_surplus > self._slack():
+                    _malloc_trim()(0)
+                    self._least_surplus = min(surplus, _private_bytes() - self._table.budget.bytes)
+                if now() > self._until_s:
+                    return
+                time.sleep(_PAUSE_S)
+
+
+def _private_bytes() -> int:
+    """The resident memory that this process shares with no other; 0 if the system does not tell."""
+    try:
+        _, resident, shared, *_ = map(int, Path("/proc/self/statm").read_bytes().split())
+    except (OSError, ValueError):
+        return 0
+    return (resident - shared) * mmap.PAGESIZE
 
 
 @cache
