@@ -10,6 +10,9 @@ from typing import NoReturn
 
 import pytest
 
+# A skip names the test's file and not this one. Of modules that skip at the same place, xdist reports only the first.
+__tracebackhide__ = True
+
 
 def missing(what: str) -> NoReturn:
     if os.environ.get("TEST_DATA_INSTALLED"):
