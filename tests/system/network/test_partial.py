@@ -36,6 +36,7 @@ with Node(others, listen=own, name="small", max_bytes="4MB") as node:
     else:
         assert wait_until(lambda: node.peers and node.peers[0].connected, 60)
         before = resident()
+        assert wait_until(lambda: (node.status()["host"] or {}).get("full_node"), 120)  # "last" may arrive earlier
     assert wait_until(lambda: node.get("last") == 1, 120)
     print(resident() - before, node.stats()["live"], flush=True)
 """
@@ -45,7 +46,9 @@ KEYS = 60_000  # with an index of 25 MB
 @pytest.mark.skipif(sys.platform != "linux", reason="the resident size is read from /proc")
 @pytest.mark.parametrize("alone", [True, False])
 @pytest.mark.slow
-def test_keys_without_values_take_no_more_memory_than_max_bytes(alone: bool) -> None:
+def test_keys_without_values_take_no_more_memory_than_max_bytes(alone: bool, monkeypatch) -> None:
+    # With Python's own allocator, one surviving object keeps a free megabyte resident, and chance decides how many do.
+    monkeypatch.setenv("PYTHONMALLOC", "malloc")
     addresses = [f"127.0.0.1:{port}" for port in (free_port(), free_port())]
     command = [sys.executable, "-c", SMALL.replace("KEYS", str(KEYS)), addresses[1]]
     if alone:
@@ -61,7 +64,7 @@ def test_keys_without_values_take_no_more_memory_than_max_bytes(alone: bool) -> 
             assert small.stdout is not None
             grown, keys = map(int, small.stdout.readline().split())
             assert len(large) == KEYS + 1
-    assert grown < 12_000_000  # some of it belongs to connections and to the allocator of Python
+    assert grown < 8_000_000  # some of it belongs to connections and to the allocator
     assert (5_000 if alone else 0) < keys < KEYS // 2
 
 
