@@ -40,7 +40,7 @@ PRELUDE = """
                 os._exit(1)
         return pid
 
-    def fork_in_c():
+    def fork_in_c(just_before=lambda: None):
         # As uWSGI does it: no hook of Python runs, in the parent or in the child. CPython leaves the child without a
         # usable GIL if another thread waits for the GIL at that moment. So the network threads sleep until it is over.
         # Each writes more than a pipe holds: once a byte has come, that thread is in the system call, without the GIL.
@@ -51,6 +51,7 @@ PRELUDE = """
                 thread.call(lambda writer=writer: (os.write(writer, plenty), os.close(writer)))
                 pipes.append(open(reader, "rb"))
                 pipes[-1].read(1)
+        just_before()
         time.sleep(0.1)  # for other threads that are about to sleep
         pid = ctypes.PyDLL(None).fork()
         for pipe in pipes if pid else ():
@@ -521,8 +522,10 @@ def test_a_lock_held_by_a_thread_that_a_fork_without_hooks_has_lost_is_free_agai
                 go_on.wait(20)
 
         thread = threading.Thread(target=change)
-        thread.start()
-        held.wait(10)
+
+        def hold():  # only once the network thread sleeps in its pipe, or that would wait for the lock
+            thread.start()
+            assert held.wait(10)
 
         def use():
             node["new"] = 1
@@ -530,7 +533,7 @@ def test_a_lock_held_by_a_thread_that_a_fork_without_hooks_has_lost_is_free_agai
             say(keys=sorted(node), running=node.running)
             node.close()
 
-        assert joined(fork(use, fork_in_c)) == 0
+        assert joined(fork(use, lambda: fork_in_c(hold))) == 0
         go_on.set()
         thread.join()
         node.close()
