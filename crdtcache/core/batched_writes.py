@@ -1,9 +1,9 @@
 """Plain own writes that go straight into the table, and are accounted for later, many at once.
 
-The fast path in C (`crdtcache.cache.fast_path`) knows no rule. It gets a `Permit`: numbers that say which writes
-and evictions need nothing but a change of the table. It is valid until the replica is next called. Before that call,
-`flush` does all else for the batch that `Operations.write` would have done for each write. So no other code
-ever sees the difference.
+The fast path in C (`crdtcache.cache.fast_path`) knows no rule of the protocol. It gets a `Permit`, which says which
+writes and evictions need only a change of the table. The permit is valid until the replica is next called. Before that
+call, `flush` updates the log, the context and the journal for the whole batch, as `Operations.write` would have done
+for each write. So no other code sees a difference.
 """
 
 from __future__ import annotations
@@ -21,17 +21,19 @@ from crdtcache.core.table.python_table import PythonTable
 
 _ANY: Final = (1 << 64) - 1  # no stamp is greater
 _MOST_EVICTIONS: Final = 1_024
-_FEWEST: Final = 16  # writes that pay for a permit and a batch
-_MOST_WRITES: Final = 256  # before room is made
+# A batch needs at least this many writes to be cheaper than single ones.
+_FEWEST: Final = 16
+# `write_all` enforces the memory limits after this many writes.
+_MOST_WRITES: Final = 256
 _UNREAD: Final = Reading(0, 0)
 
 
 class Permit(NamedTuple):
-    """What may be done to the table without this replica."""
+    """The limits within which the C fast path may write and evict without calling the replica."""
 
     #: The origin of each write.
     origin: int
-    #: The stamp of a write is what `Clock.issue` gives after this one.
+    #: The clock's latest stamp. The fast path issues further stamps from it, as `Clock.issue` would.
     last: int
     #: The clock's `STEP`.
     step: int
@@ -80,18 +82,18 @@ class Batches:
 
     def __init__(self, state: ReplicaState, components: Components) -> None:
         self._state, self._map, self._memory = state, state.map, components.memory
-        self._forgets = False  # as in the last permit
+        self._forgets = False  # whether the last permit let evictions remove whole entries, leaving no ghost
         self._is_interrupted = False
 
     @recovering
     def permit(self, *, evicts: bool) -> Permit:
-        """The permit from now on."""
+        """Issue a permit that is valid until the replica is next called."""
         lwwmap, journal, budget = self._map, self._map.journal, self._map.table.budget
         alone = self._forgets = self._memory.is_alone()
         spills, most, sizes = journal.spill is not None, budget.max_bytes or _ANY >> 1, budget.sizes
         others_go_first = (
             lwwmap.expired_entries.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most
-        )  # `MemoryLimits`
+        )  # `MemoryLimits` frees expired entries, tombstones and counters in these cases
         return Permit(
             origin=lwwmap.origin,
             last=lwwmap.clock.last,
@@ -100,10 +102,12 @@ class Batches:
             counters=lwwmap.counters.registers,
             watched=journal.watched,
             evictions=_MOST_EVICTIONS if evicts and not (alone and spills) else 0,
-            oldest_victim=lwwmap.shared + 1 if alone else 0,  # `eviction.only_here`
-            newest_victim=lwwmap.sent if self._state.links else _ANY,  # E2
+            # Only a value that no other process has may be forgotten (`eviction.only_here`).
+            oldest_victim=lwwmap.shared + 1 if alone else 0,
+            newest_victim=lwwmap.sent if self._state.links else _ANY,  # E2: a value that was not sent yet is spared
             largest_victim=_ANY >> 1 if alone else lwwmap.tuning.inline_bytes,
-            most_ghost_bytes=most // 2,  # from there on, each write helps a cycle of key GC
+            # Beyond this, writes take the slow path, where each does a step of a key GC round.
+            most_ghost_bytes=most // 2,
             forgets=alone,
             frees_bytes=not others_go_first,
             keeps_values=spills,
@@ -112,7 +116,9 @@ class Batches:
         )
 
     def began(self, key: Key, wall_ms: int, least_as_of: int) -> int:
-        """`LoadOrder.began` for a key without an entry, if nothing was cleared or forgotten lately; else 0.
+        """The `as_of` of a load that begins now, or 0 if the caller must ask `LoadOrder.began` instead.
+
+        This shortcut works for a key without an entry, if nothing was cleared or forgotten lately.
 
         It needs no lock, so the permit stays valid. If it overlooks a change, that change beats the load.
         `least_as_of`: that of the permit, raised by the entries that the pending batch has forgotten.

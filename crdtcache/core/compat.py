@@ -1,4 +1,6 @@
-"""Serves the partial members of release 0.2.0 during a rolling upgrade. This file goes with wire version 2.
+"""Serves the partial members of release 0.2.0 during a rolling upgrade.
+
+This file can be deleted when wire version 2 is no longer supported.
 
 Such a member stores only some keys, and accounts for writes that it does not store. So the absence of an entry means
 nothing there. It runs no sessions, forwards nothing, and no replica relies on it (`full_links`, `full_members`).
@@ -40,7 +42,10 @@ def full_members(members: Iterable[Member]) -> list[Member]:
 
 
 def closes_gaps(link: Link, origin: int) -> bool:
-    """Whether the peer can give the writes of `origin` beyond its log: in a session, or its own under a new origin."""
+    """Whether the peer can supply writes of `origin` that its log has dropped.
+
+    A full replica can, in a session. A partial member can do so only for its own writes.
+    """
     return not link.hello.partial or link.hello.origin == origin
 
 
@@ -53,7 +58,7 @@ def offered(link: Link, origin: int) -> int:
 
 
 def note_slice(link: Link, part: Slice, *, whole: bool) -> None:
-    """A slice may continue the offers of a partial peer. `whole`: no item of it was left out here."""
+    """Advance `offered` if this slice continues a partial peer's offers. `whole`: all its items were accepted."""
     upto = offered(link, part.origin)
     if upto and part.lo <= upto < part.hi:
         if whole:
@@ -63,7 +68,7 @@ def note_slice(link: Link, part: Slice, *, whole: bool) -> None:
 
 
 def inherit(link: Link, lwwmap: LWWMap, keys: Iterable[Key]) -> None:
-    """V3 for the values that a partial peer has sent, the earliest first. That peer sends no eviction order.
+    """Guess an order of use for the values from a partial peer, which sends none (V3). `keys` are oldest first.
 
     Its memory is full, so a value that is old and still there is in use. The latest writes are evicted first.
     """
@@ -83,7 +88,10 @@ def awaits_fill(link: Link, links: Iterable[Link], since_ns: int) -> bool:
 
 
 def reopen(links: Iterable[Link], origin: int) -> None:
-    """Other members have sent some writes of `origin`. The log of a partial peer may have the rest."""
+    """Allow pulls of `origin` from partial peers again.
+
+    Other members have closed a part of the gap, so the log of a partial peer may now cover the rest.
+    """
     for link in links:
         if link.hello.partial:
             link.too_old.pop(origin, None)
@@ -100,12 +108,15 @@ class PartialMembers:
         self._members = members
         self._links = links
         self._ready = ready
-        self._unlogged: dict[int, int] = {}  # origin -> its last known write to which no log here leads
+        # For each origin, the stamp of its last write that arrived outside the log. Partial members cannot pull such
+        # writes, so `notify_gaps` tells them.
+        self._unlogged: dict[int, int] = {}
 
     def asked(self, link: Link, question: Question, reading: Reading) -> None:
         """A partial member asks for a key that it does not store."""
         behind = self._answer(question, reading).behind
-        link.compat.questions.append((question._replace(forgotten=[]), behind))  # which may be thousands of rows
+        # The question is queued without `forgotten`, which may have thousands of rows.
+        link.compat.questions.append((question._replace(forgotten=[]), behind))
         self._ready[link.number] = None
 
     def answer(self, link: Link, reading: Reading) -> None:
@@ -130,14 +141,17 @@ class PartialMembers:
         return Answer(key, number, behind, list(found.items()))
 
     def notify_gone(self, gone: list[tuple[Key, int, int]]) -> None:
-        """Pass on versions that have died here by GONE or in a session. No log has that."""
+        """Tell partial members of versions that a GONE message or a session removed here. No log records these."""
         for link in self._links.values() if gone else ():
             if link.hello.partial:
                 link.send_gone(gone, self._map.table.entries)
                 self._ready[link.number] = None
 
     def not_logged(self, versions: Iterable[tuple[int, int]]) -> None:
-        """No log here leads up to these versions: they came in a session or from a disk, or the log was dropped."""
+        """Record versions that peers cannot pull from the log here.
+
+        They came in a session or from a disk, or their log was dropped.
+        """
         unlogged = self._unlogged
         for stamp, origin in versions:
             if stamp > unlogged.get(origin, 0):
@@ -153,12 +167,12 @@ class PartialMembers:
                 link.send(encode(TooOld(origin, last)))
 
     def clear(self) -> None:
-        """The replica begins again with an empty context."""
+        """Forget the recorded versions, because the replica begins again with an empty context."""
         self._unlogged.clear()
 
 
 class TopologyWithPartial(Topology):
-    """Adds the partial members to the receivers. They have no place in the orders, and compute the same as this.
+    """A topology that also sends writes to partial members. They never forward, and compute the same routes.
 
     Each one gets all writes from one replica of its region, and sends its own to the gateway. If its region has no
     replica, it is alone: it gets every write as a region does, and sends its own to all regions.

@@ -41,7 +41,10 @@ TAGGED: Final = 3
 """The first byte of a value with tags."""
 
 GUARD: Final = Packed(b"\x03\x93\xc0\xc2\x91\x93\xa0\x00\x00")
-"""The value under the plain key of regional values: None, with a tag that is never valid (`cache.tags`)."""
+"""The placeholder under the plain key of values that are stored per region.
+
+It is None with a tag that is never valid, so no read returns it (`cache.tags`).
+"""
 
 Value: TypeAlias = "str | bytes | int | float | bool | Packed | tuple[int, int] | None"
 """A scalar, or a `Packed`.
@@ -154,12 +157,12 @@ def is_pinned(entry: Entry) -> bool:
 
 
 def is_tagged(value: object) -> TypeGuard[Packed]:
-    """Whether a stored value is an envelope (`values.tag_envelope`)."""
+    """Whether a stored value is wrapped together with its tags (`values.tag_envelope`)."""
     return value.__class__ is Packed and value[:1] == b"\x03"
 
 
 def kind_of(value: Value) -> int:
-    """How far above a multiple of `STEP` the stamp of `value` is, unless it is pinned."""
+    """The offset that marks the stamp of an unpinned write of `value`: `MARKED`, `GUARDING` or 0."""
     if not is_tagged(value):
         return 0
     return GUARDING if len(value) < 24 and value.endswith(GUARD[3:]) else MARKED  # a guard may hold a few bytes
@@ -173,7 +176,7 @@ def is_guard(entry: Entry | None) -> bool:
 
 
 def lacks_marks(entry: Entry | None) -> bool:
-    """Whether `entry` is the ghost of a value with tags. Its stamp says so, as that of a pin does."""
+    """Whether `entry` is the ghost of a value with tags. An offset in its stamp shows that (`kind_of`)."""
     return entry is not None and entry[STATE] == GHOST and entry[STAMP] % STEP in (MARKED, GUARDING)
 
 
@@ -231,9 +234,10 @@ def _expiry_order(entry: Entry) -> tuple[int, int, int, int]:
 
 
 def _ending(entry: Entry) -> tuple[int, int, int, int]:
-    """Orders the expiries of a dead version: the first expiry wins. A touch that came too late says nothing."""
+    """The sort key for copies of one dead version. The earliest expiry wins, since a touch cannot revive an entry."""
     _, _, touch, toucher, expires, _, state, _ = entry
-    known = 0 if state != DEAD else 1 if not expires else 2  # a dead entry without an expiry was removed at some time
+    # A dead copy with an expiry ranks highest. One without was removed at an unknown time.
+    known = 0 if state != DEAD else 1 if not expires else 2
     return known, -expires, touch, toucher
 
 
@@ -246,7 +250,7 @@ def _content(entry: Entry) -> tuple[int, int]:
 
 
 def value_hash(value: Value) -> tuple[int, int]:
-    """(hash, length) of the encoded `value`. It decides if two processes have used the same identity."""
+    """The hash and length of the encoded `value`. They break the tie if two values have the same version."""
     packed = msgpack.packb(value if value.__class__ is not Packed else msgpack.ExtType(1, bytes(value)))
     return xxhash.xxh3_64_intdigest(packed), len(packed)
 

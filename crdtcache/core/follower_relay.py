@@ -40,7 +40,8 @@ from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.spread.topology import Role
 
-_AHEAD = 10 << COUNTER_BITS  # 10 ms, or 10,000 stamps
+# How far a follower's stamp may be ahead of the replica's last stamp: 10 ms, or 10,000 stamps.
+_AHEAD = 10 << COUNTER_BITS
 _MOST_TOUCHES = 2_048
 
 
@@ -73,13 +74,17 @@ class FollowerRelay:
         self._sessions = sessions
         self._memory = memory
         self._unspread: dict[int, int] = {}  # origin -> its frontier before the writes that `finish` will send
-        # The latest touches for followers: from the stamp and origin that they got here, to the follower's stamp.
+        # A follower's touch gets a new stamp here. This maps that (stamp, origin) of recent touches to the follower's
+        # own stamp, so that queued touches can be compared by when they were really made.
         self._touched_at: OrderedDict[tuple[int, int], int] = OrderedDict()
         self.loaders: dict[Key, int] = {}
         self.dropped = 0  # the number of writes that came too late (N3)
 
     def watch(self, changed: Callable[[Key | None], None] | None, keys: dict[Key, int] | None = None) -> None:
-        """Call `changed` with None for a clear, and with the key of each entry that changes, at least if in `keys`."""
+        """Register `changed`, which is called with the key of each changed entry, and with None for a clear.
+
+        The call may be skipped for a key that is not in `keys`.
+        """
         self._map.journal.on_change, self._map.journal.watched = changed, {} if keys is None else keys
         self._map.loads.needed |= changed is not None
 
@@ -92,7 +97,9 @@ class FollowerRelay:
         self._map.clock.accept(stamp)
 
     def unsent(self, confirmed: int) -> list[tuple[Record, bool]]:
-        """The entries that no other member was sent, or has `confirmed`, as writes; each with whether it was sent.
+        """The writes that this replica must queue when it becomes a follower, each with whether it was sent.
+
+        These are the writes that no member was sent, and those after the stamp `confirmed`.
 
         A replica that has met no member has only its own entries, and those of the processes that it was forked from.
         """
@@ -137,7 +144,7 @@ class FollowerRelay:
         lwwmap, context = self._map, self._map.context
         origin, _, stamp, key, entry = record
         if origin == lwwmap.origin:
-            return True  # a fork has inherited it from this process
+            return True  # the follower is a forked child, and has inherited this write from this very process
         is_contiguous = self.is_contiguous(record)
         if key is not None and entry is not None:
             self._offer(key, self._guarded(key, entry, reading), reading, (origin, stamp) if is_contiguous else (0, 0))
@@ -155,10 +162,11 @@ class FollowerRelay:
     def _guarded(self, key: Key, entry: Entry, reading: Reading) -> Entry:
         """N3: return a tombstone instead of `entry` if a forgotten change may have beaten it."""
         lwwmap, late = self._map, self._is_late(entry[AS_OF], reading)
-        if not (self._state.members.known or is_pinned(entry)):  # it evicts without leaving a ghost
+        # A replica without members evicts whole entries, so a later write of the key may have left no ghost.
+        if not (self._state.members.known or is_pinned(entry)):
             late = late or entry[AS_OF] < lwwmap.loads.changed(key)
         known = lwwmap.table.entries.get(key)
-        # An announced load, and the tombstone that it leaves, are older than a delete that was collected before.
+        # A load announcement, or its tombstone, counts as no entry: it may be older than a collected delete.
         if late and entry[STATE] != DEAD and (known is None or known[STATE] in (DEAD, LOADING)):
             if self._is_late(entry[STAMP], reading) and not lwwmap.context.covers(*entry[:2]):
                 self._note_dropped(reading)
@@ -187,7 +195,8 @@ class FollowerRelay:
     def _offer(self, key: Key, entry: Entry, reading: Reading, upto: tuple[int, int]) -> None:
         lwwmap = self._map
         cutoff_ms = self._state.cutoff_ms(reading) if 0 < entry[EXPIRES] <= reading.wall_ms else None
-        reading = Reading(max(reading.wall_ms, lwwmap.clock.due_ms(entry[TOUCH])), reading.mono_ns)  # see `ceiling`
+        # The stamp may be ahead of the wall clock (see `ceiling`). Advance the reading, so that it is not parked.
+        reading = Reading(max(reading.wall_ms, lwwmap.clock.due_ms(entry[TOUCH])), reading.mono_ns)
         sent, lwwmap.sent = lwwmap.sent, NEVER  # a follower can see the writes here, so replacing one is no conflict
         try:
             if lwwmap.offer(key, entry, reading, cutoff_ms, upto=upto) is Verdict.TAKEN:
@@ -219,7 +228,8 @@ class FollowerRelay:
         entry = lwwmap.visible(key, Reading(seen_ms, reading.mono_ns))
         if entry is None:
             return
-        # D3: the follower may not know yet that another process has created a tag too, or has extended it further.
+        # D3: a touch of a tag applies to any version, and only extends its life. The follower may not know yet that
+        # another process has created the same tag, or has extended it further.
         if ends_before(entry[EXPIRES], expires_at) if is_shared(key, entry) else entry[:2] == version:
             self._renew(key, entry, expires_at, stamp, reading)
 
@@ -268,5 +278,5 @@ class FollowerRelay:
 
 
 def _untouched(entry: Entry) -> Entry:
-    """`entry` as if its write had given it the present expiry."""
+    """A copy of `entry` that keeps its expiry, but looks as if it had never been touched."""
     return entry if entry[TOUCH] <= entry[STAMP] else (*entry[:2], *entry[:2], *entry[EXPIRES:])

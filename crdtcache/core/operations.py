@@ -53,7 +53,7 @@ class OverflowLookup(Protocol):
 class Operations:
     """The operations that users call on one replica. `seed` is that of the digest.
 
-    It is as wide as `cache.backend.Backend`, which a follower implements as well: one method for each call of a user.
+    It implements `cache.backend.Backend`, as a follower does, and so has one method for each call of a user.
     """
 
     def __init__(self, state: ReplicaState, components: Components, seed: int) -> None:
@@ -129,7 +129,7 @@ class Operations:
         return Version(stamp, self.origin)
 
     def admits_pin(self, key: Key, size: int, reading: Reading) -> bool:
-        """Whether pins have room for a value of `key` that weighs `size`. A refusal becomes a condition."""
+        """Whether there is room to pin a value of `size` bytes under `key`. A refusal shows in `status()`."""
         budget, old = self.table.budget, self.table.shown(key)
         if old is not None and is_pinned(old) and size <= weight(old[VALUE]):
             return True
@@ -190,7 +190,9 @@ class Operations:
         is_small_ghost = entry[STATE] == GHOST and entry[VALUE].__class__ is not tuple
         if is_small_ghost and is_tag(key) and key not in self._map.large.early:
             self._map.fill(key, entry[VALUE], reading)  # a tag holds None or a number, which its ghost still has
-            if self._rounds.is_running:  # it is too late to name the tag, but a touch moves it out of the round's span
+            # The running key GC round may already have missed that this tag is in use. A touch makes the tag too new
+            # for that round to forget.
+            if self._rounds.is_running:
                 self._map.touch(key, entry[EXPIRES], reading)
             self._memory.enforce(reading)
             return False
@@ -205,7 +207,10 @@ class Operations:
 
     @recovering
     def asks(self, key: Key, reading: Reading, within_ms: int = NEVER) -> bool:
-        """Whether the disk or a member is still being asked for `key`; another region, for under `within_ms`."""
+        """Whether a fetch of `key` from the disk or a member is still running.
+
+        A request to another region counts only during its first `within_ms`.
+        """
         is_reading = self.overflow is not None and self.overflow.is_reading(key)
         return is_reading or self._state.fetches.asks(key, reading.mono_ns, within_ms)
 
@@ -219,7 +224,7 @@ class Operations:
     def latest(self, key: Key) -> int:
         """The stamp of the latest change of `key` that is known here.
 
-        An increment is a change. A load is none, nor is its announcement.
+        An increment counts as a change. A loaded value and the announcement of a load do not.
         """
         total = self.table.sums.get(key)
         return max(self._map.loads.changed(key), total[STAMP] if total is not None else 0) & -STEP
@@ -305,7 +310,8 @@ class Operations:
             return member is not None
         if self._members.worth(loader) or member.claim.standing != Standing.ALIVE or self._members.succeeded(member):
             return False
-        # Without a link, it takes long to hear of its death. So a link that was lost during the load counts as that.
+        # News of the death of an unlinked member is slow. So a loader whose link was lost during the load counts as
+        # dead.
         lost_ms = reading.wall_ms - (reading.mono_ns - member.down_ns) // MS
         return not member.up_ns or lost_ms < stamp_ms(entry[TOUCH])
 

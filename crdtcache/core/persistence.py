@@ -17,8 +17,8 @@ from crdtcache.core.map.forgetting import clear_step
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica_state import ReplicaState, recovering
 
-_TIMES = 8_192  # of the horizon, in one piece
-_MOST_COPIED = 8_192  # entries
+_TIMES = 8_192  # the number of the horizon's times that are saved in one piece
+_MOST_COPIED = 8_192  # the most entries that `track` copies while it holds the lock
 
 
 class Persistence:
@@ -29,11 +29,11 @@ class Persistence:
         self._memory, self._sessions = components.memory, components.sessions
 
     def shared(self) -> None:
-        """This process is about to fork. The child will have all entries that are here now."""
+        """Record that this process is about to fork, so the current entries are no longer known only here."""
         self._map.shared, self._map.isolated = self._map.clock.last, False
 
     def inherit_members(self) -> None:
-        """The entries that come next are those of a replica that has had links."""
+        """Record that the entries about to be restored came from a replica with peers, which may have copies."""
         self._map.isolated = False
 
     def clear_step(self, reading: Reading) -> None:
@@ -41,7 +41,7 @@ class Persistence:
         clear_step(self._map, reading)
 
     def track(self) -> bool:
-        """Note changes for `checkpoint` from now on. Returns whether the first one has all entries that are here now.
+        """Begin to record changes for `checkpoint`. Returns whether the first checkpoint will have all entries.
 
         It does unless they are too many to copy in one critical section. The disk must then be written anew.
         """
@@ -52,7 +52,7 @@ class Persistence:
         return are_few
 
     def untrack(self) -> None:
-        """Note no changes any more. There is no disk, or it must be written anew."""
+        """Stop recording changes, because there is no disk or it must be rewritten in full."""
         self._map.journal.unsaved = self._map.horizon.unsaved = None
 
     def unsaved(self, clear_mark: tuple[int, int]) -> bool:
@@ -67,7 +67,7 @@ class Persistence:
         return checkpoint.take(self._map)
 
     def horizon(self, reading: Reading, *, whole: bool = False) -> Iterator[Piece]:
-        """The times of the horizon (F5) that belong into the transaction of this checkpoint: the new ones, or all."""
+        """The pieces of the horizon (F5) to save with this checkpoint: those that changed, or all if `whole`."""
         horizon, mark = self._map.horizon, watermark(self._state, reading.mono_ns)
         risen = horizon.take_unsaved(mark, _TIMES)
         return horizon.export(mark, _TIMES) if whole else risen
@@ -124,7 +124,7 @@ class Persistence:
 
     @recovering
     def disk_answered(self, key: Key) -> None:
-        """The disk was asked for `key`. If it had the value, `take_back` was called."""
+        """Resume the requests that waited for the disk to read `key`. If it had the value, call `take_back` first."""
         self._state.disk_reads.answer(key)
         self._state.refetch.disk_answered(key)
 
@@ -132,7 +132,8 @@ class Persistence:
     def take_back(self, key: Key, saved: Entry, reading: Reading) -> bool:
         """Restore an evicted value that a disk has kept. False if the key has changed since then.
 
-        V1: the request of a peer is no use. A joiner asks for all values, which would push out those in use here.
+        A read for a peer does not count as a use of the value (V1). A joiner asks for all values, which would push out
+        those that this process uses.
         """
         disk_reads = self._state.disk_reads
         found = eviction.take_back(self._map, key, saved, reading, is_use=not disk_reads.is_requested(key))

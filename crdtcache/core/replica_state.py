@@ -88,7 +88,8 @@ class ReplicaState:
         self.events: list[Event] = []
         self.links: dict[int, Link] = {}
         self.ready: dict[int, None] = {}
-        self.dirty_ns: int | None = None  # when an exception interrupted a change
+        # When an exception interrupted a change, or None. While it is set, the map must be rebuilt before use.
+        self.dirty_ns: int | None = None
         self.directory = Directory(members, rng)
         self.detector = Detector(self.directory, self.links, rng, region, generation)
         self.compat = PartialMembers(lwwmap, members, self.links, self.ready)
@@ -137,7 +138,8 @@ T = TypeVar("T")
 def recovering(turn: Callable[Concatenate[F, P], T]) -> Callable[Concatenate[F, P], T]:
     """Wraps a method that a signal handler may interrupt anywhere. After an exception, it repairs the map.
 
-    A refused increment has changed nothing. To repair a map of 100,000 keys takes a second.
+    `CounterError` and `KeyTypeError` skip the repair. They are raised before anything has changed, and a repair takes a
+    second for 100,000 keys.
     """
 
     @functools.wraps(turn)
@@ -150,7 +152,8 @@ def recovering(turn: Callable[Concatenate[F, P], T]) -> Callable[Concatenate[F, 
         except (CounterError, KeyTypeError):
             raise
         except BaseException:
-            state.dirty_ns = 0  # at once, because there may be no memory for more
+            # Mark the map first: after a MemoryError, the next line may fail too.
+            state.dirty_ns = 0
             state.dirty_ns = max((each.mono_ns for each in args if isinstance(each, Reading)), default=0)
             state.rebuild()
             raise

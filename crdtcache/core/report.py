@@ -149,7 +149,10 @@ class Report:
         return peers
 
     def _relayed_lag_ms(self, link: Link, clock_ms: int, missed: dict[int, int], now_ns: int) -> int:
-        """The lag of the writes that a member of another region has of followers and other unlinked processes."""
+        """How far this replica lags behind a member of another region in the writes that this member relays.
+
+        These are the writes of followers and of other processes without a link here.
+        """
         if link.hello.region == self._state.region:
             return 0
         reach, known = self._map.context.reach, self._members.known
@@ -201,12 +204,12 @@ class Report:
         return self._state.gaps.target(origin)
 
     def last_write(self, member: int) -> Version:
-        """The last write of `member` that an ack or a gap has named. Its stamp is 0 if none was named."""
+        """The latest write of `member` that is known from its ack or from a gap. The stamp is 0 if none is known."""
         known = self._members.known.get(member)
         return Version(max(self.expected(member), known.last_write if known is not None else 0), member)
 
     def has_seen(self, version: tuple[int, int]) -> bool:
-        """Whether this replica has accounted for the version, and no value of its writer is on its way until then."""
+        """Whether `version` is accounted for, and none of its writer's values up to it is still in transit."""
         large = self._map.large
         for key, (stamp, origin) in large.awaited.items():
             if origin == version[1] and stamp <= version[0] and large.is_awaited(key):

@@ -22,8 +22,8 @@ _MEMBERS_PER_KEEPALIVE: Final = (
 class _RelayedFrontier(NamedTuple):
     """The frontier of a member without a link here, as other members have passed it on."""
 
-    settled: int  # the frontier that counts
-    latest: int  # the next one that will count
+    settled: int  # the delayed frontier, which the watermark uses now
+    latest: int  # the frontier that replaces `settled` after the delay
     since_ns: int  # since when `latest` is known
 
 
@@ -42,7 +42,9 @@ class Absences:
         return self._seeded and not self._members.known
 
     def members(self, now_ns: int) -> list[Member]:
-        """The members in use, and for `session_idle_ms` those that turn out to have ended behind a partition.
+        """The members that expiry and GC wait for.
+
+        These are the members in use. One that turns out to have ended behind a partition stays for `session_idle_ms`.
 
         The news of such an end can arrive before the news of the member's last writes, or of its successors.
         """
@@ -60,10 +62,10 @@ class Absences:
         return awaited
 
     def settled_frontiers(self, members: list[Member], now_ns: int) -> list[int]:
-        """G1: the frontiers of `members`, whose rows come through others, delayed by `session_idle_ms` or more.
+        """G1: the frontiers of unlinked `members` as they were at least `session_idle_ms` ago.
 
-        A member sends its row together with those of its followers and predecessors. A third one passes on that row at
-        once, but theirs only when it has pulled their writes.
+        The delay is needed because these rows are relayed. A relaying member passes on a member's row at once, but the
+        rows of its followers and predecessors only after it has pulled their writes.
         """
         before, self._relayed = self._relayed, {}
         for member in members:
@@ -85,7 +87,7 @@ class Absences:
         now, tuning, members, reach = reading.mono_ns, self._tuning, self._members, self._map.context.reach
         awaited = self.members(now)
         alone = all(member.link is None for member in awaited)
-        if alone:  # this may be the replica that is away, however long
+        if alone:  # without any link, this replica may be the one that is cut off, so it waits without a time limit
             awaited += filter(members.may_return, members.known.values())
         # Frontiers move in steps, at different moments on each replica. With a delay that they have usually passed,
         # all replicas let an entry die at the same time, and their digests stay equal.
@@ -103,7 +105,7 @@ class Absences:
             if self._gaps.target(origin):
                 present.append(reach(origin))
                 if not present[-1]:
-                    break  # nothing may die, whatever the thousands of other gaps of a joiner are
+                    break  # a frontier of 0 already stops all expiry, so skip the other gaps; a joiner has thousands
             else:  # no connected peer has its writes
                 absent.append(reach(origin))
                 departed_ms = max(departed_ms, stamp_ms(reach(origin)))
@@ -114,7 +116,7 @@ class Absences:
         return Cutoff(max(1, usual_ms), max(1, proven_ms), max(1, present_ms), unseen)
 
     def widen_horizon(self, now_ns: int) -> None:
-        """F5: let the horizon judge all that absent members have written since they were last heard.
+        """F5: extend the horizon back in time, so that it applies to all unseen writes of absent members.
 
         Call it while no connected peer has writes that are missing here.
         """

@@ -33,22 +33,23 @@ from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.merkle_digest import GROUPS
 
 _ROUND: Final = (b"crdtcache round",)
-_NAMES: Final = b"crdtcache names"  # with the origin of the writer, and the number of the batch
+_NAMES: Final = b"crdtcache names"  # the key of a batch of names is (this, the writer's origin, the batch's number)
 _SPAN: Final = struct.Struct(">QQ")  # the value of ROUND: low, high
 _HEAD: Final = struct.Struct(">QQ?")  # the start of NAMES: its round's version, done; then four bytes a name
-_UNSPARED: Final = 1  # as the low end of a span: members are absent, and cannot be spared any longer
+# A special low end of a span. It says that members are absent, but that their old keys can no longer be kept for them.
+_UNSPARED: Final = 1
 _SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
-_KEY_BYTES: Final = 100  # of a usual ghost, besides its share of the index
-_NAMES_PER_STEP: Final = 4_000  # about so many are read, filtered or written in one critical section
+_KEY_BYTES: Final = 100  # the typical size of a ghost, without its share of the index
+_NAMES_PER_STEP: Final = 4_000  # about this many key hashes are processed each time the lock is held
 
 
 def is_note(key: Key) -> bool:
-    """Whether `key` is that of a round or of names."""
+    """Whether `key` is one of the reserved keys by which members run a round."""
     return key.__class__ is tuple and (begins_with(key, _ROUND[0]) or begins_with(key, _NAMES))
 
 
 class _Names:
-    """A set of numbers of 32 bits. Twelve bits select a string, which has the other twenty as a character.
+    """A compact set of 32-bit numbers. The low 12 bits select a string, which stores the other 20 as one character.
 
     A `set` of a million numbers takes 70 MB instead of 4, and holds the lock for 50 ms when it grows or is freed.
     """
@@ -73,28 +74,36 @@ class _Names:
 
 @dataclass(slots=True)
 class _Round:
-    """One round, as far as this replica has come with it."""
+    """The progress of one key GC round on this replica. A "name" is the 32-bit hash of a key."""
 
     version: tuple[int, int]
-    low: int  # 0 if the replica that began it missed no member
+    # The round may forget entries whose touch stamp is in (low, high]. `low` protects the older keys that absent
+    # members may use. It is 0 if no member was absent.
+    low: int
     high: int
     named: _Names = field(default_factory=_Names)
-    done: dict[int, int] = field(default_factory=dict)  # origin -> the stamp of its last batch
-    postponed: dict[Key, None] = field(default_factory=dict)  # batches of newcomers, read after the own ones
-    keys: Iterator[Key] | None = None  # of the values here that are still to be checked, the most used first
-    checking: list[Key] = field(default_factory=list)  # the next of those; an interrupted step finds them again
-    own: array[int] = field(default_factory=lambda: array("I"))  # the names of those in the span, the most used first
-    new: array[int] = field(default_factory=lambda: array("I"))  # those of `own[:filtered]` that are not `named`
+    # The members that have sent all their names, each with the stamp of its last batch.
+    done: dict[int, int] = field(default_factory=dict)
+    # The batches of newly joined members. They are read only after ours are written (see `_is_newcomer`).
+    postponed: dict[Key, None] = field(default_factory=dict)
+    # The keys of the values in memory that are still to be checked against the span, the most used first.
+    keys: Iterator[Key] | None = None
+    # The keys of the current step. They are kept here so that an exception does not lose them.
+    checking: list[Key] = field(default_factory=list)
+    # The names of our values that lie in the span, the most used first.
+    own: array[int] = field(default_factory=lambda: array("I"))
+    # The names that we must write: those of `own[:filtered]` that no other member has written.
+    new: array[int] = field(default_factory=lambda: array("I"))
     filtered: int = 0  # how many of `own` were compared with `named`
     written: int = 0  # how many of `new` were written
-    speak_ns: int = 0  # when `new` is written
-    blocked: bool = False  # it does not spare a member that is absent
-    waiting: Iterator[Key] = field(default_factory=lambda: iter(()))  # the keys that forgetting has not come to
-    passed: int = 0  # how many keys it has come to
-    listed: int = 0  # how many keys there were
+    speak_ns: int = 0  # when to write `new`; a random delay keeps members from all writing the same names
+    blocked: bool = False  # whether the round must not be carried out, because an absent member may use its keys
+    waiting: Iterator[Key] = field(default_factory=lambda: iter(()))  # the keys that `_forget` has yet to check
+    passed: int = 0  # how many keys `_forget` has checked
+    listed: int = 0  # how many keys the table had when the forgetting began
     shed: int = 0  # how many keys all earlier rounds had forgotten
     group: int = 0  # the next group of the digest to be tidied, after the forgetting
-    kept: int = 0  # the bytes of the ghosts that it has passed over
+    kept: int = 0  # the bytes of the ghosts that the round has checked and kept
 
 
 class Rounds:
@@ -107,9 +116,13 @@ class Rounds:
         self._round: _Round | None = None
         self._latest = (0, 0)  # the version of the last round that was heard of
         self._early: dict[Key, None] = {}  # names that may have come before their round
-        self._unanswered: dict[int, tuple[int, int]] = {}  # origin -> the first round without an answer: stamp, ns
-        self._spared = 0  # the low end of spans while members are absent
-        self._kept = (0, 0)  # a low end, and the bytes of the old ghosts that stayed in the last round with it
+        # For each member that owes an answer: the stamp of the first round that it missed, and when the wait began.
+        # After `_patience_ms` it counts as absent.
+        self._unanswered: dict[int, tuple[int, int]] = {}
+        self._spared = 0  # keys up to this stamp are kept for absent members; it becomes the low end of our spans
+        # The low end of the last round, and the bytes of ghosts that it could not free. They predict whether another
+        # round with that low end is worthwhile.
+        self._kept = (0, 0)
         self._own_low: int | None = None  # the low end that a round of this replica would have
         self._check_ns = 0
         self._odd = False
@@ -127,7 +140,7 @@ class Rounds:
         return self._check_ns if self._round is not None or self._is_full() else NEVER
 
     def drop(self) -> None:
-        """The replica goes on under another origin, perhaps with another time."""
+        """Abandon the current round, because the replica has a new origin and perhaps another time."""
         self._round, self._map.horizon.forgetting = None, False
         self._unanswered.clear()
         self._spared = self._check_ns = 0
@@ -181,10 +194,12 @@ class Rounds:
         self._write(_ROUND, _SPAN.pack(low, stamps[max(older, len(stamps) - 1 - left)]), reading)
 
     def _low(self, stamps: list[int], each: int, room: int, reading: Reading) -> int:
-        """The low end of the next span. `stamps` are those of a sample of the ghosts, which stand for `each` bytes.
+        """The low end of the next span: keys up to this stamp are kept for absent members.
 
-        It follows the member that left last, as long as the older ghosts fit. Otherwise members that come and go would
-        let the index grow without end.
+        `stamps` are the touch stamps of a sample of ghosts. Each sampled ghost represents `each` bytes.
+
+        The low end moves up to the latest departure of a member only as long as the older ghosts fit. Otherwise members
+        that come and go would let the index grow without end.
         """
         lwwmap = self._map
         departures = [since for member in self._members(reading) if (since := self._absent_since(member, reading))]
@@ -204,7 +219,7 @@ class Rounds:
         return self._spared
 
     def _members(self, reading: Reading) -> list[Member]:
-        """The members that may store keys. A replica that is cut off from all of them never stops sparing."""
+        """The members whose keys a round must respect. Without any link, that is all that may ever return."""
         members = self._state.members
         if self._state.links:
             return full_members(members.in_use(reading.mono_ns))
@@ -239,7 +254,8 @@ class Rounds:
         lwwmap = self._map
         fresh, lwwmap.journal.notes = lwwmap.journal.notes, {}
         self._read_names(fresh)
-        if lwwmap.journal.notes and _ROUND in fresh:  # the present round is judged first, by all its names
+        # Names are still unread. Put off the new round, so that the current one is decided with all its names.
+        if lwwmap.journal.notes and _ROUND in fresh:
             lwwmap.journal.notes[_ROUND] = None
             return
         content = self._content(_ROUND) if _ROUND in fresh else b""
@@ -283,9 +299,9 @@ class Rounds:
                 self._early[key] = None
 
     def _is_newcomer(self, origin: int, stamp: int) -> bool:
-        """Whether some members may not know `origin` in the round of `stamp`, and forget without its names.
+        """Whether `origin` joined so recently that other members may finish the round of `stamp` without its names.
 
-        So this replica leaves out no name because a newcomer has written it.
+        This replica must then write its own names even if the newcomer has written the same ones.
         """
         member, own = self._state.members.known.get(origin), self._state.detector.own.generation
         if member is None:
@@ -311,7 +327,8 @@ class Rounds:
             part = current.new[start : start + size]
             head = _HEAD.pack(*current.version, start + size >= len(current.new))
             key = (_NAMES, self._map.origin, 2 * (start // size) + self._odd)
-            self._write(key, head + struct.pack(f">{len(part)}I", *part), reading)  # so the next step is due
+            # This write lands in `journal.notes`, which makes the next step due.
+            self._write(key, head + struct.pack(f">{len(part)}I", *part), reading)
             current.written = start + size
 
     def _choose_names(self, current: _Round, reading: Reading) -> bool:
@@ -326,7 +343,8 @@ class Rounds:
         count = len(self._members(reading)) + 1
         most = room_of(budget) // (2 * (budget.index_bytes + _KEY_BYTES)) if budget.max_bytes is not None else 1 << 63
         if not current.speak_ns and count * len(new) > most and current.version[1] != self._map.origin:
-            # Members that use the same keys would all name them. So each waits for a moment of its own.
+            # Members that use the same keys would all write the same names. After a random delay, each can omit those
+            # that others have written.
             longest_ms = min(count * tuning.graft_delay_ms, self._patience_ms // 2)
             current.speak_ns = now + round(self._state.rng.uniform(0, longest_ms) * MS)
         if now < current.speak_ns and count * len(new) > most:
@@ -383,9 +401,12 @@ class Rounds:
             return
         if self._own_low in (None, current.low):
             self._kept = current.low, current.kept
-        else:  # members that lost an absent one at different times would otherwise answer each other's rounds for ever
+        else:
+            # The round had another member's low end. Keep ours, or members that lost an absent one at different times
+            # would start rounds in turn for ever.
             self._kept = self._kept[0], min(self._kept[1], lwwmap.table.budget.sizes[GHOST])
-        # A round frees nothing while the dots have no room. The next one then waits, and keeps the low end of `_kept`.
+        # A round frees nothing while the context has no room for more dots. In that case keep the low end, and do not
+        # start the next round at once.
         has_freed = lwwmap.journal.shed > current.shed
         if not current.low or (current.low == _UNSPARED and has_freed):
             self._spared = 0

@@ -28,13 +28,15 @@ class MemoryLimits:
         """Free a bounded amount of memory. A limit is exceeded."""
         lwwmap, table, step = self._map, self._map.table, self._map.tuning.step_entries
         crowded = table.budget.crowded()
-        most = max(step, lwwmap.tuning.frame_bytes // 32)  # more than come in one frame
+        # More entries than one frame can bring, so that eviction keeps up.
+        most = max(step, lwwmap.tuning.frame_bytes // 32)
         if lwwmap.expired_entries.overdue and crowded:
             expiry.free_overdue(lwwmap, reading, step, unmet=self._state.absences.unmet)
         sheds = self._rounds.may_begin
         if crowded and sheds:
             forgetting.drop_dead(lwwmap, reading, most)
-        sent = lwwmap.sent if self._links else lwwmap.clock.last  # without a peer, none is spared
+        # Unsent writes are evicted last (E2). Without a link, all count as sent.
+        sent = lwwmap.sent if self._links else lwwmap.clock.last
         eviction.make_room(lwwmap, reading, most, sent, alone=self.is_alone())
         if crowded and sheds:
             forgetting.drop_counters(lwwmap, reading, most)

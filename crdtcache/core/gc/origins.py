@@ -44,7 +44,8 @@ def to_prune(
             _agrees(link, origin, now if origin in lwwmap.context.last else 0, ends(origin) <= mark) for link in full
         )
     )
-    most = excess + tuning.origins // 16 if excess > 0 else 0  # not one by one
+    # Prune a sixteenth extra, so that the next new origin does not trigger this again.
+    most = excess + tuning.origins // 16 if excess > 0 else 0
     return [origin for number, (end, origin) in enumerate(gone) if number < most or end < old]
 
 
@@ -54,7 +55,7 @@ def youngest(lwwmap: LWWMap, wall_ms: int) -> int:
 
 
 def lasts(lwwmap: LWWMap, wall_ms: int) -> int:
-    """A hash of the rows that no node may have pruned at `wall_ms`: two replicas compare it at a time that both know.
+    """A hash of the last writes that are too recent to be pruned at `wall_ms`. Both sides of a session use one time.
 
     Other rows may be gone on one side only. Two equal replicas would compare their whole maps until both had pruned.
     """

@@ -37,7 +37,8 @@ def take_new(
         else:
             others.append(pair)
     if new:
-        lwwmap.clock.accept(max([entry[STAMP] for _, entry in new]))  # first, so that an exception leaves it right
+        # Advance the clock first, so that it is not behind a stored entry if an exception interrupts.
+        lwwmap.clock.accept(max([entry[STAMP] for _, entry in new]))
         _add(lwwmap, new)
     return [key for key, _ in new], others
 
@@ -70,7 +71,8 @@ def take_slice(lwwmap: LWWMap, part: Slice, reading: Reading) -> list[Key] | Non
             new.append((key, entry))
         elif entry[STAMP] > old[STAMP] <= (lwwmap.sent if old[ORIGIN] == lwwmap.origin else context.reach(old[ORIGIN])):
             replaced.append((key, entry, old))
-        else:  # it needs a dot, is a conflict, or loses
+        else:
+            # The old entry needs a dot, conflicts with the write, or beats it. The slow path handles these cases.
             return None
     lwwmap.clock.accept(part.hi)
     if new:

@@ -35,7 +35,7 @@ class Context:
         self.frontier: dict[int, int] = {}  # origin -> the stamp up to which it is accounted for
         self.last: dict[int, int] = {}  # origin -> the stamp of its last write within the frontier
         self.clear_mark: tuple[int, int] = (0, 0)  # the version of the latest clear (D5)
-        self.prune_mark = 0  # a stamp
+        self.prune_mark = 0  # an origin without a row counts as accounted for up to this stamp (C6)
         self._dots: dict[int, dict[int, None]] = {}  # origin -> covered stamps beyond its frontier
         self.cap = dots_per_origin
         # Whether this replica has dropped entries that a context saved on disk may still cover. Such a context must
@@ -64,11 +64,14 @@ class Context:
             self.know(origin)
 
     def reach(self, origin: int) -> int:
-        """The stamp up to which `origin` is accounted for. The prune mark keeps old copies from passing for new."""
+        """The stamp up to which `origin` is accounted for: its frontier, or the prune mark if it has no row.
+
+        The prune mark keeps old writes of a pruned origin from being taken as new.
+        """
         return self.frontier.get(origin, self.prune_mark)
 
     def is_full(self, origin: int) -> bool:
-        """Whether there is no room for `origin`, unless it comes with a write."""
+        """Whether `origin` is unknown and the limit of origins is reached. Only a write can add it then."""
         return len(self.frontier) >= MOST_SENT and origin not in self.frontier
 
     def know(self, origin: int) -> None:

@@ -19,19 +19,25 @@ class Journal:
         self.listening = False  # whether `changes` are collected
         self.changes: list[Change] = []
         self.replaced = 0  # how many changes of entries there were
-        self.unsaved: dict[Key, Entry | None] | None = None  # changed since the last checkpoint; None: without a disk
-        self.on_change: Callable[[Key | None], None] | None = None  # with followers: `FollowerRelay.watch`
+        # The entries that changed since the last checkpoint, with None for a forgotten key. The whole is None without a
+        # disk.
+        self.unsaved: dict[Key, Entry | None] | None = None
+        # Called with each changed key, so that followers can be notified (`FollowerRelay.watch`).
+        self.on_change: Callable[[Key | None], None] | None = None
         self.on_evicted: Callable[[Sequence[Key]], None] | None = None  # for statistics
-        self.watched: dict[Key, int] = {}  # `on_change` ignores plain writes and evictions of other keys
+        # The keys that followers cache. Plain writes and evictions of other keys need not reach `on_change`.
+        self.watched: dict[Key, int] = {}
         self.spill: Callable[[Key, Entry], bool] | None = None  # keeps an evicted value for the disk, if it has room
         #: With `overflow=`: called with the key and version of a ghost that is touched, replaced or forgotten.
         self.on_ghost_change: Callable[[Key, tuple[int, int]], None] | None = None
         self.notes: dict[Key, None] = {}  # key GC rounds and their answers that `gc.evicted_keys` has not read yet
         self.lacking: dict[Key, None] = {}  # writes that came without their values, and are to be asked for (E9)
-        self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # those that no member could give
+        self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # keys from `lacking` whose values no member had
         self.overwritten = self.evicted = self.expired = self.unsafe_gc = self.shed = self.dropped_counters = 0
         self.conflicts: list[tuple[Key, Version, Version]] = []  # the latest overwritten ones: key, winner, loser
-        self.last_loss_ms: dict[str, int] = {}  # a kind of loss for lack of room -> its last time, in Unix ms
+        # For each kind of loss, such as a refused pin, when it last happened in Unix ms. `status()` reports recent
+        # ones.
+        self.last_loss_ms: dict[str, int] = {}
 
     def emit(self, kind: str, key: Key, entry: Entry, previous: Entry | None = None, *, remote: bool = False) -> None:
         """Collect a change for the event handlers, if there are any."""

@@ -19,12 +19,14 @@ from crdtcache.core.map.internal_keys import FOLDED, begins_with, counter_of, na
 from crdtcache.core.table.table import Table
 
 _LISTED = 4_096  # keys that are taken from a snapshot at once
-_MOST_SCANS = 4  # for more clears at once, it is cheaper to complete the index first
-_MOST_STEPPED_SCANS = 64  # the same for a large native table, whose scans are no long critical sections
+# With more namespace clears than this at once, building the prefix index is cheaper than a scan for each.
+_MOST_SCANS = 4
+# The same limit for a large native table. It scans in short steps, and so can afford more scans.
+_MOST_STEPPED_SCANS = 64
 
 
 class Clears:
-    """The recently cleared namespaces, each with the version of its latest clear, and the work that clears leave."""
+    """The version of each namespace's latest clear, and the cleared keys that are still to be removed."""
 
     def __init__(self, table: Table, context: Context) -> None:
         self._table = table
@@ -79,7 +81,8 @@ class Clears:
         self.marks[name] = entry[:2]
         self.latest = max(self.latest, entry[0])
         self.fresh[name] = None
-        self.pending.append(key)  # so that `forgetting.clear_step` comes and calls `hide`, if nothing else has
+        # A pending key makes `forgetting.clear_step` run, which calls `hide` if no other caller has.
+        self.pending.append(key)
 
     def hide(self, registers: Mapping[Key, Iterable[Key]]) -> list[Key]:
         """Hide the keys that clears of namespaces since the last call remove. Returns the counters among them.
@@ -112,9 +115,10 @@ class Clears:
         return self._table.scans > 0
 
     def hide_all(self) -> None:
-        """Hide all keys. `upcoming` lists them: thousands of clears by a member must not cause thousands of lists."""
+        """Hide all keys. They are listed only later, by `upcoming`, so that a burst of clears costs one list."""
         self._table.hide_all()
-        self.pending, self._all = [""] if self._table.entries else [], True  # any key will do until then
+        # The placeholder keeps `pending` non-empty until `upcoming` lists the real keys.
+        self.pending, self._all = [""] if self._table.entries else [], True
 
     def upcoming(self, count: int) -> list[Key]:
         """The last `count` keys of `pending`."""
@@ -128,7 +132,7 @@ class Clears:
         return self.pending[-count:]
 
     def checked(self, count: int) -> None:
-        """The keys of `upcoming(count)` are checked. `pending` stays true as long as there are more."""
+        """Drop the keys that `upcoming(count)` returned. `pending` stays non-empty while work remains."""
         del self.pending[-count:]
         if not self.pending and self.scan():
             self.pending.append("")

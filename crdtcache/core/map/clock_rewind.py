@@ -34,7 +34,7 @@ from crdtcache.core.events import Moved
 from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
 
-_KINDS = (PIN, MARKED, GUARDING)  # a new stamp has the same kind as the former one, or none
+_KINDS = (PIN, MARKED, GUARDING)  # the offsets that mark special writes; a restamped entry keeps its offset
 
 
 def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[Moved]:
@@ -65,8 +65,8 @@ def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[
             continue
         value = entry[VALUE]
         removed = value[0] if entry[STATE] == DEAD and value.__class__ is tuple else 0
-        # It must stay above what its writer had seen, as far as known: the clears, the touched or the removed version,
-        # and for a register what its counter holds.
+        # The new stamp must stay above all that the writer is known to have seen: the clears, the version that it
+        # touched or removed, and for a register the entry of its counter.
         whole = entries.get(named(key)) if named(key) is not key else None
         before = (entry[STAMP], removed, lwwmap.clears.space_mark(key)[0], whole[AS_OF] if whole is not None else 0)
         seen = max(mark[0], *(known if known <= limit else 0 for known in before))
@@ -81,7 +81,8 @@ def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[
         if version[1] == origin:  # a load keeps its duration
             as_of = max(stamp - (entry[STAMP] - as_of), seen + 1)
         again: Entry = (*version, stamp, origin, expires, as_of, entry[STATE], value)
-        lwwmap.replace(key, again, entry, reading, remote=True, silent=True)  # V1: this is no use of the value
+        # `remote=True`, so that restamping does not count as a use of the value (V1).
+        lwwmap.replace(key, again, entry, reading, remote=True, silent=True)
         if lwwmap.large.awaited.get(key) == entry[:2]:
             lwwmap.large.expect(key, again, None, reading)  # its value is wanted under the new version
         log.append(origin, stamp, key, base if base is not None or as_of == stamp else order_of(again))

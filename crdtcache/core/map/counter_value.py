@@ -83,9 +83,9 @@ class Tally(NamedTuple):
     def last_expiry(self, since: tuple[int, int], now_ms: int) -> tuple[int, int]:
         """The last expiry of a part. Registers that were begun before it, and have no expiry, do not count.
 
-        An expiry has passed if its part is dead, or at `now_ms`. With 0, only the dead parts indicate the time, as on
-        all other nodes. The expiry of a part that was removed (`since`) says nothing. Neither does any while the number
-        that was set counts.
+        A part has expired if it is dead, or if its expiry is at most `now_ms`. With `now_ms=0` only dead parts count,
+        so the result does not depend on this node's clock. Parts that were removed at `since` are ignored. While the
+        number that was set is valid, the result is (0, 0).
         """
         number, found = self.number, [entry for entry in self.registers.values() if not cleared(entry, since)]
         if number is not None and number[STATE] != LOADING and not cleared(number, self.mark):

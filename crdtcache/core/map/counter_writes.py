@@ -24,9 +24,9 @@ _MASK: Final = (1 << 64) - 1
 def add(lwwmap: LWWMap, key: Key, delta: int, expires_at: int, reading: Reading, since: int = 0) -> int:
     """Add `delta`, and return the sum that is known here. A new counter expires at `expires_at` (0: never).
 
-    `since`: the stamp at which a follower made the increment. It goes to no register that was begun later, so each
-    removal since then takes it along.
-    Raises `CounterError`, the caller's fault, if `key` holds no whole number, and beyond 64 bits.
+    `since` is the stamp at which a follower made the increment. It is never added to a register that was begun later,
+    so any delete after that stamp removes it. Raises `CounterError` if `key` holds no whole number, or if the sum
+    exceeds 64 bits.
     """
     own, whole = lwwmap.counters.counting.get(key), lwwmap.table.sums.get(key)
     if own is not None and whole is not None and not 0 < whole[EXPIRES] <= reading.wall_ms:
@@ -37,7 +37,7 @@ def add(lwwmap: LWWMap, key: Key, delta: int, expires_at: int, reading: Reading,
         if 0 < since < before[AS_OF]:
             counts = False
         if (whole[EXPIRES] and not before[EXPIRES]) or 0 < before[EXPIRES] <= reading.wall_ms:
-            counts = False  # it has ended, perhaps with another part
+            counts = False  # the register has expired, or may have ended with another part of the counter (K3)
         if counts and fits(value) and fits(total):
             _write(lwwmap, own, value, whole[TOUCH:AS_OF], before[AS_OF], reading)
             return total

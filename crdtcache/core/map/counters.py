@@ -39,10 +39,11 @@ class Counters:
 
     def __init__(self, table: Table, clears: Clears, expired_entries: ExpiredEntries, journal: Journal) -> None:
         self._table, self._clears, self._expired_entries, self._journal = table, clears, expired_entries, journal
-        self.registers: dict[Key, dict[Key, Entry]] = {}  # of each counter, dead ones included
+        # Counter's key -> its registers by their keys, including dead ones.
+        self.registers: dict[Key, dict[Key, Entry]] = {}
         self.counting: dict[Key, Key] = {}  # the register of each counter to which this process adds
         self.hidden_sums: dict[Key, Entry] = {}  # sums that a clear has hidden, until their registers are checked
-        self._sampled = 0  # the group of the digest with the next sample
+        self._sampled = 0  # the group of the digest at which `sample` continues
 
     def tally(self, key: Key) -> Tally:
         """All that the value of the counter `key` depends on."""
@@ -65,23 +66,29 @@ class Counters:
         if cleared(entry, since) or (entry[STAMP] <= tally.folded(since) and register[2] != FOLDED):  # type: ignore[index]
             return True
         if entry[EXPIRES] or (whole is not None and not whole[EXPIRES] and whole[AS_OF] <= entry[AS_OF]):
-            return False  # in the second case, another register counts that no expiry has ended, and it is older
+            # A register with an expiry ends by itself. One without still counts if an older register does, since no
+            # expiry has ended that one.
+            return False
         return cleared(entry, tally.last_expiry(since, 0))
 
     def has_older(self, key: Key, delete: Entry) -> bool:
-        """Whether `delete` of the counter `key` removes a register that is stored. It may have come after F6."""
+        """Whether `delete` of the counter `key` removes a stored register.
+
+        Such a register can arrive after the tombstone was dropped early (F6).
+        """
         mark = delete[AS_OF], delete[ORIGIN]
         return any(entry[STATE] == COUNT and cleared(entry, mark) for entry in self.registers.get(key, {}).values())
 
     def ends_others(self, key: Key, entry: Entry) -> bool:
-        """Whether other nodes may add to a counter of which this part has expired, because they missed that it would.
+        """Whether this expired part of a counter got its expiry from a later touch.
 
-        It was given the expiry later. So it is kept as long as a deleted entry.
+        Nodes that missed the touch may still add to the counter. The entry is needed to end their registers, so it is
+        kept as long as a deleted one.
         """
         return entry[TOUCH] > entry[AS_OF] and named(key) in self.registers
 
     def sample(self, count: int) -> dict[Key, Entry]:
-        """About `count` random counters with their sums. Expired ones that wait for a member have a register."""
+        """About `count` random counters with their sums. For an expired counter, a register stands in for the sum."""
         table, found, looked = self._table, dict[Key, Entry](), 0
         while len(found) < min(count, len(self.registers)) and looked < min(16 * count, 2 * len(table.entries)):
             keys, group = table.digest.keys_from(self._sampled, count)
@@ -129,7 +136,7 @@ class Counters:
         return True
 
     def _goes_on(self, register: Key, whole: Entry, old: Entry | None, entry: Entry) -> bool:
-        """Whether a register that counts has a new number or is new, and nothing else has changed.
+        """Whether the cached sum can be updated in place: only a register's number changed, or a register was added.
 
         Otherwise the sum is computed again. If each of 1,000 registers did that, a new node would need seconds.
         """
