@@ -194,7 +194,7 @@ class Report:
         return self._awaited.caught_up()
 
     def has_backlog(self, now_ns: int) -> bool:
-        """Whether writes are missing that will not be here soon: they were overtaken (X4), or are late already."""
+        """Whether missing writes will take a while: they wait in a backlog (X4), or are overdue already."""
         gaps = self._state.gaps
         is_late = not gaps.fills and any(age_ms > gaps.turn_ms for age_ms in gaps.ages_ms(now_ns).values())
         return (gaps.values_follow or is_late) and not self._state.bootstrapping

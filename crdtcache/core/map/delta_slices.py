@@ -48,7 +48,7 @@ from crdtcache.core.wire.messages import ItemColumns, Slice, span_of
 ITEM_BYTES = 48
 """The size of a slice item besides its key and value: stamps, indices, headers (measured: 14 to 40 bytes)."""
 
-_SMALL = 128  # a value of up to so many bytes always travels with its version
+_SMALL = 128  # a value of up to this many bytes always travels with its version
 _ABSENT = dead_entry(0, 0)
 
 
@@ -79,14 +79,15 @@ class _Stretch:
 def make_slice(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int | None = None) -> Slice | None:
     """The log of `origin` after `lo`, up to about `budget` bytes; None where the log begins above `lo`.
 
-    `overtaken` is given for another region, which gets each value only once. It has the versions up to this stamp.
+    `overtaken` is given only for a link to another region, where each value is to cross once. It is the stamp up to
+    which the peer has already received the versions (X4).
     """
     if lo < lwwmap.log.floor(origin):
         return None
     context = lwwmap.context
     stamps, keys, bases, sinces = lwwmap.log.records(origin)
     if len(stamps) > 1 and stamps[-2] <= lo < (stamp := stamps[-1]) and (key := keys[-1]) is not None:
-        entry = lwwmap.table.entries.get(key, _ABSENT)  # one record, as on an idle link
+        entry = lwwmap.table.entries.get(key, _ABSENT)  # the fast path for a single unsent record, as on a quiet link
         current = entry[:2] == (stamp, origin) > context.clear_mark and entry[AS_OF] == stamp
         if (
             current
@@ -109,7 +110,8 @@ def make_slice(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int
     hi = part.hi if part.cut else max(part.hi, context.frontier.get(origin, 0))
     last = min(context.last.get(origin, 0), hi)
     if part.since > lo:
-        lo = lwwmap.log.back(origin, lo)  # no record stands for a write at or before `lo`
+        # Begin the slice at the origin's previous write, so that a peer whose frontier is below `lo` sees no gap.
+        lo = lwwmap.log.back(origin, lo)
     return Slice(origin, lo, hi, last, context.clear_mark, tuple(part.clears), part.items)
 
 
@@ -119,7 +121,7 @@ def is_bulky(entry: Entry) -> bool:
 
 
 def without_value(entry: Entry) -> Entry:
-    """`entry` as a ghost that announces nothing."""
+    """`entry` as a ghost without size and hash, so that the receiver does not fetch its value."""
     return (*entry[:STATE], GHOST, None)
 
 
@@ -127,11 +129,12 @@ def _collect(  # noqa: C901, PLR0915 one pass over the log, which is the hot loo
     lwwmap: LWWMap, origin: int, lo: int, budget: int | None, upto: int | None, overtaken: int | None = None
 ) -> _Stretch:
     get, inline = lwwmap.table.entries.get, lwwmap.tuning.inline_bytes
-    later: dict[Key, None] = {}  # their values go with a later record
+    later: dict[Key, None] = {}  # keys whose values are left out until the record of their latest write
     keys: list[Key] = []
     entries: list[Entry] = []
     odd: dict[int, tuple[int, int, Order | None]] = {}
-    indexes: dict[Key, int] = {}  # of the items in `odd`: the keys that may have further records
+    # The position of each key that has an item in `odd`. Further records of the key are merged into that item.
+    indexes: dict[Key, int] = {}
     part = _Stretch(ItemColumns(keys, entries, odd), [], lo, 0, False, 1 << 64)
     stamps, logged, bases, sinces = lwwmap.log.records(origin)
     plain, size, mark = not (bases or sinces), 0, lwwmap.context.clear_mark
@@ -143,14 +146,14 @@ def _collect(  # noqa: C901, PLR0915 one pass over the log, which is the hot loo
         entry = get(key, _ABSENT) if key is not None else _ABSENT
         regular = plain and entry[STAMP] == stamp and entry[ORIGIN] == origin
         base, since = (None, stamp) if plain else (bases.get(stamp), sinces.get(stamp, stamp))
-        if since < part.since:  # each call, even of `min`, shows in this loop
+        if since < part.since:  # inlined, because a call of `min` is measurable in this loop
             part.since = since
         if stamp <= mark[0] and (stamp, origin) <= mark and base is None and key is not None:
-            size += 1  # the clear mark of the slice stands for it
+            size += 1  # this write was cleared, and the slice's clear mark already says so
             part.hi = stamp
             continue
         if indexes and key in indexes:
-            if key in later and stamp >= entry[STAMP]:  # this is that record
+            if key in later and stamp >= entry[STAMP]:  # this is the key's latest write, so its value is sent now
                 entry = lwwmap.large.as_sent(key, entry) if wire_size(entry[VALUE]) > inline else entry
                 size += wire_size(entry[VALUE])
                 if budget is not None and size > budget:
@@ -195,9 +198,11 @@ def _collect(  # noqa: C901, PLR0915 one pass over the log, which is the hot loo
 
 
 def _crosses_apart(lwwmap: LWWMap, entry: Entry, origin: int, lo: int, record: Record, overtaken: int) -> bool:
-    """Whether another slice has the value: that of a touched write (X2), or of one that replaced a backlog's (X4).
+    """Whether the value of `entry` can be left out, because another slice carries it.
 
-    A log must have that write. If none does, this record is all that spreads it (N4).
+    That is so if `record` is only a touch (X2), or if another origin has overwritten a write in the backlog (X4).
+
+    The write of the value must be in some log. Otherwise this record is the only way for it to spread (N4).
     """
     stamp, _, base, since = record
     is_touch = base == order_of(entry) and entry[STAMP] < since
@@ -223,15 +228,16 @@ def apply_slice(lwwmap: LWWMap, part: Slice, reading: Reading, cutoff_ms: int | 
     firsts = {items.keys[index]: first for index, (first, _, _) in items.odd.items()}
     for key, entry in others:
         within = firsts.get(key, entry[STAMP]) <= hi
-        # The cap applies only after a gap. Within the slice it could stop the frontier for ever: if an origin ended
-        # before any node could adopt its rows, its dots stay.
+        # The cap on dots applies only to items after a gap. Applied to other items, it could block the frontier for
+        # ever, because the dots of an origin whose rows no node has adopted never go away.
         verdict = lwwmap.offer(key, entry, reading, cutoff_ms, upto=upto if within else (0, 0), capped=not within)
         if verdict is Verdict.TAKEN:
             taken.append(key)
         elif verdict is Verdict.GONE:
             gone.append((key, entry[STAMP], entry[ORIGIN]))
         elif verdict in (Verdict.MERGED, Verdict.BEATEN) and entry[STATE] != DEAD:
-            mine = lwwmap.table.entries.get(key, _ABSENT)  # of a counter, perhaps a later version of the same register
+            # For a counter, the stored entry may be a later version of the same register.
+            mine = lwwmap.table.entries.get(key, _ABSENT)
             if mine[STATE] == DEAD and mine[AS_OF] == entry[AS_OF] and mine[TOUCH] < entry[TOUCH]:
                 ended.append(key)
         elif verdict in UNSETTLED:

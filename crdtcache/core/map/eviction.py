@@ -26,7 +26,8 @@ def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone:
         key = table.oldest()
         entry = table.entries[key]
         unsent = entry[ORIGIN] == lwwmap.origin and sent < entry[STAMP]
-        # Each spared value overtakes all others. Too many would push the hottest out of a small cache.
+        # A spared value becomes the most recently used one. Sparing many would push the hot values out of a small
+        # cache.
         if spared < 8 and (unsent or lwwmap.large.is_alone(key, entry)) and 10 * spared <= table.budget.live:
             spared += 1
             table.promote(key)
@@ -39,9 +40,9 @@ def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone:
 
 
 def has_many_ghosts(lwwmap: LWWMap, passing: int = 0) -> bool:
-    """Whether the index of evicted entries takes half of the memory, and so the room of values.
+    """Whether the index entries of ghosts take more than half of `max_bytes`.
 
-    `passing`: so many entries without a value are not counted.
+    `passing` is the number of entries to leave out because they go by themselves, such as tombstones.
     """
     table = lwwmap.table
     ghosts = len(table.entries) - table.budget.live - passing
@@ -56,7 +57,7 @@ def drop_ghosts(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> int:
     count = len(lwwmap.table.entries)
     for key in keys:
         entry = lwwmap.table.entries.get(key)
-        # The ghost of a number still counts, together with what was added to it.
+        # The ghost of a counter's number is kept, because it is still a part of the sum.
         if (
             entry is not None
             and entry[STATE] == GHOST
@@ -83,7 +84,7 @@ def drop(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
     """
     for register in list(lwwmap.counters.registers.get(key, ())):
         part = lwwmap.table.entries[register]
-        if lwwmap.removes(register, part):  # it would count again
+        if lwwmap.removes(register, part):  # without `entry`, a register that it had reset would count again
             lwwmap.context.leave_dot(*part[:2])
             lwwmap.replace(register, None, part, reading, remote=False, silent=True)
     own = [stamp for stamp, writer in (entry[:TOUCH], entry[TOUCH:EXPIRES]) if writer == lwwmap.origin]

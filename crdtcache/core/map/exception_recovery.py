@@ -29,7 +29,7 @@ def recover(lwwmap: LWWMap, mono_ns: int) -> None:
     lwwmap.clears.rebuild()
     table.rebuild(lambda key, entry: not cleared(entry, mark_of(key)) and key not in overdue)
     table.budget.reserve(lwwmap.horizon.bytes)
-    # At the time of the latest stamp: a part that ended before others began does not count.
+    # Sum the counters as of the latest stamp, so that parts which had expired by then are left out.
     lwwmap.counters.rebuild(sums, Reading(stamp_ms(lwwmap.clock.last), mono_ns))
     lwwmap.tombstones.rebuild(table.entries, mono_ns)
     journal.replaced += 1

@@ -28,7 +28,7 @@ from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.removal_queues import Cutoff
 
-_MOST_WAITING: Final = 8  # entries that one write or sweep checks without progress
+_MOST_WAITING: Final = 8  # a write or sweep gives up after checking this many expired entries that must still wait
 
 
 def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> tuple[list[Key], bool]:
@@ -62,7 +62,7 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
             lwwmap.journal.expired += 1
             lwwmap.journal.emit("expired", key, entries[key])
     expired_entries.valued += due
-    if len(expired_entries.valued) > 2 * len(overdue) + 1_000:  # most of them are dead
+    if len(expired_entries.valued) > 2 * len(overdue) + 1_000:  # most listed keys have died since, so rebuild the list
         expired_entries.valued = list(overdue)
     more = _settle_recent(lwwmap, reading, cutoff, 2 * count)
     if len(overdue) > len(expired_entries.recent):
@@ -73,7 +73,7 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
 
 
 def _settle_recent(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
-    """Check entries in the order in which they were hidden, up to the usual cutoff. Returns whether more are due."""
+    """Let recently expired entries die, oldest first, up to the usual cutoff. Returns whether more are due."""
     overdue, recent = lwwmap.expired_entries.overdue, lwwmap.expired_entries.recent
     usual_ms = cutoff.usual_ms if cutoff is not None else reading.wall_ms
     for _ in range(min(count, len(recent))):
@@ -103,7 +103,8 @@ def _settle_waiting(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, cou
 def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -> None:
     """Make room where entries have expired and may not die yet (D2): check at most `count` of them.
 
-    The entries stay, and their values go. `unmet`: no member was heard yet, so there is no end to their number.
+    The entries stay, and their values go. If no member was heard yet (`unmet`), whole entries are dropped, because
+    nothing else would bound their number.
     """
     if unmet:
         _drop_overdue(lwwmap, reading, count)
@@ -120,12 +121,12 @@ def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -
 def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """Drop entries that expired before any member was heard, if they take room from values: at most `count`.
 
-    They may not die (D2), so they are forgotten instead. If others may store them too, their origin is not
-    accounted for any more. That is impossible for own entries that a fork shares, so these go on waiting. A few of them
-    end the step, because each write takes one while the memory is full.
+    They may not die (D2), so they are forgotten instead. If others may store them too, their origin is not accounted
+    for any more. That is impossible for own entries that a fork shares, so these go on waiting. The step ends after a
+    few such entries, because every write runs it while the memory is full.
 
-    Refused: to note them in the horizon. It would refuse live sessions of the same shares when others offer them again,
-    and G4 lets an older write follow an expired one anyway.
+    Refused: to record them in the horizon. It would then reject valid entries with nearby key hashes when peers offer
+    them again. And G4 allows an older write to follow an expired one anyway.
     """
     waiting = 0
     for _ in range(min(count, len(lwwmap.expired_entries.overdue))):
@@ -194,5 +195,5 @@ def _come_back(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None
     if entry[STATE] == LIVE and table.shown(key) is None and not cleared(entry, lwwmap.clears.mark_of(key)):
         table.show(key, entry)
         lwwmap.journal.emit("set", key, entry)
-    elif entry[STATE] == GHOST:  # its value may have made room meanwhile
+    elif entry[STATE] == GHOST:  # its value may have been dropped while it was hidden, so fetch it again
         lwwmap.journal.note_missing_value(key)

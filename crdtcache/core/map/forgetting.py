@@ -39,7 +39,7 @@ from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.merkle_digest import contents_of, hash64
 from crdtcache.core.table.table import Table
 
-_BATCH: Final = 64  # tombstones that go together, and counters of which the oldest quarter goes
+_BATCH: Final = 64  # the number of tombstones that are dropped together, and the size of a sample of counters
 _NAME_MASK: Final = (1 << 32) - 1
 
 
@@ -109,13 +109,14 @@ def _forget_ghosts(lwwmap: LWWMap, keys: list[Key]) -> None:
     """Forget many plain ghosts early (F5), in a third of the time that `forget_early` would take."""
     lwwmap.journal.note_all(dict.fromkeys(keys).items())
     lwwmap.journal.shed += len(keys)
-    lwwmap.horizon.allocate()  # while the ghosts still count
+    lwwmap.horizon.allocate()  # first, because without `max_bytes` its size depends on the table's current bytes
     lwwmap.horizon.note(*lwwmap.table.drop(keys))
 
 
 def forget_early(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
     """Forget an entry although an older write of its key may still arrive (F5). False if its dots have no room."""
-    lwwmap.loads.needed = True  # the entry may be so recent that even the first load here would lose to it (A1)
+    # Record the change even if no load has run yet. The entry may be so recent that a first load would lose to it (A1).
+    lwwmap.loads.needed = True
     if not lwwmap.forget(key, entry, reading, silent=True):
         return False
     lwwmap.horizon.note([lwwmap.table.digest.keyhash64(key)], [entry])
@@ -163,7 +164,7 @@ def drop_counters(lwwmap: LWWMap, reading: Reading, count: int) -> None:
         for key in going:
             lwwmap.drop_counter(key, reading)
         count -= _BATCH // 4
-        if lwwmap.clears.pending:  # the registers that were deleted
+        if lwwmap.clears.pending:  # remove the registers of the deleted counters now
             clear_step(lwwmap, reading)
         drop_dead(lwwmap, reading, _BATCH)
 
@@ -173,11 +174,11 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
 
     Until then they are only hidden (`clears`).
 
-    A lookup may have missed the latter meanwhile, so a "set" event is emitted for them again.
+    A lookup may have missed a surviving entry while it was hidden, so it gets another "set" event.
     """
     entries, count = lwwmap.table.entries, lwwmap.tuning.step_entries
     lwwmap.hide_cleared()
-    # The number that was set goes before the registers that count on: a counter gets one event.
+    # Visit a counter's own key before its registers, so that the counter gets only one event.
     for key in [each for one in lwwmap.clears.upcoming(count) for each in dict.fromkeys((named(one), one))]:
         entry = entries.get(key)
         if entry is None:
@@ -186,7 +187,7 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
         if lwwmap.removes(key, entry):
             lwwmap.context.leave_dot(*entry[:2])  # if the clear mark does not cover it
             theirs = mark[1] != lwwmap.origin
-            begun = key in lwwmap.table.sums  # restarted since the clear, and already reported
+            begun = key in lwwmap.table.sums  # the counter was incremented since the clear, which made an event
             notifies = (
                 entry[STATE] not in (DEAD, LOADING, COUNT) and key not in lwwmap.counters.hidden_sums and not begun
             )
@@ -198,7 +199,7 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
         elif _is_hidden(lwwmap, key, entry, reading):
             lwwmap.table.show(key, entry)
             lwwmap.journal.emit("set", key, entry, remote=entry[ORIGIN] != lwwmap.origin)
-    lwwmap.clears.checked(count)  # last: a step that an exception ended is taken again
+    lwwmap.clears.checked(count)  # last, so that a step which an exception interrupts is repeated
 
 
 def _is_hidden(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:

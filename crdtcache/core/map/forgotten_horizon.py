@@ -27,33 +27,38 @@ from crdtcache.core.table.table import Table
 
 _TICK_BITS: Final = COUNTER_BITS + 6  # the array counts in steps of 64 ms, which last for eight years
 _LAST_TICK: Final = (1 << 32) - 1
-_EARLIER: Final = 1 << 28  # ticks before the start of the process, for inherited times: half a year
-_SHARE: Final = 16  # the array takes this part of `max_bytes`, from its first use on
-_SCANNED: Final = 16_384  # shares in one step of `export`
+# Tick 0 lies this many ticks (half a year) before the start of the process, to leave room for inherited times.
+_EARLIER: Final = 1 << 28
+_SHARE: Final = 16  # the array takes 1/_SHARE of `max_bytes` once it is first used
+_SCANNED: Final = 16_384  # the number of hash ranges that one step of `export` reads
 
 
 class Piece(NamedTuple):
     """Some times of a horizon, as a peer or a disk gets them. Differences are small, so a time takes about 4 bytes."""
 
-    size: int  # the key hashes are divided into so many equal shares
+    size: int  # the number of equal ranges ("shares") into which the key hashes are divided
     base: int  # the least of the times, as Unix time in units of 64 ms
     gaps: Sequence[int]  # the first share, and then the distance from each share to the next
     offsets: Sequence[int]  # the time of each share, minus `base`
 
 
 class Horizon:
-    """The times of one replica."""
+    """For each range of key hashes, the time of the newest entry that this replica has forgotten early."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
         self.forgetting = False  # a key GC round is forgetting keys, so comparing digests is useless
         self.born = 0  # the start of the process, as a stamp
         self.since = 0  # writes up to this stamp are not refused, unless they are `once_covered`
-        self.once_covered: dict[int, int] = {}  # origin -> how far it was accounted for before D7 gave that up
+        # For each origin whose frontier was reset (D7), the stamp that it had reached. The horizon applies to these
+        # writes even if they are older than `since`.
+        self.once_covered: dict[int, int] = {}
         self.latest = 0  # the greatest `as_of` that was noted
         self.refused = 0  # the number of refused writes
         self.unsaved: list[int] | None = None  # the shares noted since the last checkpoint; None without a disk
-        self._ticks = array("I")  # by share; a share is a range of key hashes, so arrays of any two sizes can be merged
+        # The time of each share, in ticks of 64 ms. A share is a range of key hashes, so arrays of different sizes can
+        # be merged.
+        self._ticks = array("I")
         self._zero = 0  # the time of tick 0
 
     @property
@@ -69,7 +74,7 @@ class Horizon:
         self._zero, self.latest = (self.born >> _TICK_BITS) - _EARLIER, 0
 
     def allocate(self) -> None:
-        """Take the memory for the times, unless that is done. A node without a limit follows rounds, too."""
+        """Allocate the array if it does not exist. A node without `max_bytes` needs one too, as it joins in rounds."""
         if not self._ticks:
             most = self._table.budget.max_bytes or 2 * self._table.budget.bytes
             self._ticks = array("I", [0]) * max(1, most // _SHARE // self._ticks.itemsize)
@@ -92,7 +97,7 @@ class Horizon:
                 ticks[share] = tick if tick < _LAST_TICK else _LAST_TICK  # noqa: FURB136 - `min` doubles the time
 
     def refuses(self, key: Key, entry: Entry) -> bool:
-        """Whether a newer entry of `key` may have been forgotten here. A pin is never refused on a suspicion."""
+        """Whether `entry` must be refused, because a newer one may have been forgotten. Pinned entries never are."""
         if entry[AS_OF] > self.latest or is_pinned(entry):
             return False
         if self.once_covered.get(entry[ORIGIN], 0) < entry[STAMP] <= self.since:

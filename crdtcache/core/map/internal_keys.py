@@ -7,7 +7,7 @@ from typing import Final
 from crdtcache.core.entry import Key
 
 REGISTER_BYTES: Final = 20
-"""A register has a key that is so much longer than that of its counter, at most."""
+"""The most bytes by which the key of a register is longer than that of its counter."""
 
 FOLDED: Final = 0
 """The number of the register that holds the sum of all idle registers."""
@@ -80,7 +80,7 @@ def space_of(key: Key) -> str | None:
 
 
 def text_of(key: Key) -> str:
-    """The text by which `key` belongs to names. A tuple belongs to its first item, and a register to its counter.
+    """The text that prefixes are matched against. A tuple uses its first item, and a register its counter's key.
 
     >>> text_of("user:42"), text_of(("user", 42)), text_of(7)
     ('user:42', 'user:', '')

@@ -15,12 +15,13 @@ from crdtcache.core.table.table import Table
 from crdtcache.core.value_bytes import ANNOUNCED, announced, wire_size
 from crdtcache.tuning import Tuning
 
-_FRESH_MS = 60_000  # a younger value is wanted even if others must make way
-_FORMER_MS = 1_000  # L2: a replaced value is shown for so long at most
-_OUTDATED_MS = 1_500  # and not for longer than this after the write that replaced it
-_SKIPPED_MS = 1_900  # X5: a value that was replaced on its way may be shown until it is so old; I23 allows 2 s
+_FRESH_MS = 60_000  # a large value younger than this is fetched even if others must be evicted for it
+_FORMER_MS = 1_000  # L2: the longest time for which a replaced value is shown while its successor is fetched
+_OUTDATED_MS = 1_500  # a replaced value is also hidden this long after the write that replaced it
+# X5: a value that was overwritten while in transit may be shown until it is this old. I23 allows 2 s.
+_SKIPPED_MS = 1_900
 _MOST_FOLLOWERS = 4_096
-_REMEMBERED = 256  # the node keeps so many hashes of large values
+_REMEMBERED = 256  # the number of large values whose size and hash are cached
 
 
 class Early(NamedTuple):
@@ -40,12 +41,14 @@ class LargeValues:
         self._inline = tuning.inline_bytes
         self.largest = largest
         self.awaited: dict[Key, tuple[int, int]] = {}  # key -> version; its value is on its way
-        self.early: OrderedDict[Key, Early] = OrderedDict()  # the oldest first
+        # The keys whose version has arrived ahead of its value (X4), the oldest first.
+        self.early: OrderedDict[Key, Early] = OrderedDict()
         self._early_ns = 0  # `early` is not checked before this time
-        self._shown: list[tuple[int, int, Key, tuple[int, int]]] = []  # a heap of former values: until when, a number
+        # A heap of the replaced values that are still shown: (when to hide it, tie-breaker, key, version).
+        self._shown: list[tuple[int, int, Key, tuple[int, int]]] = []
         self._showings = 0  # the heap's tie-breaker, because keys cannot be compared
-        # The ghosts that an awaited one has replaced before their values came, each with the time until it may be
-        # shown.
+        # For each awaited key, its earlier versions that were overwritten before their values arrived. Each has its
+        # ghost, and the time until which its value may be shown if it still comes.
         self._skipped: dict[Key, dict[tuple[int, int], tuple[Entry, int]]] = {}
         self._missed: dict[Key, int] = {}  # of awaited keys: the stamp of the first write whose value has not come
         self._sizes: dict[Key, int] = {}  # the size of each awaited value
@@ -111,9 +114,9 @@ class LargeValues:
         return (*entry[:STATE], GHOST, self._hashes[entry[:2]])
 
     def remember(self, ghost: Entry) -> None:
-        """Another node has the value of `ghost`, or gets its announcement now.
+        """Cache the size and hash in `ghost`, if its value is large, so that they are not computed again.
 
-        Keep its size and hash, if it is large.
+        `as_sent` takes a version in this cache for one that other nodes already know.
         """
         if ghost[VALUE].__class__ is tuple:
             if len(self._hashes) >= _REMEMBERED:
@@ -161,7 +164,7 @@ class LargeValues:
             self._skipped[key] = chain
         if former is not None:
             self._table.show(key, former)
-            if skipped is None:  # otherwise its time runs already
+            if skipped is None:  # otherwise an earlier write has already set the time at which `former` is hidden
                 self._show_until(until_ns, key, former)
 
     def _show_until(self, until_ns: int, key: Key, former: Entry) -> None:
@@ -204,9 +207,10 @@ class LargeValues:
         return list(keys)
 
     def undelivered(self, context: Context, now_ns: int, target: Callable[[int], int]) -> list[tuple[Key, Early]]:
-        """One step of the early versions that are still ghosts, although no slice will deliver their values any more.
+        """Take the next early versions whose values no slice will deliver any more, so that they can be fetched.
 
-        `target`: the stamp up to which slices of an origin are missing. Beyond it, one is expected for `context_ms`.
+        `target` gives the stamp up to which slices of an origin are still expected. A version beyond it waits for
+        `context_ms`.
         """
         found, tuning = [], self._tuning
         self._early_ns = now_ns

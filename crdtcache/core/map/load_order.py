@@ -23,12 +23,14 @@ _LAST = STEP - 1  # the last of the numbers between two stamps
 
 
 class LoadOrder:
-    """The loads of one map, and the time of the latest change that was forgotten, for each of 4,096 shares of the keys.
+    """Orders loads against changes, including changes whose entries this replica has already forgotten.
 
-    A load may last longer than the tombstone of its key is kept. The result is not stored if a change of the same share
-    was made since the load began and is forgotten already. A forgotten clear of a namespace counts for all keys.
-    For the keys that were `loaded` last, the changes of other keys do not count: a key GC round forgets keys of all
-    shares.
+    A load may last longer than the tombstone of its key is kept. So the keys are divided by hash into 4,096 shares,
+    each with the time of its latest forgotten change. A result is not stored if that time is after the start of its
+    load. A forgotten clear of a namespace counts for all keys.
+
+    The most recently loaded keys have times of their own, in `loaded`. Otherwise a key GC round, which forgets keys of
+    all shares, would discard every running load.
     """
 
     def __init__(self, clock: Clock, tuning: Tuning, table: Table, clears: Clears, counters: Counters) -> None:
@@ -49,14 +51,14 @@ class LoadOrder:
         A change that arrives later beats the load if it was made up to `max_drift` before it, because clocks differ by
         as much. A needless second load is better than a value from before the change.
 
-        `writes`: the function changes what the value comes from. Then it is a stamp, as that of any change. So its
-        result is newer than the loads that began before it ended.
+        `writes` means that the function changes the source, as in write-through. It then gets a new stamp, as any
+        change does, so that its result beats the loads that began before it ended.
         """
         self.watch(key)
         return beginning(self._clock, self._tuning, self.known(key), reading, writes=writes)
 
     def watch(self, key: Key) -> None:
-        """A load of `key` begins, here or in a follower. Note its changes apart from those of its share."""
+        """Track the forgotten changes of `key` individually, because a load of it begins here or in a follower."""
         self.needed, loaded = True, self.loaded
         loaded[key] = loaded.pop(key) if key in loaded else self._forgotten(key)
         if len(loaded) > _MOST_LOADED:
@@ -134,7 +136,7 @@ def ending(
     if as_of < changed:
         return None
     if writes and old is not None and as_of < old[STAMP] and not old[AS_OF] & _LAST:
-        return None  # the functions overlap, and nothing says which of them was the last to change the source
+        return None  # two write-through calls overlap, and it is unknown which changed the source last
     if writes and reading.wall_ms - (as_of >> COUNTER_BITS) > tuning.max_drift_ms // 2:
         return None  # A3: a load that began meanwhile may have read the old value, and would win
     stamp = clock.issue(reading.wall_ms, old[STAMP] if old is not None else 0)

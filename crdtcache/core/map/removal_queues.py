@@ -39,15 +39,19 @@ class ExpiredEntries:
 
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
-        # Each key has the expiry stamp under which it expired, because the key may be written again meanwhile.
+        # The keys that are hidden because they have expired. Each maps to the expiry stamp under which it expired,
+        # because the key may be written again meanwhile.
         self.overdue: OrderedDict[Key, int] = OrderedDict()
         self.recent: OrderedDict[Key, None] = OrderedDict()  # overdue keys that are not at the cutoff yet
         self.valued: list[Key] = []  # overdue keys that may still have a value, in the same order
         self.restored = self._met = False  # `restored`: entries that others may store have come from a disk
-        self._begun_ns: int | None = None  # since when `doubted_until_ms` waits
+        self._begun_ns: int | None = None  # when the first member was met or the disk was read; see `doubted_until_ms`
 
     def begin(self, now_ns: int, *, met: bool) -> None:
-        """This replica has `met` a member, or else has read a disk. Nothing after the first meeting counts."""
+        """Start the grace period of `doubted_until_ms`, after meeting a member (`met`) or reading a disk.
+
+        Calls after the first meeting do not restart it.
+        """
         self.restored |= not met
         if not self._met:
             self._begun_ns, self._met = now_ns, met

@@ -40,7 +40,8 @@ class Column:
     __slots__ = ("bases", "floor", "keys", "sinces", "stamps")
 
     def __init__(self) -> None:
-        self.stamps = array("Q")  # the native table holds no int that a list could share
+        # Not a list: with the native table, each stamp would need an int object of its own.
+        self.stamps = array("Q")
         self.keys: list[Key | None] = []
         self.bases: dict[int, Order] = {}
         self.sinces: dict[int, int] = {}
@@ -70,7 +71,7 @@ class Log:
         self.on_logged: Callable[[Sequence[Key | None]], None] | None = None
         self._columns: dict[int, Column] = {}
         self.count = 0
-        self.least = 0  # the prune mark: the log of an origin that is new here begins at it
+        self.least = 0  # the prune mark, which is where the log of a newly seen origin begins
 
     def column(self, origin: int, floor: int | None = None) -> Column:
         """The records of `origin`, always in the same lists. The log of a new origin begins at `floor` or `least`."""
@@ -134,7 +135,7 @@ class Log:
             yield stamp, keys[i], bases.get(stamp) if bases else None, sinces.get(stamp, stamp) if sinces else stamp
 
     def back(self, origin: int, lo: int) -> int:
-        """The least stamp from which on `origin` wrote nothing until `lo`: that of the record before, or the floor."""
+        """The stamp of the last record of `origin` at or before `lo`, or the log's floor if there is none."""
         column = self._columns.get(origin)
         if column is None:
             return 0
@@ -164,7 +165,8 @@ class Log:
     def cut(self, origin: int, floor: int) -> None:
         """Forget the records of `origin` up to `floor`. Pulls from below it are answered TOO_OLD.
 
-        They go once they are a sixteenth of the column. A node without peers cuts its log with each eviction.
+        The records are freed only once they make up a sixteenth of the origin's log, because a node without peers calls
+        this on each eviction.
         """
         column = self.column(origin, floor)
         count = bisect_right(column.stamps, floor)
@@ -224,7 +226,7 @@ class Log:
         def until(stamp: int) -> int:
             return sum([bisect_right(column.stamps, stamp) for column in columns])
 
-        # To go from record to record takes 0.7 s under the lock if two nodes write in turn.
+        # Find the cut by bisection. A walk over the records held the lock for 0.7 s when two nodes wrote in turn.
         last = first + bisect_left(range(first, end), excess, key=until)
         for origin, column in self._columns.items():
             count = bisect_right(column.stamps, min(last, kept.get(origin, last)))

@@ -15,7 +15,7 @@ from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, STAMP, STATE, Entr
 from crdtcache.core.map.internal_keys import is_tag
 
 SLACK_MS: Final = 60_000
-"""A tag outlives its values by at least so long. So two expiries that differ by less need no further touch."""
+"""A tag outlives its values by at least this long. So two expiries that differ by less need no further touch."""
 
 
 def is_shared(key: Key, entry: Entry) -> bool:
@@ -33,7 +33,7 @@ def ends_before(expires_at: int, other: int, by_ms: int = 0) -> bool:
 
 
 def is_cut_short(key: Key, kept: Entry, lost: Entry) -> bool:
-    """Whether a merge has `kept` an entry of a tag that ends before values which rely on the entry that has `lost`.
+    """Whether a merge has shortened the life of a tag: `kept` expires well before `lost`, on which values rely.
 
     They are the same version, or concurrent creations of the tag: the values of both stay valid (`tags.accepts`).
     """

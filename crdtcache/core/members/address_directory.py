@@ -1,4 +1,4 @@
-"""Keeps the members and their addresses in step, as members are named, connect, and are lost.
+"""Updates the member list and the address book together when a member is reported, connects or is lost.
 
 A member is identified by its origin, never by its address. A member without a link is dialled at the address that it
 advertised. Seeds are dialled until the member behind them is connected. There is no election. If two members dial each
@@ -35,14 +35,16 @@ class Directory:
         If the sender still waits for a member that is down, this replica does so too, even if it never met the member.
         """
         member = self.members.known.get(row.origin)
-        down_ns = now_ns - min(row.down_ms, self._tuning.forget_ms) * MS  # later it is forgotten anyway
+        # Cap the absence at `forget_ms`, after which a member is forgotten anyway.
+        down_ns = now_ns - min(row.down_ms, self._tuning.forget_ms) * MS
         # A report gets older while it travels, by less than `max_frame_age`. So a difference within that is ignored.
         # Otherwise two members that send each other reports of a third one would wait for it for ever.
         slack = self._tuning.max_frame_age_ms * MS if row.down_ms else 0
         if member is not None and member.link is None and down_ns > member.down_ns + slack:
             member.down_ns = down_ns
         if member is not None and row.advertise and not row.down_ms and row.advertise not in self.book.addresses:
-            # A stranger had answered there. A peer still has a link to the member, so that may have been a mistake.
+            # The address was dropped because a stranger answered there. But a peer still has a link to the member, so
+            # try it again later.
             again = Contact(now_ns + self._tuning.redial_slow_ms * MS, origin=row.origin)
             self.book.note_due(self.book.addresses.setdefault(row.advertise, again))
         if member is not None or row.origin == self.members.origin:
@@ -60,14 +62,14 @@ class Directory:
         elif entry is not None:
             before = self.members.known.get(entry.origin)
             if before is None or (before.link is None and before.row.generation < row.generation):
-                # A later process now has this address, which may be due much later.
+                # A newer process now has this address. Reset the back-off that its predecessor had built up.
                 entry.origin, entry.failures, entry.due_ns = row.origin, 0, min(entry.due_ns, due_ns)
                 entry.vacant = False
                 self.book.note_due(entry)
         return member
 
     def up(self, hello: Hello, link: int, now_ns: int, dialed: str | None, paused_ms: int = 0) -> Member:
-        """A link to this member is up. `paused_ms`: for so long its handshake may have waited for this process."""
+        """Record a new link to a member. `paused_ms` is how long a pause here may have delayed its handshake."""
         row = _row_of(hello)
         member = self.members.known.get(hello.origin) or self.members.meet(row)
         if member.link != link:
@@ -75,10 +77,10 @@ class Directory:
         member.row, member.link, member.max_bytes = row, link, hello.max_bytes
         self.members.believe(member, max(member.claim, Claim(row.generation, 0, Standing.ALIVE)))
         self.members.note_generation(row)
-        # A handshake is at most as old as the dial that it answers. A handshake from a node that dialled here may have
-        # waited long in a busy process: when 44 processes began at once on one host, one clock was set back by 5 s.
-        # Such a handshake still counts as a reading with a great error. If the own clock jumps before the next frame,
-        # there must be another clock to compare it with.
+        # The handshake gives a first measurement of the peer's clock. If we dialled, its error is at most the duration
+        # of the dial. If the peer dialled, the handshake may have waited for seconds in a busy process, so the error is
+        # taken to be large. It is recorded anyway: if our clock jumps before the next frame, there must be another to
+        # compare it with.
         entry = self.book.addresses.get(dialed or "")
         since_ns = entry.calling_ns if entry is not None else 0
         error_ms = (now_ns - since_ns) // MS + 1 if since_ns else self._tuning.reject_ms // 2 + paused_ms
@@ -199,7 +201,7 @@ class Directory:
                 del self.book.addresses[address]
 
     def linked_anew(self, mesh: dict[int, None] | None, now_ns: int) -> None:
-        """Links are useful to these members from now on; None: to all."""
+        """Set the members that this replica should have links to. None means all."""
         if mesh != self.members.mesh:
             self.members.mesh = mesh
             self.book.next_call_ns = min(self.book.next_call_ns, now_ns)

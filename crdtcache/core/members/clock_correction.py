@@ -111,7 +111,8 @@ class Correction:
         if len(peers) == 1:
             follows, peer = peers[0]
             plain, used, error = peer.plain, peer.used, peer.error_at(now_ns)
-            follows = follows and not peer.moved  # a jump that no third clock confirms, of either clock
+            # Do not follow a peer whose clock has jumped relative to ours: either one may be wrong.
+            follows = follows and not peer.moved
         else:
             offsets = sorted([(own, 0), *((peer.plain, peer.error_at(now_ns)) for _, peer in peers)])
             plain, error = offsets[(len(offsets) - 1) // 2]
@@ -121,7 +122,8 @@ class Correction:
             order = "ahead of" if own > plain else "behind"
             others = f"the median of {len(peers) + 1} clocks" if len(peers) > 1 else "the clock of the only peer"
             self.reason = f"this node is {abs(own - plain) / 1_000:.1f} s {order} {others}"
-            # Within twice the error, the measured time may be further from the peer's than the own time is.
+            # Follow the peer only if the difference is above twice the error. Otherwise that could move our time
+            # further from the peer's.
             if follows and abs(own + before - used) > max(self._half, error) + error:
                 ms = used - own
             elif not follows and 2 * abs(own - plain) < corrected_off:

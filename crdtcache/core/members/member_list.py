@@ -14,13 +14,13 @@ from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.tuning import Tuning
 
 MOST = 1 << 60
-"""A greater generation or incarnation is made up, and cannot be exceeded later."""
+"""The greatest valid generation or incarnation. A greater one is invented, and no later claim could beat it."""
 
 # The margin on top of two round trips that a member gets to answer. After that, the caller turns to another.
 _HEDGE_NS = 5 * MS
-_LAST_NS = 1_000 * MS  # if no other member can be asked
-_MOST_MEMBERS = 4_096  # with those that are gone; a cluster has up to 1,000
-_MOST_LEFT = 64  # of those that left so long ago that no peer names them any more
+_LAST_NS = 1_000 * MS  # how long to wait for an answer if no other member can be asked
+_MOST_MEMBERS = 4_096  # the most members that are remembered, including gone ones; a cluster has up to 1,000
+_MOST_LEFT = 64  # the most members that are remembered after they left so long ago that no peer mentions them
 
 
 class Standing(IntEnum):
@@ -69,7 +69,8 @@ class Suspicion:
 
     def __init__(self, members: int, least_ms: int, now_ns: int, linked: int | None = None) -> None:
         self._start_ns = now_ns
-        # One accuser is never enough at once. Of two members, the other may be right. Of three, the third may not know.
+        # The number of further accusers that cut the time to its minimum. Even a cluster of two needs one, because a
+        # lone accuser may itself be at fault.
         self._expected = min(_MOST_CONFIRMATIONS, max(1, members - 2) if linked is None else linked)
         self._least_ns = round(least_ms * max(1.0, math.log10(max(members, 1)))) * MS
         self._accusers: dict[int, None] = {}
@@ -115,7 +116,9 @@ class Member:
     round_trip_ms: int = 0
     max_bytes: int | None = None  # its memory limit, from its handshake; None: it was never linked
     last_write: int = 0  # the stamp of its last write, as its latest ack has named it
-    complete_at: int = 0  # G3: all that it had accounted for at this stamp of its own is accounted for here
+    # The member's stamp when it last sent all its rows and none of those writes was missing here. Its tombstones up to
+    # this stamp may be collected (G3).
+    complete_at: int = 0
 
     def __post_init__(self) -> None:
         self.claim = Claim(self.row.generation, 0, Standing.ALIVE)
@@ -168,8 +171,8 @@ class Members:
 
     def note_generation(self, row: MemberRow) -> None:
         """Note the generation of a member, which may succeed others of its name."""
-        # Stored, because `succeeded` is called for every address whenever one is due.
-        # With a generation that is made up, no later process of that name would count as the present one.
+        # The maximum is cached, because `succeeded` is called for every address whenever a dial is due. An invalid
+        # generation is ignored, or it would make every later process of that name look outdated.
         self.latest[row.name] = max(self.latest.get(row.name, 0), row.generation if row.generation < MOST else 0)
 
     def round_trip_ms(self, origin: int) -> int:
@@ -238,7 +241,8 @@ class Members:
         most = max(0, len(self.known) - _MOST_MEMBERS * 9 // 10) if len(self.known) >= _MOST_MEMBERS else 0
         limit, named = now_ns - self.tuning.forget_ms * MS, now_ns - self.tuning.least_prune_ms() * MS
         members = [self.known[origin] for down_ns, origin in gone if down_ns < named]
-        # With a process, all earlier ones of its name go. Otherwise `latest` would count later ones as ended, too.
+        # Succeeded processes are forgotten like those that have left, the earliest first. An old one that stayed would
+        # keep its name in `latest`.
         left = [m.row.origin for m in members if not self.may_return(m)]
         former = dict.fromkeys(left[:-_MOST_LEFT])
         for number, (down_ns, origin) in enumerate(gone):

@@ -15,10 +15,13 @@ from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Probe
 
 PAUSE_NS = 1_500 * MS
-"""A replica that has not run for so long was paused. A busy interpreter or a garbage collection rarely takes that."""
+"""A replica that has not run for this long was paused.
 
-_BEAT_NS = 700 * MS  # a replica with links runs more often anyway, for its context messages
-_POLL_NS = 20 * MS  # while it is behind
+A busy interpreter or a garbage collection rarely takes as long.
+"""
+
+_BEAT_NS = 700 * MS  # how often a replica must run to show that it is not paused; with links it does so anyway
+_POLL_NS = 20 * MS  # how often a replica that is behind checks whether it has caught up
 
 
 class Pauses:
@@ -42,20 +45,21 @@ class Pauses:
         self._missing = missing
         self._ran_ns = NEVER  # the time of the last `advance`; NEVER: there is no peer to fall behind
         self._behind = False
-        self._paused_ns = self._resumed_ns = 0  # the last pause
+        self._paused_ns = self._resumed_ns = 0  # when the last pause began and ended
         self._probed: dict[int, None] = {}  # the links that were probed since that pause
         self._has_come: Callable[[Reading], bool] | None = None  # P2: whether the writes that were missing have arrived
 
     def is_behind(self, now_ns: int) -> bool:
         """Whether the entries may be those of before a pause. Any thread may ask, without the lock."""
-        return now_ns - self._ran_ns >= PAUSE_NS or self._behind  # `advance` writes them in the opposite order
+        # `advance` sets `_behind` before `_ran_ns`. Reading them in the opposite order is safe without the lock.
+        return now_ns - self._ran_ns >= PAUSE_NS or self._behind
 
     def paused_ms(self, now_ns: int) -> int:
         """How long ago the pause began after which the replica is behind; 0 if it is not."""
         return (now_ns - (self._paused_ns if self._behind else self._ran_ns)) // MS if self.is_behind(now_ns) else 0
 
     def reset(self) -> None:
-        """The driver starts. The time in which none ran is no pause."""
+        """Forget when the replica last ran, so that the time before its driver starts does not count as a pause."""
         self._behind, self._ran_ns, self.due_ns = False, NEVER, NEVER
 
     def advance(self, reading: Reading) -> int:

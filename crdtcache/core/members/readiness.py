@@ -40,17 +40,22 @@ class Joining:
         self.pauses = Pauses(directory, links, send_after_rows, missing)
         self.stage = JoinStage.READY
         self.due_ns = NEVER  # when `advance` has something to do
-        self.only_doubts = False  # the seeds lead to no further member, so the driver's reasons against R2 matter
+        # True once the seeds can lead to no further member. Only the reasons given to `doubt` then keep the replica
+        # searching (R2).
+        self.only_doubts = False
         self._members, self._book = directory.members, directory.book
         self._links = links
         self._has_all = has_all
         self._send_after_rows = send_after_rows
         self._missing = missing
-        # By the link of each ready member: whether the writes have come that were missing when it had sent its rows.
+        # For the link of each ready member, a function that says whether we now have all writes that this member had
+        # when it first sent its rows.
         self._bootstraps: dict[int, Callable[[Reading], bool]] = {}
         self._begun = False
         self._doubts: dict[str, None] = {}
-        self._former: str | None = None  # not None: the replica was ready before, so it knows the members
+        # The name of the killed member that this replica succeeds, if this replica was ready before. It then knows the
+        # members, and need not search the seeds.
+        self._former: str | None = None
         self._began_ns: int | None = None  # when the seeds were first known
         self._lacks_ns = 0  # since when no ready member is linked
 
@@ -74,7 +79,7 @@ class Joining:
         self._former = former if was_ready else None
 
     def doubt(self, reason: str, *, holds: bool) -> None:
-        """The driver knows a reason against R2, such as a seed without an address; or the reason has ended."""
+        """Add or remove a reason not to found a cluster yet (R2), such as a seed whose name does not resolve."""
         if holds:
             self._doubts[reason] = None
         else:
@@ -107,7 +112,7 @@ class Joining:
         if self.ready:
             return
         now = reading.mono_ns
-        self._lacks_ns += pause_ns  # no seed was called meanwhile
+        self._lacks_ns += pause_ns  # a pause does not count as time spent searching
         if self._began_ns is None and (self._book.resolved or self._former is not None):
             self._began_ns = self._lacks_ns = now
         before, self.stage = self.stage, self._judge(reading)
@@ -156,12 +161,14 @@ class Joining:
         """Whether no seed can lead to a ready member any more, and none will call."""
         seeds = {address: entry for address, entry in self._book.addresses.items() if entry.seed}
         tuning = self._members.tuning
-        # On localhost the driver can look for other processes, and says so by `doubt`. A first start there is at once.
+        # Give members time to dial this address. On localhost that wait is skipped, because the driver can look for
+        # other processes, and reports them by `doubt`.
         call_ms = 0 if all(map(is_localhost, seeds)) else tuning.redial_ms + 2 * tuning.dial_timeout_ms
         if now_ns - self._lacks_ns < call_ms * MS:
             return False
         own_hosts = [host_of(address) for address, entry in seeds.items() if entry.own]
-        # If several hosts start together, a host at which nothing listens is just later. Siblings are no such evidence.
+        # A link to a seed on another host shows that hosts are starting together. A seed where nothing listens is then
+        # just late, and is not awaited. Processes of the own host show no such thing.
         together = any(
             self._is_linked(entry) and not is_localhost(address) and host_of(address) not in own_hosts
             for address, entry in seeds.items()

@@ -24,20 +24,26 @@ from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.members.member_list import Members, Standing
 
 ANSWERS = 24
-"""The answers of a shared seed that stand for all nodes behind it. Each new process makes so many calls, so together
-they miss the one old process at most once in 2 ** 24 times."""
+"""How many answers from a load-balanced seed a new replica collects before it assumes that it has met all nodes.
+
+Every new process does so. The chance that all of them miss a single old process is at most 1 in 2 ** 24.
+"""
 
 IN_VAIN_MS = 30_000
 """How long a new replica calls seeds that do not answer, before it founds a cluster; and how long a refusal counts."""
 
 PATIENT = 4
-"""The longest dial, in `dial_timeout_ms`. TCP repeats its SYN meanwhile, so a healed network is noticed as soon."""
+"""The longest timeout of a dial, as a multiple of `dial_timeout_ms`.
+
+TCP repeats its SYN meanwhile, so a long dial does not delay noticing a healed network.
+"""
 
 _BURST = 64  # dials that may begin within `redial_ms`; peers can invent thousands of addresses
-_QUICK_DIALS = 5  # of an address, in about `redial_ms`, before it takes turns with others
-_VACANT_DIALS = 1  # per `redial_ms`, about, of all members at whose address nothing listens
-_SILENT_DIALS = 4  # per `redial_ms`, about, of all other members that are down
-_OTHERS = 8  # members without use for a link that a replica without any link dials at a time
+# After this many failed dials, which take about `redial_ms`, an address shares its dials with other dead ones.
+_QUICK_DIALS = 5
+_VACANT_DIALS = 1  # the dials per `redial_ms` that are shared by all members at whose address nothing listens
+_SILENT_DIALS = 4  # the dials per `redial_ms` that are shared by all other members that are down
+_OTHERS = 8  # a replica without any link also dials this many members at a time that it would not normally link to
 
 
 def host_of(address: str) -> str:
@@ -62,13 +68,13 @@ class Contact:
     origin: int = 0  # the member that answered there
     seed: bool = False
     own: bool = False  # the address is that of this replica
-    shared: bool = False  # the node that answered last is at another address
+    shared: bool = False  # the last node to answer has another address, as behind a load balancer
     answers: int = 0  # answers at this address since the driver started
     seed_answers: int = 0  # answers of a shared seed since the replica is ready
     vacant: bool = False  # at the last dial, no process listened there
     refusing: bool = False  # at the last dial, a node of another cluster answered
     refused_ns: int | None = None  # when such a node last answered
-    vouched: bool = False  # a peer had a link to the member when it named it, and this replica has had none yet
+    vouched: bool = False  # a peer has reported a link to this member, but this replica has never had one
     probed: bool = False  # the last dial was a probe, and the member answered
 
     def was_refused(self, now_ns: int) -> bool:
@@ -85,7 +91,8 @@ class AddressBook:
         self.next_call_ns = NEVER  # no address is due before this, so the book is not read earlier
         self.resolved = False  # the names of the seeds have been looked up
         self.searching = False  # the replica is not ready (`readiness`)
-        # When the last member that is gone is due to be dialled: of those that were lost, of those that have left.
+        # Long-gone members are dialled one after another. These are the times of the last scheduled dial, for members
+        # that were lost and for those that left.
         self._last_slow_ns = [0, 0]
         self._burst_ns = 0  # when the current `redial_ms` of dials ends
         self._begun = 0  # the dials that began within it
@@ -93,7 +100,7 @@ class AddressBook:
     def learn_seeds(self, seeds: list[str], now_ns: int) -> None:
         """Replace the seeds by these resolved addresses, and dial the new ones at once.
 
-        One may be that of a former member, which is due much later. Another node has it now.
+        A new seed may have been the address of a former member. Its back-off is reset, as another node has it now.
         """
         self.resolved = True
         former = set(self.seeds())
@@ -126,7 +133,7 @@ class AddressBook:
         entry = self.addresses.get(address)
         if entry is None:
             return
-        # `refused` comes before this call, for the same dial.
+        # `refused` is called before this method, so its time shows whether this very dial was refused.
         entry.refusing = entry.refused_ns is not None and entry.refused_ns >= entry.calling_ns > 0
         entry.tried_ns = entry.calling_ns
         entry.calling_ns, entry.own, entry.vacant, entry.probed = 0, own, vacant, False
@@ -184,9 +191,9 @@ class AddressBook:
         return entry.shared and needs_no_link
 
     def may_be_reused(self, address: str) -> bool:
-        """Whether a node of another cluster at `address` is no mistake: pods get the addresses of former ones.
+        """Whether a foreign node at `address` may just have inherited it from a former member, as pods do.
 
-        It is one at a seed, and at a member to which another member is linked: then their secrets differ.
+        Otherwise the configuration is wrong. That is so at a seed, and at a member that one of our peers is linked to.
         """
         entry = self.addresses.get(address)
         member = self._members.known.get(entry.origin) if entry is not None else None
@@ -256,7 +263,7 @@ class AddressBook:
         self.resolved = False
 
     def calls(self, now_ns: int) -> list[str]:
-        """The addresses to dial now. Each dial is under way until `up` or `failed`.
+        """The addresses to dial now. Each dial counts as under way until `up` or `failed`.
 
         At most `_BURST` dials begin within `redial_ms`: first to seeds, then to those that have been due for longest.
         """

@@ -38,7 +38,7 @@ class Answers:
     def window(
         self, session: int, gone: list[tuple[Key, int, int]], better: list[Key], window: int, complete: bool
     ) -> None:
-        """Queue the answers to a window of the peer: GONE, then greater entries, then ANSWERED."""
+        """Queue the answers to one batch of the peer's offers: GONE, then greater entries, then ANSWERED."""
         if gone:
             self.send(Gone(gone))
         if better:

@@ -34,10 +34,10 @@ from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.wire.messages import InUse, Leaving
 
-_PATIENCE_NS = 1_000_000_000  # for the next request of a chunk of a large value, and for a link that was lost
-_DELIVERY_NS = 5_000_000_000  # for the peer's next confirmation of a value that was sent to it
+_PATIENCE_NS = 1_000_000_000  # how long to wait for a peer's next request for a chunk, or for a lost link to return
+_DELIVERY_NS = 5_000_000_000  # how long to wait for a peer to confirm the next value that was sent to it
 _MOST_NAMED = 1_024
-_SUCCESSOR_NS = 4_000_000_000  # for a follower to look for other replicas, become one, and connect
+_SUCCESSOR_NS = 4_000_000_000  # how long a follower gets to look for other replicas, become one, and connect
 
 
 class Handover:
@@ -53,7 +53,9 @@ class Handover:
         # Link -> when its peer was notified, and how many sessions had compared the maps on it by then.
         self._notified: dict[int, tuple[int, int]] = {}
         self._equal_ns: dict[int, int] = {}  # link -> when a later session had left no difference
-        self._unaccounted: bool | None = None  # whether some entries here are beyond all that this replica accounts for
+        # Whether the table has entries that the context does not cover; None until it is checked. If so, only a session
+        # can prove that a peer has everything.
+        self._unaccounted: bool | None = None
         self._answers = -1  # the last seen count of answered requests for chunks
         self._answered_ns = 0
         self._undelivered = self._delivered_ns = 0  # how many requested values are unconfirmed, and when that changed
@@ -161,7 +163,7 @@ class Handover:
         if _has(link, last) and (equal or not self._unaccounted):
             return True
         if any(each.feed.ahead for each in self._links.values()):
-            return False  # the digests are equal before the values are there
+            return False  # versions have overtaken their values, so equal digests prove nothing yet
         return equal and now_ns - self._equal_ns.setdefault(link.number, now_ns) >= _PATIENCE_NS
 
     def _may_come(self, now_ns: int) -> bool:

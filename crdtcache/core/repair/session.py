@@ -42,7 +42,7 @@ from crdtcache.core.wire import messages as wire
 from crdtcache.core.wire.messages import List, Message, Nodes, Turn, Want
 
 _SHARE = 4  # if one side stores less than 1/_SHARE of the other's entries, nothing is listed
-_WIDE = 256  # children in a message about a node with many entries below it: two levels at once
+_WIDE = 256  # the root of a large map is sent with this many descendants, which covers two levels at once
 
 
 class Comparison:
@@ -51,18 +51,23 @@ class Comparison:
     def __init__(self, number: int, lwwmap: LWWMap, *, opener: bool) -> None:
         self._number, self._table, self._tuning = number, lwwmap.table, lwwmap.tuning
         self.our_turn = not opener
-        self.limited = False  # the session does not settle all: more differs than fits, or something came beside it
-        self._below: deque[int] = deque()  # nodes of which the peer is to see the children
-        self._leaves: deque[int] = deque()  # nodes to be listed
+        # True if this session cannot repair everything: too much differs, or another peer sent entries too late to be
+        # offered. No rows are adopted then.
+        self.limited = False
+        self._below: deque[int] = deque()  # digest nodes whose children's sums are to be sent
+        self._leaves: deque[int] = deque()  # digest nodes whose entries are to be listed
         self._sent: dict[int, None] = {ROOT: None} if opener else {}  # nodes that the peer has sums of, and may answer
-        self._their_lists = 0  # nodes listed by the peer
-        self._listing = 0  # nodes listed or streamed, by both
-        self._charged = 0  # leaves that the nodes of this turn are expected to differ in
+        self._their_lists = 0  # the number of digest nodes that the peer has listed
+        self._listing = 0  # the number of digest nodes listed or streamed by either side
+        # The estimated number of differing leaves below the nodes of this turn. With `_listing`, it counts against
+        # `session_leaves`.
+        self._charged = 0
         self._wanted: deque[Key] = deque()
         self.streams: dict[int, None] = {}
         self._unannounced: list[int] = []  # the streams that are not yet announced to the peer
         self._spoke = False  # NODES or LIST was sent in this turn
-        self.found: dict[Key, tuple[int, int] | None] = {}  # to be offered; the version that the peer stores, if known
+        # The keys to offer, each with the version that the peer stores, if that is known.
+        self.found: dict[Key, tuple[int, int] | None] = {}
 
     def compare(self, message: Nodes) -> None:
         """Take in the sums of the peer. Branches that differ are examined in the next turn."""
@@ -79,7 +84,7 @@ class Comparison:
         few, many = sorted((own_count, count))
         streamed = few * _SHARE < many
         if not streamed and many > self._tuning.list_entries and node < LEAF:
-            # At least as many leaves differ below as the counts do.
+            # Estimate the number of differing leaves below this node from the difference of the counts.
             charge = min(16, max(1, many - few))
             if self._within(charge):
                 self._charged += charge
@@ -119,7 +124,7 @@ class Comparison:
         self._listing += len(nodes)
         self._their_lists += len(nodes)
         if self._their_lists > self._tuning.session_leaves:
-            self.limited = True  # more than the peer may list: it comes again
+            self.limited = True  # the peer has listed more than allowed; a later session does the rest
             return
         for node in nodes:
             for group in self._table.digest.keys_below(node):
@@ -196,9 +201,10 @@ EXPECTED: dict[Phase, tuple[type[wire.InSession], ...]] = {
 }
 """The messages that each phase expects. Others belong to an earlier session and are ignored."""
 
-_MOST_IN_DICT = 80_000  # keys; to resize or free a dict of a million takes about 100 ms under the lock
+# The most keys in one dict of sent keys. Resizing or freeing a dict of a million would hold the lock for about 100 ms.
+_MOST_IN_DICT = 80_000
 _FIRST = 64  # 1/_FIRST of a map is sent to a joiner first: the entries that were used last
-_FILLING = 4  # the factor on windows in flight during a bootstrap, in which new writes to the joiner may wait
+_FILLING = 4  # a bootstrap keeps this many times more offers in flight, though they may delay new writes
 _SCANNED = 4_096  # the entries that are scanned for one window
 
 
@@ -208,12 +214,12 @@ def needs_order(budget: Budget, their_max_bytes: int) -> bool:
 
 
 class Windows:
-    """How far one side has come with its offers."""
+    """The progress of one side's offers. A window is one numbered OFFER message, which the peer must answer."""
 
     def __init__(self) -> None:
         self.source: Iterator[list[Key]] | None = None
         self.rest: list[Key] = []  # keys that did not fit into the last window
-        self.used = False  # the values of this group are in use here
+        self.used = False  # whether the values now being offered are in use here (V3)
         self.last = 0  # the number of the last window
         self.unanswered: dict[int, None] = {}  # by number, as an answer may come twice
         self.ended = False  # END was sent
@@ -239,14 +245,14 @@ class Session:
         self.active_ns = now_ns
         self.complete = True  # nothing in it was parked, rejected or left unapplied
         self.bootstrapping = False  # this side stores much less than the peer, and is being bootstrapped
-        self.moved = 0  # entries offered, here and there
+        self.moved = 0  # the number of entries that both sides have offered
         self.sent_bytes = 0
         self.their_end = False
         self.comparison = Comparison(number, lwwmap, opener=opener)
         self.windows = Windows()
         self.answers = Answers()
         self.horizon: Iterator[Piece] = iter(())  # to be sent after the offers
-        self.inherited = 0  # the shares of the peer's horizon below this one have come
+        self.inherited = 0  # the first hash range of the peer's horizon that has not been received yet
 
     # ---- comparing ------------------------------------------------------------------------------------------------
 
@@ -347,10 +353,14 @@ class Session:
         return offer._replace(used=True) if windows.used else offer
 
     def _to_offer(self) -> Iterator[list[Key]]:
-        """Groups of keys: entries found to differ, up to the limit; dead ones for a peer that adopts; streamed ones."""
+        """The keys to offer, in batches.
+
+        First come those found to differ, up to the session's limit. Tombstones follow if the peer adopts our rows, and
+        then all keys below the streamed nodes.
+        """
         found, most = iter(sorted(self.comparison.found, key=self._may_be_collected)), self._map.tuning.window_entries
         while batch := list(islice(found, most)):
-            yield batch  # first, so that each session makes progress
+            yield batch  # before the limit is checked, so that each session makes progress
             if self.sent_bytes > self._map.tuning.session_bytes:
                 self.comparison.limited = self.comparison.limited or next(found, None) is not None
                 break
@@ -366,7 +376,8 @@ class Session:
                     unsent = filterfalse(sent.__contains__, unsent)
                 batch += unsent
                 scanned += len(keys) * len(first)  # each key is looked up in each dict
-                if (batch and len(batch) >= most // 2) or scanned >= _SCANNED:  # a full cache has sent all by use
+                # Yield even an empty batch after a long scan. In a full cache, `_by_use` has already sent most keys.
+                if (batch and len(batch) >= most // 2) or scanned >= _SCANNED:
                     yield batch
                     batch, scanned = [], 0
         if batch:

@@ -14,9 +14,9 @@ from crdtcache.core.spread.topology import Role
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ack, HasFollowers, Pull, Slice
 
-_MOST_ASKING = 256  # origins of followers whose acks are kept
-_PURGE_EVERY = 32  # after so many new members have acknowledged, the acks of ended ones are dropped
-_MOST_NOTES = 4_096  # of each kind, about the requests and acks of other members
+_MOST_ASKING = 256  # the most origins of followers for which received acks are kept
+_PURGE_EVERY = 32  # after this many new members have acknowledged, the acks of ended ones are dropped
+_MOST_NOTES = 4_096  # the size limit of each dict that tracks the requests and acks of other members
 _K = TypeVar("_K")
 _V = TypeVar("_V")
 
@@ -43,13 +43,17 @@ class AckBook:
     def __init__(self, state: ReplicaState, forwarding: Forwarding) -> None:
         self._state, self._map, self._members = state, state.map, state.members
         self._links, self._ready, self._forwarding = state.links, state.ready, forwarding
-        # The own origin, or that of a follower -> member -> how far it has accounted for those writes, and shows them.
+        # The received acks, by writer and then by member: the stamp up to which that member shows the writes. A writer
+        # is this replica or one of its followers.
         self._acks: dict[int, dict[int, int]] = {}
         # Origin -> the last slice that requested rows and was forwarded: its end, and the link on which it came.
         self._asked: dict[int, tuple[int, int]] = {}
         self._deferred: dict[int, _Deferred] = {}  # by origin
-        self._passed: dict[tuple[int, int], int] = {}  # the last acks for others: (member, origin) -> how far
-        self._short: dict[int, tuple[int, int]] = {}  # acks that end before a large value: origin -> end, link
+        # For each (member, origin), the stamp of the last ack that was relayed. No ack is relayed twice.
+        self._passed: dict[tuple[int, int], int] = {}
+        # The acks that stopped short of a large value which is still being fetched: origin -> (stamp, link). Another
+        # ack follows when the value is here.
+        self._short: dict[int, tuple[int, int]] = {}
         self.followed = False
         self.owed: dict[int, Owed] = {}  # by origin
         self.on_owed: Callable[[], None] = _nothing
@@ -80,9 +84,9 @@ class AckBook:
             self._forwarding.took(origin, since, Role.WRITER, ask=scope)
 
     def stamp_request(self, origin: int, reading: Reading) -> None:
-        """Raise the own frontier, or a follower's. Members take two requests with one stamp for the same request.
+        """Raise the frontier of `origin` a little, so that members can tell this request for acks from the last one.
 
-        A follower's next stamp is a multiple of `STEP`, so those before it are free.
+        A follower's next stamp is a multiple of `STEP`, so its frontier may rise to just below that.
         """
         context = self._map.context
         if origin == self._map.origin:
@@ -173,7 +177,7 @@ class AckBook:
             self._send_shown(origin, link)
 
     def confirm(self, owed: Owed) -> None:
-        """The followers here show these writes."""
+        """Send an ack that was held back, now that the followers here show its writes."""
         link = self._state.link_to(owed.origin) or self._links.get(owed.asker)
         if link is not None:
             self._state.send(link, self._ack(owed.origin, owed.upto))
@@ -194,7 +198,8 @@ class AckBook:
         """The link to `member` is lost. It may wait for this replica's row, so another member gets an ack for it."""
         origin, links = member.row.origin, self._links.values()
         if links and origin in self._map.context.last and not member.claim.gone:
-            link = max(links, key=lambda link: link.rows.get(origin, 0))  # most likely, it still has a link to it
+            # The peer that has most of the member's writes is the likeliest to still have a link to it.
+            link = max(links, key=lambda link: link.rows.get(origin, 0))
             self._send_or_owe(origin, link)
 
     def fetched(self) -> None:
@@ -217,7 +222,7 @@ class AckBook:
         return Ack(self._map.origin, origin, upto, self._map.context.last.get(self._map.origin, 0))
 
     def _shown_upto(self, origin: int) -> int:
-        """The frontier of `origin`, but before a large value that is still being fetched. The writer cannot know."""
+        """The stamp to acknowledge for `origin`: its frontier, or just before a large value that is still awaited."""
         large = self._map.large
         before = [at - 1 for key, (at, by) in large.awaited.items() if by == origin and large.is_awaited(key)]
         return min([self._map.context.frontier.get(origin, 0), *before])

@@ -18,8 +18,8 @@ from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.wire.messages import Routes
 
 _NONE = Routes((), (), ())
-_MOST_REGIONS = 64  # in one message
-_NOISE_MS = 20  # beside a quarter of a round trip
+_MOST_REGIONS = 64  # the most regions in one ROUTES message
+_NOISE_MS = 20  # a round trip is reported again only if it changes by a quarter plus this much
 
 
 class Detours:
@@ -30,7 +30,8 @@ class Detours:
         self._state = state
         self._received: dict[int, Routes] = {}  # the latest on each link
         self._sent: dict[int, Routes] = {}
-        # Half a keepalive is overdue by then. The link is closed only after `silent_ms`, which writes need not await.
+        # After this much silence a link counts as broken for routing. Writes then take a detour, long before
+        # `silent_ms` closes the link.
         self._doubt_ns = state.tuning.keepalive_ms * MS * 3 // 2
 
     def take(self, link: Link, routes: Routes, now_ns: int) -> None:

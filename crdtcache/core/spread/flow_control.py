@@ -17,14 +17,14 @@ from crdtcache.core.wire.messages import Mark
 
 __all__ = ["Window"]
 
-_QUEUE_MS = 250  # bytes may be queued for so long on their way
-_RETURN_QUEUE_MS = 2 * _QUEUE_MS  # the window covers so long a queue on the way back
+_QUEUE_MS = 250  # the queueing delay that the window allows on top of the round trip
+_RETURN_QUEUE_MS = 2 * _QUEUE_MS  # the longest queueing delay on the way back that the window grows to cover
 _JITTER_MS = 25  # round trips that differ by less have taken the same route
-_STEPS = 16  # marks in a window of the first size
+_STEPS = 16  # the number of marks that are sent within one window of the initial size
 _LEAST_STEPS = 4
-_GROWTH = 4  # the window is at most so many times the bytes that were in flight
-_MOST_MARKS = 4_096  # in flight; of earlier ones only the round trip is known
-_EPOCH_MS = 10_000  # an older measurement says little about the route
+_GROWTH = 4  # the window is at most this many times the bytes that were in flight
+_MOST_MARKS = 4_096  # the most unreturned marks that are tracked; an older one yields only its round trip
+_EPOCH_MS = 10_000  # how long a measurement of the route stays valid
 
 
 class Window:
@@ -35,16 +35,20 @@ class Window:
         self._first, self._step = first, first // _STEPS
         self._sent = self._marked = self._arrived = 0
         self._arrived_ns = 0  # when the last mark returned, or when nothing was in flight
-        self._marks: deque[tuple[int, int]] = deque(maxlen=_MOST_MARKS)  # in flight: `_sent` and `_arrived_ns` then
-        self._least_ms = 0  # of all round trips
-        self._is_queued = False  # the last mark has met a queue
-        self._fits = [0, 0]  # the best samples of the previous period, and of this one
+        # The unreturned marks, each as the values of `_sent` and `_arrived_ns` when it was sent.
+        self._marks: deque[tuple[int, int]] = deque(maxlen=_MOST_MARKS)
+        self._least_ms = 0  # the shortest round trip, which is taken as that of the route without queues
+        self._is_queued = False  # whether the last mark was delayed by a queue
+        # The largest window sizes that marks have justified, in the previous period and in this one.
+        self._fits = [0, 0]
         self._period_ns = 0  # when this period began
         self._used_ns = 0  # when the bytes in flight last justified the size
         self._excess = 0  # the bytes that were sent since the window became full
-        self._epoch = 0  # of the last mark that has returned
-        self._drain_ns = 0  # until when the window is a third of its size; 0: it is whole
-        self._drained_ms = 0  # the least round trip meanwhile
+        self._epoch = 0  # the epoch (see `_measure`) in which the last mark returned
+        # Until this time only a third of the window is used, so that queues drain and the route can be measured. It is
+        # 0 otherwise.
+        self._drain_ns = 0
+        self._drained_ms = 0  # the shortest round trip during that draining
 
     @property
     def full(self) -> bool:
@@ -88,16 +92,16 @@ class Window:
         since_ns, self._arrived_ns = now_ns, now_ns
         while self._marks and self._marks[0][0] <= mark.upto:
             since_ns = self._marks.popleft()[1]
-        span_ms = max(took_ms, (now_ns - since_ns) // MS)  # in which the bytes in flight have arrived
-        # When a queue on the way back drains, the bytes that covered it queue up on this way, and the peer's window
-        # grows to cover those. Without a limit, each such swing would be longer than the last.
+        span_ms = max(took_ms, (now_ns - since_ns) // MS)  # the time in which the bytes in flight were delivered
+        # The window covers only a limited delay on the way back. Otherwise the two sides would each grow their window
+        # to cover the other's queue, in ever longer swings.
         covered_ms = self._least_ms + min(late_ms, _RETURN_QUEUE_MS) + _QUEUE_MS
         fits = min(mark.flying * covered_ms // span_ms + self._step, _GROWTH * mark.flying)
         self._fits[1] = max(self._fits[1], fits)
         least = _LEAST_STEPS * self._step
         if took_ms <= allowed_ms:
             self.size = max(self.size, fits)
-        elif mark.flying >= least and not self._drain_ns:  # fewer bytes are not the cause of the delay
+        elif mark.flying >= least and not self._drain_ns:  # with less in flight, this link did not cause the delay
             self.size = min(self.size, max(least, *self._fits))
         if _GROWTH * mark.flying >= self.size:
             self._used_ns = now_ns

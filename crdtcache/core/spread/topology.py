@@ -184,7 +184,10 @@ def nearest(origins: Sequence[int], origin: int) -> int:
 
 @lru_cache(maxsize=64)
 def _orders(origins: tuple[int, ...], groups: int) -> tuple[tuple[int, ...], ...]:
-    """The orders of a region, one per group. If it has enough members, none is among the first two of two groups."""
+    """The members of a region in the order of each group.
+
+    In a large region, a member takes one of the first two places in at most one group.
+    """
     orders: list[tuple[int, ...]] = []
     leads: dict[int, None] = {}
     for group in range(groups):

@@ -31,7 +31,7 @@ def lag_ms(lwwmap: LWWMap, link: Link, wall_ms: int) -> int:
 
 
 def earn(link: Link, size: int) -> None:
-    """Slices of `size` bytes were sent. Versions may take a sixteenth as much, and deletes half as much."""
+    """Credit `size` bytes of sent slices: a sixteenth to overtaking versions, and a half to overtaking deletes."""
     feed = link.feed
     feed.credit = min(_MOST_CREDIT, feed.credit + size // 16)
     feed.delete_credit = min(_MOST_DELETE_CREDIT, feed.delete_credit + size // 2)
@@ -44,7 +44,8 @@ def overtake(lwwmap: LWWMap, link: Link, reading: Reading) -> Iterator[tuple[byt
     for origin, cursor in list(feed.cursors.items()):
         lo = max(cursor, feed.ahead.get(origin, 0), lwwmap.log.floor(origin))
         is_due = _age_ms(lwwmap, origin, cursor, now_ms) >= tuning.context_ms
-        if not is_due or _age_ms(lwwmap, origin, lo, now_ms) < tuning.graft_delay_ms // 2:  # a batch is cheaper
+        # The second condition lets versions collect for a moment, because a batch is cheaper.
+        if not is_due or _age_ms(lwwmap, origin, lo, now_ms) < tuning.graft_delay_ms // 2:
             continue
         gateway = feed.gateway.get(origin, False)
         if feed.credit >= 0 and feed.ahead_ns <= reading.mono_ns:
@@ -81,7 +82,7 @@ def _versions(lwwmap: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[t
         if is_bulky(entry):
             spared, entry = spared + wire_size(entry[VALUE]), without_value(entry)
         elif entry[STATE] == GHOST and entry[VALUE].__class__ is tuple:
-            entry = without_value(entry)  # the receiver would request the value before its turn
+            entry = without_value(entry)  # drop size and hash, or the receiver would fetch the value too early
         found[key] = entry
         budget -= ITEM_BYTES + wire_size(key) + wire_size(entry[VALUE])
     return list(found.items()), lo, spared

@@ -6,7 +6,8 @@ from typing import Final
 
 from crdtcache.core.entry import Key
 
-_SPARSE_BYTES: Final = 512  # for each key; a dict that has just grown takes a quarter of this
+# A bucket that takes more bytes per key than this is copied. A dict that has just grown takes a quarter of it.
+_SPARSE_BYTES: Final = 512
 
 
 class Buckets(dict[int, dict[Key, None]]):

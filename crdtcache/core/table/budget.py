@@ -13,7 +13,8 @@ from crdtcache.core.table.pins import Pins
 INDEX_BYTES: Final = 250
 """The memory that one entry of the Python table takes besides its key and value (`python -m tests.bench memory`)."""
 
-# A tombstone also waits in a queue, and a register has a sum and its place in four more dicts.
+# The extra bytes of an entry by state. A tombstone is also in a queue, and a register has a sum and is in four more
+# dicts.
 _MORE: Final = {LIVE: 0, GHOST: 0, DEAD: 150, LOADING: 0, COUNT: 750}
 
 
@@ -116,7 +117,7 @@ class Budget(ABC):
         return self.max_bytes is None or 8 * self.bytes < 7 * self.max_bytes
 
     def is_filled(self, eighths: int) -> bool:
-        """Whether so many eighths of one of the limits are taken."""
+        """Whether at least `eighths` / 8 of either limit is in use."""
         limits = (self.live, self.maxsize), (self.bytes, self.max_bytes)
         return any(most is not None and 8 * taken >= eighths * most for taken, most in limits)
 

@@ -11,8 +11,8 @@ from typing import Final
 from crdtcache.core.entry import Key
 from crdtcache.core.table.buckets import Buckets
 
-_NEAR: Final = 6  # bits of a slot of 64 ms
-_FAR: Final = 16  # of 65 s
+_NEAR: Final = 6  # a near slot spans 2**6 = 64 ms
+_FAR: Final = 16  # a far slot spans 2**16 ms, about 65 s
 
 
 class _Slots:
@@ -38,7 +38,7 @@ class _Slots:
 
 
 class Expiring(ABC):
-    """What can be read of the order of expiry."""
+    """The read-only interface of a table's order of expiry."""
 
     __slots__ = ()
 

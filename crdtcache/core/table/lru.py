@@ -48,7 +48,7 @@ class InOrder(OrderedDict[Key, Entry]):
 _item_of = cast("Callable[[dict[Key, Entry], Key], Entry]", dict.__getitem__)
 _set_in_place = cast("Callable[[dict[Key, Entry], Key, Entry], None]", OrderedDict.__setitem__)
 _EXACT: Final = 1_000  # up to this `maxsize`, the order is exact
-_AGING: Final = 64  # after so many new values, four times as many young ones may become old
+_AGING: Final = 64  # `_age` runs after this many new values, and makes up to four times as many young ones old
 
 
 def is_exact(maxsize: int | None) -> bool:
@@ -72,7 +72,7 @@ class Lru:
         budget.groups = self.young, self.old, self.unused
         self._budget = budget
         self._unused_bytes = 0
-        self._new = 0  # values since young ones last became old
+        self._new = 0  # the number of values that were added or promoted since `_age` last ran
 
     def is_used(self, key: Key) -> bool:
         """Whether this process has read or written the value of `key` since it came into memory."""
@@ -86,7 +86,7 @@ class Lru:
             if self.old.pop(key, None) is None and self.unused:
                 self._drop_unused(key)
             self._new += 1
-            # Until the table is nearly full, each key takes the lock for its first read only.
+            # Values age only in a nearly full table. Before that they stay young, and are read without the lock.
             if not self._new % _AGING and self._budget.is_filled(7):
                 self._age()
         return entry
@@ -121,7 +121,8 @@ class Lru:
         """`count` values are new or much larger, and take `size` more bytes."""
         self._new += count
         most = self._budget.max_bytes
-        if self._new >= _AGING or (most is not None and size > most // (16 * _AGING)):  # that counts as `_AGING` values
+        # A large growth in bytes triggers aging at once.
+        if self._new >= _AGING or (most is not None and size > most // (16 * _AGING)):
             self._age()
 
     def _drop_unused(self, key: Key) -> bool:
@@ -161,7 +162,7 @@ class Lru:
             return
         budget = self._budget
         fit = budget.maxsize if budget.maxsize is not None else 1 << 63
-        if budget.max_bytes is not None:  # values of today's size, in the memory that the index leaves
+        if budget.max_bytes is not None:  # estimate how many values of the current average size fit into `max_bytes`
             values = budget.value_bytes
             growth = (values + max(budget.max_bytes - budget.bytes, 0)) / max(values, 1)
             fit = min(fit, int(budget.live * growth))
@@ -185,7 +186,8 @@ class Lru:
         young, old, unused = self.young, self.old, self.unused
         if unused and (not (young or old) or self._has_many_unused()):
             return next(iter(unused))
-        if young.__class__ is not InOrder and len(young) > len(old):  # they were all read while the cache had room
+        # The young group can be too large, because reads do not age it while the cache has room.
+        if young.__class__ is not InOrder and len(young) > len(old):
             self._make_old(min(4 * _AGING, (len(young) - len(old) + 1) // 2))
         while young and not old:
             with suppress(RuntimeError):  # a reader changed the order between the two steps
@@ -193,7 +195,7 @@ class Lru:
         return next(iter(old))
 
     def _has_many_unused(self) -> bool:
-        """Whether unused values have more than a quarter of the limit that is reached. One may have just come."""
+        """Whether unused values take more than a quarter of the reached limit. A single one never does."""
         count, budget = len(self.unused), self._budget
         if budget.crowded():
             values = budget.value_bytes - budget.pin_bytes

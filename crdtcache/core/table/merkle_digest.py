@@ -29,7 +29,7 @@ BUCKET_BITS = 16
 GROUP_BITS = 12
 GROUPS = 1 << GROUP_BITS
 _GROUP_WIDTH = BUCKET_BITS - GROUP_BITS
-_FRONT = 32  # so many keys of a group are searched for one that is forgotten
+_FRONT = 32  # `remove` searches only this many keys at the front of a group, and leaves the rest to `tidy`
 ROOT = 1
 LEAF = 1 << BUCKET_BITS
 BUCKET_SHIFT = 64 - BUCKET_BITS
@@ -71,7 +71,7 @@ def _buckets(node: int) -> tuple[int, int]:
 
 
 class Tree(ABC):
-    """What can be read of the tree over `entries`."""
+    """The read-only interface of the digest's tree."""
 
     __slots__ = ()
     seed: int
@@ -166,7 +166,7 @@ class Digest(Tree):
             self.change(key, None, entry)
 
     def change(self, key: Key, old: Entry | None, new: Entry | None) -> None:
-        """Follow a change of one entry."""
+        """Update the tree for the change of one entry."""
         # The most common keys and expiries are inlined, because every `set` comes here.
         content = key.encode() if key.__class__ is str else _content(key)
         seed = self.seed
@@ -211,7 +211,7 @@ class Digest(Tree):
         self.total = total & MASK
 
     def remove(self, keys: Sequence[Key], entries: Sequence[Entry]) -> list[int]:
-        """Follow visible entries that are forgotten, and return the `keyhash64` of each.
+        """Remove forgotten visible entries from the tree, and return the `keyhash64` of each.
 
         A group lists its keys in the order of their arrival, so old ones are near its front. `tidy` unlists the others.
         """
@@ -286,7 +286,7 @@ class Digest(Tree):
         listed = self._groups[group]
         if listed is not None and self._stale[group] * 2 > len(listed) + 8:
             self._groups[group] = self._map(listed)
-            self._stale[group] = 1  # the map still stores this key
+            self._stale[group] = 1  # the key being forgotten is still in `entries`, so it has stayed in the list
 
     def _map(self, listed: list[Key]) -> list[Key]:
         """Those keys of a group that have an entry. One that was forgotten and has come again keeps its later place."""

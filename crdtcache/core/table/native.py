@@ -25,7 +25,7 @@ NATIVE_INDEX_BYTES: Final = 110
 """The memory of one entry besides its key and value: 96 bytes of record, 5 of index, and what `malloc` rounds up."""
 
 _MOST_AT_ONCE: Final = 16_384  # keys that the clear of a namespace checks in one critical section
-_SAMPLE_STEP: Final = 4_096  # records
+_SAMPLE_STEP: Final = 4_096  # the records that one step of `sample` visits
 _YOUNG, _OLD, _ENTRIES, _FORMER = 1, 2, 5, 6  # the parts of a `View`, as in views.c
 IS_SIEVE: Final = {"lru": False, "sieve": True}  # the policies that exist in C
 
@@ -59,7 +59,7 @@ class _Budget(compiled.Budget, Budget):
 
 
 class _Prefixes(Prefixes):
-    """The table keeps the levels up to date by itself (`native/prefixes.c`)."""
+    """The prefix index of the native table, which updates it in C (`native/prefixes.c`)."""
 
     __slots__ = ("_table",)
 

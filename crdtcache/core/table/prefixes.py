@@ -18,9 +18,9 @@ from crdtcache.core.table.buckets import Buckets
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.merkle_digest import hash64
 
-_DEEPEST: Final = 4  # longer names share the bucket of their beginning
+_DEEPEST: Final = 4  # the deepest level; a prefix with more colons uses the bucket of its first four parts
 _BUCKETS: Final = 4_096
-_KEY_BYTES: Final = 64  # of a key in one level
+_KEY_BYTES: Final = 64  # the accounted memory of one key in one level
 
 
 def _bucket_of(text: str, depth: int) -> int | None:

@@ -92,7 +92,10 @@ class PythonTable(Table):
             self.prefixes.change([key], new=True)
 
     def _sort_pin(self, key: Key, entry: Entry) -> bool:
-        """Show a live entry among the pins if it is pinned, and otherwise take its key out. Returns whether it is."""
+        """Put a live entry among the pins if it is pinned, or else remove it from them.
+
+        Returns whether it is pinned.
+        """
         if is_pinned(entry):
             self._order.hide(key)
             self._pins.put(key, entry, self.budget.size_of(key, entry))

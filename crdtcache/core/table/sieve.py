@@ -20,7 +20,8 @@ from crdtcache.core.entry import Entry, Key
 from crdtcache.core.table.budget import PythonBudget
 from crdtcache.core.table.lru import Lru
 
-_MOST_SPARED: Final = 64  # in a row; the lock is held meanwhile, and all 100,000 keys may have been used
+# The most keys that the hand spares in one call. Without a limit it could hold the lock while it passes every key.
+_MOST_SPARED: Final = 64
 
 
 class Sieve(Lru):
@@ -33,7 +34,8 @@ class Sieve(Lru):
         super().__init__(budget, exact=False)  # the order of use does not count here
         self._ahead: OrderedDict[Key, None] = OrderedDict()  # from the hand on to the newest key
         self._passed: OrderedDict[Key, None] = OrderedDict()  # older keys, which the hand has spared
-        # The keys of ghosts, each with the generation of its eviction. A generation has as many as there are values.
+        # The keys of ghosts, each with the generation in which it was evicted. A generation lasts as many evictions as
+        # the cache has values, and defines "soon" for `enter`.
         self._evicted: dict[Key, int] = {}
         self._generation = self._noted = 0
 
@@ -99,7 +101,7 @@ class Sieve(Lru):
         return key in self.young or key in self._passed
 
     def _age(self) -> None:
-        """Only the hand makes a key old."""
+        """Do nothing: in SIEVE, only the moving hand (`oldest`) makes a key old."""
 
     def oldest(self) -> Key:
         """The key that is evicted next. There must be one."""

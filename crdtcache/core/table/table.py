@@ -1,10 +1,10 @@
 """The entries of one process, with their order of use, order of expiry, digest, bytes and index of names.
 
 Decision: one class changes all of them together, and nothing else changes any. Refused: each message handler changes
-the parts that it needs. That is how a published Merkle root was left stale after a merge.
+the parts that it needs. One of them would forget a part, such as the digest.
 
-There are two implementations: `python_table`, and `native` in C. Given the same calls and the same
-`index_bytes`, they give the same answers in the same order. `choice` picks one.
+There are two implementations: `python_table`, and `native` in C. Given the same calls and the same `index_bytes`, they
+give the same answers in the same order. `new_table` picks one.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from crdtcache.core.table.prefixes import Prefixes
 
 __all__ = ["NewTable", "Table", "no_text"]
 
-_SAMPLE_STEP = 1_024  # entries
+_SAMPLE_STEP = 1_024  # the entries that one step of `sample` visits
 _GOLDEN = 0x9E37_79B9  # 2**32 divided by the golden ratio; its multiples spread more evenly than random numbers
 
 
@@ -62,7 +62,7 @@ class Table(ABC):
 
     An entry that is read may be a new tuple, so compare entries with `==`.
 
-    It has more than 25 public names because it is the whole contract of two implementations.
+    This class is the whole contract between the protocol and the two implementations.
     """
 
     # Typed as mappings, so that the type checker refuses a change from outside.
@@ -74,7 +74,8 @@ class Table(ABC):
     budget: Budget
     expiring: Expiring
     prefixes: Prefixes
-    #: With more entries, only a second clear builds the index, which costs as much as many scans.
+    #: In a table with more entries than this, the first clear of a namespace scans all keys. Only a second one builds
+    #: the prefix index, which costs as much as many scans.
     scans_above = sys.maxsize
     #: The number of clears whose keys `scan_step` has yet to return. The budget counts these keys as shown until then.
     scans = 0
@@ -130,10 +131,13 @@ class Table(ABC):
 
     @abstractmethod
     def show(self, key: Key, entry: Entry) -> None:
-        """Show a live entry, as one that was just used. Over a ghost, the first such entry stays as `former`."""
+        """Let lookups find a live entry, and count it as just used.
+
+        If the stored entry is a ghost, the first entry shown for it is kept in `former`.
+        """
 
     def show_sum(self, key: Key, entry: Entry | None) -> Entry | None:
-        """Show `entry` for a key that is hidden otherwise, and never evict it. None: end that, and return it."""
+        """Let lookups find `entry` as the sum of the counter `key`. With None, remove the sum and return it."""
         if entry is None:
             return self._sums.pop(key, None)
         self._sums[key] = entry
@@ -202,7 +206,7 @@ class Table(ABC):
         return []
 
     def _near(self, name: str) -> Collection[Key]:
-        """Keys among which are all of a namespace. To look up a large share of the keys takes longer than a scan."""
+        """A superset of the keys of a namespace: its bucket in the index, or all keys if a scan is faster."""
         bucket = self.prefixes.bucket(f"{name}:")
         return self.entries if bucket is None or len(bucket) > max(1_024, len(self.entries) // 16) else bucket
 

@@ -16,13 +16,13 @@ from __future__ import annotations
 
 from crdtcache.core.clock import MS
 
-_DELAY_NS = MS // 2  # chunks may wait for so long on their way, or for a quarter of the least time
+_DELAY_NS = MS // 2  # the queueing delay that is tolerated, or a quarter of the quickest round trip if that is more
 _BYTES_PER_MS = 12_500  # a link is taken to carry 100 Mbit/s, until it was measured
-_LEAST_PART = 4_096  # smaller ones cost more time than they save
-_FEWEST, _MOST = 2 * _LEAST_PART, 8_000_000  # bytes on their way
+_LEAST_PART = 4_096  # the smallest chunk in bytes; smaller ones cost more time than they save
+_FEWEST, _MOST = 2 * _LEAST_PART, 8_000_000  # the bounds of the window, in bytes
 _MOST_OWED = 512  # requests without an answer; a peer that has 1,024 closes the link
-_ROUND = 8  # chunks in a round, at least
-_SPELL_NS = 30_000 * MS  # the least time is measured again after this, as the route may change
+_ROUND = 8  # the least number of chunks between two adjustments of the window
+_SPELL_NS = 30_000 * MS  # the quickest round trip is measured again after this long, as the route may change
 
 
 class FetchPace:
@@ -30,17 +30,17 @@ class FetchPace:
 
     def __init__(self) -> None:
         self.waiting = 0  # bytes that were requested and have not come
-        self.owed = 0  # requests without an answer, also of chunks that were requested elsewhere since
+        self.owed = 0  # the number of unanswered requests, including those since repeated on another link
         self.heard_ns = 0  # when the last chunk came, or when the first was requested
         self.window = 0  # the most bytes that may wait
-        self._former = 0  # the window before the least time was measured again
+        self._former = 0  # the window to restore after it was shrunk to measure the round trip
         self._grows = True  # the window doubles, until chunks wait for the first time
         self._least_ns = 0
         self._measured_ns = 0  # when the least time was measured
         self._since_ns = 0  # when this round began
         self._answers = self._came = 0  # chunks that were requested and came in this round, and their bytes
         self._quickest_ns = 0
-        self._follows = False  # the sender has a window
+        self._follows = False  # whether the sender limits the bytes in flight, so that `follow` sets the window
 
     def follow(self, window: int) -> None:
         """The sender keeps at most `window` bytes in flight. Request twice as many, and measure nothing."""
@@ -86,7 +86,7 @@ class FetchPace:
     def _judge(self, now_ns: int) -> None:
         """Change the window at the end of a round."""
         if self.window <= _FEWEST or not self._least_ns:
-            # Hardly any chunk waits for another one. So this is what the way and both hosts take.
+            # With so small a window, chunks hardly queue. So this round has measured the bare round trip.
             self._least_ns, self._measured_ns = self._quickest_ns, now_ns
             self._grows = True
             self.window, self._former = max(self.window, self._former), 0

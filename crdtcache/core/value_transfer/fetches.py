@@ -33,13 +33,14 @@ from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT, is_foreign
 
 PROMISED = 254
-"""The kind of a PUSH after which the receiver requests nothing of the value, until one of kind `ABSENT` comes."""
+"""The kind of PUSH that promises a value. The receiver does not request it, unless an `ABSENT` PUSH withdraws that."""
 
 _UNREAD = Reading(0, 0)  # for changes that need no clock
-_MOST_REQUESTS = 1_024  # of one peer that are not answered yet; it loses its link if it has more
+_MOST_REQUESTS = 1_024  # a peer with more unanswered requests than this loses its link
 _MOST_LOST = 4_096
 _MOST_ABSENT = 16_384
-_ABSENT_NS = 60_000 * MS  # a busy disk may have denied a value that it has
+# How long to remember that no member had a value. It is limited, because a busy disk may have denied one that it has.
+_ABSENT_NS = 60_000 * MS
 _LIKELIEST = 3  # members that a caller asks first
 _LEAST_POLL = 256  # bytes that a member is asked for when many are asked at once
 _ROUNDS = 3  # rounds of asking all members, after which an awaited value counts as lost
@@ -48,7 +49,7 @@ _SLOWEST = 3  # the pause between two rounds is doubled at most this many times
 
 
 class _Denial(NamedTuple):
-    """L7: no member within this round trip had the value of this version. They are not asked again before the end."""
+    """L7: a record that no member within a round trip of `within_ms` had this value. It holds until `end_ns`."""
 
     version: tuple[int, int]
     within_ms: int
@@ -74,7 +75,9 @@ class Fetches:
         self.region = region
         self._transfers: dict[Key, Transfer] = {}
         self._begun: dict[Key, Transfer] = {}  # those of which chunks were requested
-        self._lost: dict[Key, tuple[int, int]] = {}  # versions that no member had; one may come back with them on disk
+        # The versions whose values no member had. Each member that connects is asked again, as it may have them on
+        # disk.
+        self._lost: dict[Key, tuple[int, int]] = {}
         self._absent: dict[Key, _Denial] = {}
         self.due_ns = NEVER  # when `advance` has something to do
 
@@ -140,12 +143,13 @@ class Fetches:
         transfer.within_ms = within_ms
         writer = self._members.known.get(entry[ORIGIN])
         if announcer and writer is not None and writer.row.region != self.region:
-            transfer.far_ns = now_ns  # also through a gateway of this region
+            transfer.far_ns = now_ns  # the value comes from afar, even if a gateway of this region relays it
         self._choose(key, transfer, now_ns)
 
     def _choose(self, key: Key, transfer: Transfer, now_ns: int) -> None:
         """Select the next source: the member that announced the write, else the nearest."""
-        self._withdraw_promises(key, transfer)  # the next source may be waiting for a member that waits for this one
+        # Avoid a deadlock: the next source may be waiting for a member that waits for our promise.
+        self._withdraw_promises(key, transfer)
         for number in [each for each in transfer.polled if each in transfer.refused or each not in self._links]:
             del transfer.polled[number]
         if transfer.polled:
@@ -170,7 +174,8 @@ class Fetches:
         else:
             link.values.fetches[key] = None
             if not transfer.announcer and not transfer.upto and not link.values.pace.owes_many:
-                self._request(key, transfer, link, now_ns)  # a caller waits: before the chunks of other values
+                # A caller waits for this value, so request it ahead of the chunks of other values.
+                self._request(key, transfer, link, now_ns)
             self._ask(link, now_ns)
         self.due_ns = min(self.due_ns, self._next_ns(transfer))
 
@@ -255,12 +260,13 @@ class Fetches:
         transfer.refused.clear()
         transfer.due_ns = now_ns + (self._map.tuning.busy_ms << min(transfer.rounds, _SLOWEST)) * MS
         transfer.rounds += 1
-        self.due_ns = min(self.due_ns, now_ns if key in self._begun else transfer.due_ns)  # others may take its room
+        # If the transfer has reserved memory, run `advance` at once, so that others can take it.
+        self.due_ns = min(self.due_ns, now_ns if key in self._begun else transfer.due_ns)
         self._serve_waiters(key, transfer, ends=True)
         if not transfer.got:
             self._restart(key, transfer)
         if not transfer.announcer and not self._map.large.is_awaited(key):
-            self._end(key, now_ns)  # the caller may load it
+            self._end(key, now_ns)  # give up at once, since the caller can load the value itself
             return
         if transfer.rounds < _ROUNDS or self._may_return(transfer.version[1]):
             return
@@ -299,7 +305,7 @@ class Fetches:
                     begun = [each for each in link.values.fetches if each in self._begun]
                     if not begun:
                         return
-                    # They go first: their end makes room.
+                    # Continue the transfers that have begun, because finishing them frees memory for this one.
                     link.values.fetches = dict.fromkeys([*begun, *link.values.fetches])
                     continue
                 self._begun[key] = transfer
@@ -362,7 +368,7 @@ class Fetches:
             del transfer.asked[part.offset]
             transfer.missing.append((part.offset, asked[0]))
             link.values.pace.waiting -= asked[0]
-            if not transfer.asked:  # it must keep no room: the peer may need another value from here first
+            if not transfer.asked:  # free its memory: the peer may need another value from us before it sends this one
                 self._restart(key, transfer)
             self._ask_all(now_ns)
             return
@@ -371,8 +377,8 @@ class Fetches:
         elif part.kind == ABSENT:
             transfer.refused[link.number] = None
             return
-        else:  # it was requested here first, and then from another member
-            link = self._links[asked[1]]  # which is asked for the rest
+        else:  # a late answer: the chunk has since been requested from another member
+            link = self._links[asked[1]]  # that member stays the source of the remaining chunks
             link.values.pace.waiting -= asked[0]
         del transfer.asked[part.offset]
         transfer.heard_ns = now_ns
@@ -466,7 +472,8 @@ class Fetches:
             transfer is None
             or transfer.version != fetch[1:3]
             or transfer.part(fetch.offset, 1)
-            # No circle of members waits for each other: each waits for its announcer, or has a chunk already.
+            # A request may wait here only if we already have a chunk, or fetch from the announcer. That rules out a
+            # cycle of members that wait for each other.
             or transfer.source in (None, link.number)
             or not (transfer.got or (transfer.source == transfer.announcer and self._map.large.is_awaited(fetch.key)))
         ):
@@ -482,7 +489,8 @@ class Fetches:
     def _answer_soon(self, link: Link, fetch: Fetch) -> None:
         entry = self._map.table.entries.get(fetch.key)
         here = entry is not None and entry[STATE] == LIVE
-        link.values.requests.append((fetch, entry if here else None))  # it may be evicted before the link is free
+        # Queue the entry itself, because its value may be evicted before the link is free.
+        link.values.requests.append((fetch, entry if here else None))
         self._ready[link.number] = None
 
     def _withdraw_promises(self, key: Key, transfer: Transfer) -> None:

@@ -26,7 +26,7 @@ from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT, is_foreign
 
 _DECLINED = 1  # the offset of a FETCH that ends a push
-_MOST_PROMISED = 512  # on one link; further values are requested
+_MOST_PROMISED = 512  # the most values that are promised on one link; the peer must request any others
 
 
 class Pushes:
@@ -66,14 +66,15 @@ class Pushes:
         if out.offset >= len(out.content):
             values.outgoing = None
             if out.key not in values.pushes and out.key in values.takes:
-                values.note_request(Fetch(out.key, *values.takes[out.key][0], offset, 1))  # until the peer confirms it
+                # The peer counts as fetching the value until it confirms the arrival.
+                values.note_request(Fetch(out.key, *values.takes[out.key][0], offset, 1))
         return Push(out.key, *out.version, offset, len(out.content), out.kind, out.content[offset : out.offset])
 
     def on_fetch(self, link: Link, fetch: Fetch) -> None:
         """A peer needs no more of a push, or requests a value. Call this before the request is noted.
 
-        A member of this region that gives up one version for the next gets the former value. Its requests are always
-        for the latest version, which its gateway may never have.
+        If a member of this region abandons one version to request the next, it is pushed the replaced value that is
+        shown here. It always requests the latest version, which for a hot key this gateway may never have.
         """
         values, key, version = link.values, fetch.key, fetch[1:3]
         if not fetch.length:

@@ -23,7 +23,7 @@ from crdtcache.core.wire.regional import is_foreign
 _BATCH = 256
 _PATIENCE_NS = 1_000_000_000  # for the answers to a batch
 
-_MOST_WAITING = 1_024  # requests that wait; any more are answered at once
+_MOST_WAITING = 1_024  # the most requests of peers that wait for the disk; further ones are answered without it
 
 
 class Refetch:
@@ -35,7 +35,7 @@ class Refetch:
         self._disk_reads = disk_reads
         self._asked: list[Key] = []
         self._unread: dict[Key, None] = {}  # those of them for which the disk has not answered
-        self._rests = False  # nothing of a whole batch was found
+        self._rests = False  # a whole batch was not found, so refetching pauses until another member connects
         self._until_ns = 0
 
     def __bool__(self) -> bool:

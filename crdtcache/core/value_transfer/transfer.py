@@ -20,8 +20,10 @@ class Transfer:
         self.kind = 0
         self.announcer = announcer  # the link on which the write came; 0: a caller wants the value
         self.within_ms: int | None = None  # the longest that a caller waits for another region; None: no caller waits
-        self.likeliest: list[int] = []  # the links on which a caller asks first; one that can load asks on no others
-        self.polled: dict[int, int] = {}  # link -> bytes, of the first chunks that were requested from all at once
+        # The links that are asked first. A caller that can load the value itself asks no others.
+        self.likeliest: list[int] = []
+        # The links on which the first chunk was requested in parallel, each with the requested length.
+        self.polled: dict[int, int] = {}
         self.far_ns: int | None = None  # since when the value is awaited from another region
         self.heard_ns = 0  # when the last chunk came, or when a member was selected
         self.source: int | None = None  # the link on which chunks are requested; None: no member has the value now
@@ -33,7 +35,7 @@ class Transfer:
         self.upto = 0  # all chunks before this offset were requested once
         self.missing: list[tuple[int, int]] = []  # (offset, length) of chunks to be requested again
         self.asked: dict[int, tuple[int, int, int]] = {}  # offset -> length, link, when
-        # Not joined at the end: for 8 MB, that held up all other work for 9 ms.
+        # Chunks are written into one buffer as they come. Joining 8 MB at the end would block other work for 9 ms.
         self._content = BytesIO()
         self._whole = 0  # all bytes before this offset are here
         self._ahead: dict[int, int] = {}  # offset -> length, of chunks after it
@@ -42,7 +44,7 @@ class Transfer:
         self.deferred: dict[int, None] = {}  # the links whose peers ask again when the first chunk is here
 
     def left(self, links: Collection[Link]) -> list[Link]:
-        """The links to peers that may have the value: at last, once, those that did not answer in time."""
+        """The links that are still worth asking. When none is left, those that timed out get one more chance."""
         left = [link for link in links if link.number not in self.refused]
         if not left and not self.patient:
             left, self.patient = [link for link in links if link.number in self.slow], True
@@ -52,7 +54,7 @@ class Transfer:
     def add(self, offset: int, data: bytes) -> None:
         """A chunk is here."""
         if not self.got:
-            self._content = BytesIO(bytes(self.size or 0))  # which takes no memory until it is written
+            self._content = BytesIO(bytes(self.size or 0))  # zeroed pages take no memory until they are written
         self._content.seek(offset)
         self._content.write(data)
         self._ahead[offset] = len(data)

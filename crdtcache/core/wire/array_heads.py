@@ -10,9 +10,9 @@ from typing import Final
 
 import msgpack
 
-_SHORT: Final = 256  # so few bytes cannot reserve more than some 200 kB
+_SHORT: Final = 256  # data up to this size is not checked, since it can reserve only about 200 kB
 _COUNTED: Final = 4_096
-_MOST_RESERVED: Final = 16_384  # items
+_MOST_RESERVED: Final = 16_384  # data that could reserve more items than this is walked before it is decoded
 
 
 def check_heads(data: bytes) -> None:

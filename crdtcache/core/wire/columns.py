@@ -65,7 +65,7 @@ def encode_entries(entries: list[Entry]) -> tuple[object, ...]:
 
 
 def encode_column(numbers: array[int]) -> bytes:
-    """Numbers of 64 bits, big-endian. The array is spoiled."""
+    """Encode 64-bit numbers as big-endian bytes. This may swap the bytes of `numbers` in place."""
     if sys.byteorder == "little":
         numbers.byteswap()
     return numbers.tobytes()

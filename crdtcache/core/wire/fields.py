@@ -16,7 +16,7 @@ _MAX64 = (1 << 64) - 1
 
 
 class FrameError(Exception):
-    """Fault: the sender's. State: nothing of the frame was applied. Do: close the link with this reason."""
+    """Raised for a malformed frame. Nothing of it was applied, and the caller closes the link with this reason."""
 
 
 class Limits(NamedTuple):
@@ -65,7 +65,7 @@ def as_rows(value: object) -> list[Row]:
         raise FrameError("a row is a list of three numbers")
     origins, lasts, nows, *_ = zip(*rows, strict=False)
     if {*map(type, origins + lasts + nows)} != {int} or min(origins + lasts) < 0:
-        as_numbers(origins + lasts + nows)  # it names the fault
+        as_numbers(origins + lasts + nows)  # raises an error that names the bad field
     as_origin(min(origins))
     if any(map(gt, lasts, nows)):
         raise FrameError("a row with a last write after its now")
