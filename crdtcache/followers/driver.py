@@ -38,10 +38,11 @@ if TYPE_CHECKING:  # these import trio
 
 # a writer sends by itself if the last send is at least this long ago; otherwise the loop sends
 _BATCH_NS: Final = 1_000_000
-_BURST_S: Final = 0.005  # between two reads of the loop while lookups read the socket
-_REVIEW_S: Final = 0.1  # between two reviews of the conditions
-_LONGEST_SLEEP_S: Final = 0.25  # a lookup may have read a frame that concerns the loop
-_PATIENCE_S: Final = 0.8  # `close` waits so long for a silent upstream
+_BURST_S: Final = 0.005  # the loop's interval while lookups read the socket themselves
+_REVIEW_S: Final = 0.1  # the interval at which the conditions of `status()` are updated
+# The loop never sleeps longer, because a lookup may have consumed a frame that the loop must act on.
+_LONGEST_SLEEP_S: Final = 0.25
+_PATIENCE_S: Final = 0.8  # how long `close` waits for a silent upstream
 
 _log = logging.getLogger("crdtcache")
 
@@ -108,7 +109,7 @@ class FollowerDriver:
     # ---- for the threads of the application -----------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Send a write. Any thread may call it. Call it if `asleep`."""
+        """Send the queued writes, or have the loop do it. Any thread calls this after a write, if `asleep` is set."""
         if threading.get_ident() in self._waiters.deferring:
             self._waiters.unsent = True
             return
@@ -254,7 +255,9 @@ class FollowerDriver:
             except Exception as error:  # noqa: BLE001 - a bug, or no memory or file descriptor for a moment
                 if not self._forked:
                     time.sleep(self.failed(error))
-        if self._forked:  # only a greenlet survives a fork, and `threading` fails when it ends in the child
+        # Under gevent this loop is a greenlet, and survives a fork. Block it for good in the child, because `threading`
+        # fails if it ends there.
+        if self._forked:
             threading.Event().wait()
         try:
             self._connection.flush()
@@ -324,7 +327,8 @@ class FollowerDriver:
     def _close_channel(self) -> None:
         channel, self._channel = self._channel, None
         if channel is not None:
-            for _ in range(20):  # gevent must not find a closed descriptor among those that it waits for
+            # Give waiting readers 20 ms to leave, because gevent fails if a descriptor is closed while it is polled.
+            for _ in range(20):
                 if not self._connection.readers:
                     break
                 time.sleep(0.001)

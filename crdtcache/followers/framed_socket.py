@@ -28,7 +28,7 @@ ANY_LENGTH: Final = (1 << 32) - 1
 """The limit for the frames of an upstream, which is trusted as a member is."""
 
 _READ_BYTES: Final = 262_144
-_READS: Final = 16  # per critical section
+_READS: Final = 16  # the most reads in one `receive`, which runs under the node's lock
 
 
 class FramedSocket:
@@ -135,7 +135,7 @@ class FramedSocket:
             return
 
     def end(self) -> None:
-        """End the stream in both directions. That wakes whoever waits for the socket, and who then closes it."""
+        """Shut the stream down in both directions. That wakes the thread that waits on it, which then closes it."""
         with contextlib.suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)
 

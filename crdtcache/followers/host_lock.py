@@ -18,8 +18,10 @@ from pathlib import Path
 from crdtcache.process.platforms import lock_for_file
 from crdtcache.process.socket_folder import directory, own_directory
 
-FORMAT = 2  # of the frames at the socket; processes of release 0.2.0 have 1, and share a copy of their own
-_LONGEST = 103  # bytes of the path of a Unix socket; Linux takes 107
+# The version of the frames on the host's socket. It is part of the file names, so processes of release 0.2.0 (version
+# 1) elect a separate replica.
+FORMAT = 2
+_LONGEST = 103  # the longest portable path of a Unix socket, in bytes; Linux allows 107
 _NAME_BYTES = 1_024
 
 
@@ -68,13 +70,13 @@ class HostLock:
             try:
                 lock_for_file(file)
                 self._file = file
-                with contextlib.suppress(OSError):  # on a full disk, the replica has no name
+                with contextlib.suppress(OSError):  # on a full disk the name is not recorded, but the lock works
                     self.crashed_holder = os.pread(file, _NAME_BYTES, 0).decode("utf-8", "replace")
                     os.ftruncate(file, 0)
                     os.pwrite(file, holder.encode("utf-8", "replace"), 0)
             except BlockingIOError:
-                os.utime(file)  # many systems remove old files from the folder for temporary ones
-                with contextlib.suppress(OSError):  # it may just be replaced
+                os.utime(file)  # keep the file fresh, since many systems remove old temporary files
+                with contextlib.suppress(OSError):  # the socket may be missing while a new replica replaces it
                     os.utime(self.socket)
             finally:
                 if self._file != file:

@@ -18,10 +18,10 @@ from crdtcache.followers.protocol.calls import Call
 from crdtcache.process.platforms import now, other_user
 
 FIRST_PAUSE_S: Final = 0.002
-"""Between the first two attempts to connect. The pauses then grow."""
+"""The pause between the first two attempts to connect. Later pauses are longer."""
 
 _LONGEST_PAUSE_S: Final = 0.25
-_CONTEND_S: Final = 0.025  # between two attempts to get the host lock from a replica that is about to leave
+_CONTEND_S: Final = 0.025  # the pause between attempts to get the host lock from a replica that is about to leave
 
 
 class Source:
@@ -29,7 +29,7 @@ class Source:
 
     #: How long `Node.start` waits for the first upstream, so that the first write can use a lent origin.
     start_s = 0.25
-    #: A shorter time without an upstream is a takeover, and no condition.
+    #: A missing upstream is reported in `status()` only after this many seconds, since a takeover needs some time.
     takeover_s = 2.0
 
     def __init__(self, connection: Connection) -> None:

@@ -30,9 +30,12 @@ from crdtcache.process.platforms import now, other_user
 from crdtcache.process.socket_folder import RECHECK_S, listen_at
 
 _TICK_S: Final = 0.1
-_IDLE_S: Final = 0.5  # the longest sleep of a ready replica with followers; their frames and all changes end it
-_CATCH_UP_S: Final = 5.0  # the longest silence after a pause; workers kill a replica process that stays silent
-_BUSY_S: Final = (0.001, 0.02)  # bounds of the poll interval while a follower or a member waits: a quarter of that wait
+_IDLE_S: Final = 0.5  # the longest sleep of a ready replica's server; any frame or change wakes it earlier
+# After a pause, followers get no answer until the replica has caught up, but at most for this long. Workers kill a
+# replica process that stays silent.
+_CATCH_UP_S: Final = 5.0
+# While a follower or a member waits, the thread polls at a quarter of the time waited so far, within these bounds.
+_BUSY_S: Final = (0.001, 0.02)
 
 _log = logging.getLogger("crdtcache")
 
@@ -58,7 +61,7 @@ class Server:
 
     def __init__(self, lock: AbstractContextManager[object], clock: TimeSource, host: Host, largest: int) -> None:
         self.upstream: Upstream  # set before `start`; its `wake` is that of this object
-        self.limit = 4 * largest + 2 * FRAME_BYTES  # of a frame; a character may take four bytes
+        self.limit = 4 * largest + 2 * FRAME_BYTES  # the largest frame; a character may take four bytes
         self._lock, self._clock, self._host = lock, clock, host
         self._channels: dict[int, FramedSocket] = {}
         self._coming: deque[FramedSocket] = deque()
@@ -218,7 +221,7 @@ class Server:
         try:
             connection, _ = self._listener.accept()
         except OSError:  # it has gone again, or there are too many open files
-            time.sleep(_BUSY_S[0])  # it may still wait, and then the selector returns at once
+            time.sleep(_BUSY_S[0])  # avoid a busy loop while the connection is still pending
             return
         if other_user(connection):
             connection.close()
@@ -264,7 +267,7 @@ class Server:
         try:
             channel.send(frames)
         except OSError:
-            channel.end()  # its last writes are still to be read, and the end of the stream comes after them
+            channel.end()  # do not drop the follower yet: its last writes are still to be read
         if channel.unsent:
             self._selector.modify(channel.socket, selectors.EVENT_READ | selectors.EVENT_WRITE, number)
 

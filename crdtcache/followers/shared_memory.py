@@ -46,7 +46,8 @@ def offer(table: Table) -> int | None:
 
 
 def _new_writer(maxsize: int | None, max_bytes: int) -> compiled.MirrorWriter:
-    # Twice the values: a key that finds its bucket full evicts another copy, which each follower must then ask for.
+    # The index gets room for twice the values. A key whose bucket is full evicts another copy, which followers must
+    # then ask for.
     values = 2 * min(maxsize, max_bytes // 100) if maxsize else max_bytes // _BYTES_OF_A_VALUE
     descriptor = compiled.new_memory_file()
     try:

@@ -62,8 +62,8 @@ os.chdir("/")
 from crdtcache.cli.replica import main
 main(order)"""
 _NAME: Final = re.compile(r".*-(?P<mark>replica-[0-9a-f]{6})-(?P<pid>\d+)")
-_HUNG_LEASES: Final = 10  # 30 s by default, as gunicorn's timeout for a worker
-_STARTING_S: Final = 0.01  # between two polls of a replica that starts
+_HUNG_LEASES: Final = 10  # a replica that is silent for this many leases is killed; 30 s, like gunicorn's timeout
+_STARTING_S: Final = 0.01  # the interval at which a starting replica is polled
 _RETRY_S: Final = (1.0, 30.0)  # the first and the longest pause after a start has failed
 _CALL_S: Final = 30.0
 _SIDECAR: Final = "or run `crdtcache serve` beside the workers, and give them follow=True"
@@ -84,7 +84,7 @@ class ProcessSource(HostSource):
         self._settings, self._arguments = settings, _arguments_of(settings)
         fingerprint = hashlib.sha256(json.dumps([version, self._arguments], sort_keys=True).encode()).hexdigest()
         self._worker = (connection.attachment.identity.number, fingerprint, own_process(), supervisor())
-        self._child: socket.socket | None = None  # to a replica that starts
+        self._child: socket.socket | None = None  # the socket on which a starting replica reports
         self._join: Call | None = None
         self._leaving = False
         self._retry_s = self._retry_pause_s = 0.0
@@ -183,7 +183,8 @@ class ProcessSource(HostSource):
             return
         pid, command = int(found["pid"]), command_line(int(found["pid"]))
         connected = connection.channel is not None and connection.is_silent()
-        # Without a connection it may be reading a large disk. In another PID namespace, the pid means another process.
+        # Kill it only if it is connected or stopped, since otherwise it may be reading a large disk. Check its command
+        # line too: in another PID namespace, the pid means another process.
         if (connected or is_stopped(pid)) and (command is None or found["mark"].encode() in command):
             _log.warning("%s has not answered for %g s, so it is replaced", found[0], _HUNG_LEASES * lease_s)
             with suppress(OSError):
@@ -202,10 +203,14 @@ class ProcessSource(HostSource):
         return connection.call("leave", (), seconds)
 
     def await_departure(self, reply: object, seconds: float) -> None:
-        """When PID 1 of a container ends, the kernel kills the replica. So its last worker must not end before it."""
+        """Wait until the replica has left, if its `reply` says that it does.
+
+        When PID 1 of a container ends, the kernel kills the replica. So the last worker must not end before it.
+        """
         lock = self._lock
         match reply:
-            case ("handing over", int(pid), int(started)):  # its successor has the lock and the socket long before
+            case ("handing over", int(pid), int(started)):
+                # Wait for the process itself, because a successor takes the lock and the socket long before it ends.
                 wait_until(lambda: not is_alive((pid, started)), seconds)
             case "leaving":
                 wait_until(lambda: lock.bound_at() not in (self._bound, None) or lock.is_free(), seconds)
@@ -280,7 +285,7 @@ def _spawn(lock: HostLock, mark: str, order: dict[str, Any]) -> socket.socket:
     with lock.handed_over() as file:
         python = _interpreter()
         command = [str(python), "-S", "-P", *["-B"] * sys.dont_write_bytecode, "-c", _BOOT, f"crdtcache {mark}"]
-        # The name of the cluster has the worker of pytest-xdist already.
+        # The cluster's name already includes the pytest-xdist worker, so the replica must not add it again.
         environment = {name: text for name, text in os.environ.items() if name != "PYTEST_XDIST_WORKER"}
         ours, theirs = socket.socketpair()
         close_in_children(ours)

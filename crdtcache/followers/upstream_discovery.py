@@ -33,10 +33,10 @@ from crdtcache.process.platforms import now
 T = TypeVar("T")
 
 _AT_ONCE: Final = 4  # replicas that are dialled together; the one that answers first has the shortest round trip
-_HEAD_START_S: Final = 0.25  # for the handshake with that one, before the others begin theirs
-_RESOLVE_S: Final = 5.0  # for all name lookups of one search
+_HEAD_START_S: Final = 0.25  # how long the other handshakes wait for that of the first replica to connect
+_RESOLVE_S: Final = 5.0  # the time limit for all name lookups of one search
 _IMPROVE_S: Final = (1.0, 60.0)  # the first and the longest time between two searches for a nearer replica
-_RETIRING_S: Final = 0.25  # between two searches while the upstream is about to leave
+_RETIRING_S: Final = 0.25  # the pause between two searches while the upstream is about to leave
 _NOT_READY: Final = "is not ready"
 
 
@@ -61,7 +61,7 @@ class PeerSource(Source):
         connection.attachment.may_succeed = larger is not None
         self._resolved: dict[Address, list[str]] = {}
         self._search: _Search | None = None
-        self._address = ""  # of the last upstream
+        self._address = ""  # the address of the last upstream
         self._pause_s, self._improve_s = FIRST_PAUSE_S, _IMPROVE_S[0]
         self._next_s = self._searched_s = 0.0  # when it may dial again without an upstream; when the last search ended
         self._patience = 1  # the factor of the timeouts; it grows while no replica answers
@@ -207,7 +207,8 @@ class PeerSource(Source):
             connection.settimeout(self._patience * tuning.dial_timeout_ms / 1_000)
             connection.connect(target)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            # The kernel answers for a stalled process. So the others wait only briefly for the first one.
+            # The kernel accepts connections even for a stalled process. So the first one to connect gets only a short
+            # head start.
             first = search.handshaking.acquire(timeout=_HEAD_START_S)
             try:
                 stream: Any = _BlockingStream(connection, self._patience * tuning.silent_ms / 1_000)

@@ -31,10 +31,10 @@ from crdtcache.tuning import LARGEST_FRAME, Tuning
 
 _MOST_STRANGERS = 128
 _SHARE = 8  # an address from which a member has come may have this many times as many connections
-_SILENT = 8  # the weight of a connection that has sent nothing yet
+_SILENT = 8  # a connection that has sent nothing counts this many times when one must be closed
 _MOST_KNOWN = 1_024
-_AT_ONCE = 20  # failed connections that are closed without delay, and so many more in each second
-_HOLD_S = 1.0  # how long a further one is kept
+_AT_ONCE = 20  # this many failed connections a second are closed without delay
+_HOLD_S = 1.0  # further ones are held open this long, to slow down their retries
 
 # A handshake may take this many times `silent_ms`. If forty workers start on two cores, giving up only adds work.
 _PATIENCE = 3
@@ -79,7 +79,7 @@ class Strangers:
     def enter(self, source: str) -> Stranger:
         """Register a new connection from `source`. At the limit, close another one."""
         if len(self._waiting) >= self._most:
-            first = max(self._waiting, key=self._weight)  # the first of equals: the oldest
+            first = max(self._waiting, key=self._weight)  # among equal weights, `max` picks the oldest
             first.scope.cancel()
             self.leave(first)
         stranger = Stranger(source)
@@ -145,7 +145,7 @@ class Admission:
         *,
         compress: bool,
     ) -> None:
-        self.refused: dict[str, str] = {}  # by called address: why the two do not belong together
+        self.refused: dict[str, str] = {}  # the reason of each refusal, by the dialled address
         # the open connections on which a handshake has begun
         self.streams: weakref.WeakSet[trio.abc.Stream] = weakref.WeakSet()
         self.strangers = Strangers()
@@ -158,7 +158,7 @@ class Admission:
         self._met = met
         self._connect = connect
         self._compress = compress
-        self._failures = 0  # of accepted connections
+        self._failures = 0  # the number of failed handshakes on accepted connections
 
     def _hello(self, stream: trio.abc.Stream, calling: str | None = None) -> Hello:
         """The HELLO of this node on a connection, with the time. `calling`: the address that was dialled."""
@@ -223,7 +223,7 @@ class Admission:
         return admitted
 
     def agrees(self, address: str, text: str = "agrees now") -> None:
-        """No node at `address` refuses this one any more."""
+        """End the condition that a node at `address` refuses this one."""
         self._conditions.end(f"refused {address}", f"{address} {text}")
         self.refused.pop(address, None)
 
@@ -237,9 +237,9 @@ class Admission:
         return own
 
     def review(self) -> None:
-        """Forget the refusals at addresses where no member is missed.
+        """Forget the refusals at addresses where no member is expected to answer any more.
 
-        Another cluster may have the address of a former member. Or the member has called while it still refused a call.
+        Another cluster may have taken over the address of a former member, or the member has since connected to us.
         """
         for address in list(self.refused):
             with self._lock:

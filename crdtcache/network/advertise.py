@@ -62,7 +62,7 @@ class ReachabilityCheck:
         self._lock = lock
         self._conditions = conditions
         self._ask = ask
-        self._turn = trio.Lock()  # forty workers that start together must not get forty calls more at once
+        self._turn = trio.Lock()  # one check at a time, so that workers which start together are not flooded
 
     @trio.lowlevel.enable_ki_protection
     async def check(self, link: int, hello: Hello, dialed: str | None) -> None:

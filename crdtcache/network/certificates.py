@@ -39,7 +39,7 @@ from crdtcache.network.tls import TAG_BYTES, Credentials, context, family_sessio
 from crdtcache.process.fork_hooks import unforked
 
 _KEY_BYTES = 32
-_COST = 2**14  # of scrypt: about 90 ms and 16 MB, once per process and secret
+_COST = 2**14  # the cost of scrypt: about 90 ms and 16 MB, once per process and secret
 _FROM, _UNTIL = datetime(2000, 1, 1), datetime(2999, 1, 1)  # noqa: DTZ001 - `x509` reads them as UTC
 
 
@@ -55,7 +55,8 @@ def from_secrets(secrets: tuple[bytes, ...], cluster: str) -> Credentials:
 
     Made once per process and its forks. Example: `from_secrets((b"new", b"old"), "shop")` during a rotation.
     """
-    # A secret with its quotes is shown before the clean one. Nodes of release 0.2.0 know only that, and log a refusal.
+    # If a secret was given with surrounding quotes, that form is tried before the stripped one. Nodes of release 0.2.0
+    # know only the former, and would log a refusal.
     ordered = sorted(secrets, key=lambda secret: secret == secrets[0] or secrets[0] not in secret)
     with unforked:
         derived = [_derived(secret, cluster) for secret in ordered]
@@ -75,7 +76,7 @@ def _barriers(authority: Ed25519PrivateKey, tag: bytes, accepted: bytes) -> Cred
 
 
 def _name(key: Ed25519PrivateKey) -> x509.Name:
-    """Of an authority: another one for each secret, or a certificate could not say which of two has signed it."""
+    """The name of the authority with this key. It differs per secret, so a certificate shows which one signed it."""
     digest = hashlib.sha256(key.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw))
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, digest.hexdigest()[:32])])
 
@@ -115,7 +116,7 @@ def _file(content: bytes) -> Iterator[str]:
 
 
 def _context(cert: str, key: str | None, authorities: bytes | str, *, server: bool) -> ssl.SSLContext:
-    """`authorities`: their certificates in DER, or the path of a PEM file, in which OpenSSL skips any comment."""
+    """A TLS context that shows `cert`. `authorities` is their certificates in DER, or the path of a PEM file."""
     made = context(server=server)
     made.load_cert_chain(cert, key, password=_no_password)
     if isinstance(authorities, bytes):
@@ -126,7 +127,7 @@ def _context(cert: str, key: str | None, authorities: bytes | str, *, server: bo
 
 
 def _no_password() -> NoReturn:
-    """Without this function, OpenSSL would ask on the terminal and wait for ever."""
+    """Refuse an encrypted key. Without this callback, OpenSSL would wait for a password on the terminal."""
     raise ValueError("key= is encrypted: `openssl pkey -in OLD -out NEW` writes it without a password")
 
 

@@ -35,7 +35,7 @@ _BATCHES = "multi_compress_to_buffer" in zstandard.backend_features  # builds ag
 # Where the messages with entries have their keys, by the type's number. The columns of the entries come next.
 _KEYS_AT = {code: kind._fields.index("entries") + 1 for code, kind in enumerate(KINDS, 1) if "entries" in kind._fields}
 _KEYS_AT[KINDS.index(Slice) + 1] = Slice._fields.index("items") + 1
-_VALUES_AT = 7  # among the columns
+_VALUES_AT = 7  # the position of the values among those columns
 _PARTS, _PART_DATA_AT = (KINDS.index(Part) + 1, KINDS.index(Push) + 1), Part._fields.index("data") + 1
 
 

@@ -21,9 +21,9 @@ _WORKER_S = 2.0  # a worker that takes longer to answer is missing
 
 
 class NotRunning(OSError):
-    """Fault: usually none: no such node runs here, or it has just ended.
+    """Raised when no such node runs on this host, or it has just ended.
 
-    State: nothing was asked. Do: run `crdtcache nodes` to see the running ones.
+    Nothing was asked. `crdtcache nodes` lists the running nodes.
     """
 
 
@@ -70,13 +70,13 @@ def nodes(cluster: str | None = None) -> list[tuple[Path, _Found]]:
         return []
     check_own(folder)
     paths = sorted(folder.glob("*.sock"))
-    with ThreadPoolExecutor(_AT_ONCE) as pool:  # or each stopped process would add a second
+    with ThreadPoolExecutor(_AT_ONCE) as pool:  # in parallel, since each stopped process takes a second to time out
         found = [(path, node) for path, node in zip(paths, pool.map(_node_at, paths), strict=True) if node is not None]
     return [(path, node) for path, node in found if cluster is None or node.get("cluster", cluster) == cluster]
 
 
 def _node_at(path: Path) -> _Found | None:
-    """None if the process has ended."""
+    """The description of the node at this socket, or None if its process has ended."""
     try:
         return ask(path, {"do": "node"}, 1.0)
     except NotRunning as error:
@@ -95,7 +95,7 @@ def choose(name: str | Path | None, cluster: str | None = None) -> Path:
 
 
 def connected(name: str | Path | None, cluster: str | None = None) -> list[tuple[Path, _Found]]:
-    """The nodes of `running`, without the nodes for which another one of them stores all keys.
+    """The nodes of `running`, without followers whose replica is also among them.
 
     Raises `ConfigError` if the nodes are not connected: they may store different entries.
     """
@@ -146,7 +146,8 @@ class Workers(NamedTuple):
 def ask_workers(own: Mapping[str, Any], request: dict[str, Any]) -> Workers:
     """Ask the peers of the node with the status `own` that run on this host, and their followers here.
 
-    A replica forgets a follower that hangs. So any silent node of this user is missing, whatever its cluster may be.
+    A node of this user that does not answer counts as missing, whatever its cluster. It could be a hung follower, which
+    its replica no longer lists.
     """
     names = {peer["origin"][:8]: peer["name"] for peer in own["peers"]}
     upstreams = {own["name"], *names.values()}
@@ -178,7 +179,7 @@ def ask_workers(own: Mapping[str, Any], request: dict[str, Any]) -> Workers:
 
 def hot_keys_of(answers: Sequence[_Found], limit: int = 10) -> list[tuple[Any, float]]:
     """The most used keys of several nodes together, from their answers to "top". A busy node counts more."""
-    shares: dict[str, float] = {}  # by JSON, because a key may be a list
+    shares: dict[str, float] = {}  # keyed by the key's JSON, because a list is not hashable
     lookups = [answer["stats"]["hits"] + answer["stats"]["misses"] for answer in answers]
     for answer, count in zip(answers, lookups, strict=True):
         for key, share in answer["hot_keys"]:

@@ -30,7 +30,7 @@ from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.platforms import Unsupported, close_here, now
 from crdtcache.process.socket_folder import RECHECK_S, listen_at, own_directory, remove_if_left
 
-_LONGEST = 1 << 20  # bytes of a request; a value of the greatest size fits, written as JSON
+_LONGEST = 1 << 20  # the longest request, in bytes
 _THREAD = "crdtcache control"
 _FAILED = "no control socket, so the `crdtcache` command cannot ask this node: set TMPDIR, or control=False"
 
@@ -68,7 +68,7 @@ class Control:
                 remove_if_left(other, refused=False)
             self._path = folder / f"{os.getpid()}-{self._origin >> 32:08x}.sock"
             self.listener = listen_at(self._path)
-        except Unsupported:  # no problem of this node; the command says why it cannot ask
+        except Unsupported:  # the platform has no such sockets; the command explains that itself
             return False
         except OSError as error:
             conditions.begin("control", _FAILED, warn=False, error=error)
@@ -111,7 +111,7 @@ class Control:
         try:
             connection, _ = listener.accept()
         except OSError:  # the caller has gone again, or there are too many open files
-            time.sleep(0.001)  # it may still wait, and the driver would spin
+            time.sleep(0.001)  # avoid a busy loop while the connection is still pending
             return
         connection.setblocking(True)
         close_in_children(connection)

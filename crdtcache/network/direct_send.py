@@ -34,7 +34,7 @@ from crdtcache.process.clocks import TimeSource
 _IDLE_NS = 1_000_000
 _MOST_LINKS = 4
 _MOST_BYTES = 16_384
-_MOST_POLLS = 2  # one frame, and the check for more; a short frame of a session may cost a scan
+_MOST_POLLS = 2  # one poll for a frame and one to see that nothing is left; more could each scan the table
 _is_direct = attrgetter("link.direct")
 
 

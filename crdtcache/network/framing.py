@@ -8,18 +8,17 @@ HEADER = 4
 
 
 class LinkLost(Exception):
-    """Fault: of neither side. The other side closed the link, or the network failed. Never leaves `network/`.
+    """Raised when the other side has closed the link, or the network has failed. It never leaves `network/`.
 
-    State: the link is unusable. Writes that the peer has not accounted for are sent again on the next link.
-    Do: close it and notify the core, which asks for a new one.
+    The caller closes the link and notifies the core, which asks for a new one. Writes that the peer has not accounted
+    for are sent again there.
     """
 
 
 class FrameTooLong(LinkLost):
-    """Fault: the other side's. Perhaps it is no peer at all, and its first bytes were read as a length.
+    """Raised when a frame's length is above the limit. The other side may speak another protocol altogether.
 
-    State: nothing of the frame was kept. The start of the next frame is unknown.
-    Do: as for `LinkLost`.
+    The start of the next frame is unknown, so the link must be closed as for `LinkLost`.
     """
 
     def __init__(self, length: int, limit: int) -> None:

@@ -32,17 +32,18 @@ from crdtcache.network.framing import FrameTooLong, LinkLost
 from crdtcache.network.link import FrameStream
 from crdtcache.network.tls import TAG_BYTES, Credentials, TlsStream
 
-HANDSHAKE_BYTES = 4_096  # the greatest frame before trust
+HANDSHAKE_BYTES = 4_096  # the largest frame that is accepted before the handshake is complete
 MAGIC = b"crdtcache"
 OPENING_BYTES = len(MAGIC) + 1 + TAG_BYTES
 WRONG_SECRET = b"KEY!"
 _TEXT = 255  # the longest name or address, in characters
-_REFUSING_S, _REFUSING_READS = 1.0, 4  # the most that one refusal costs
+_REFUSING_S, _REFUSING_READS = 1.0, 4  # how long, and for how many reads, a refusal waits for the other side to close
 _FIELDS = get_type_hints(Hello)
 _KINDS = {"no secret=": b"n", "secret=": b"s", "tls=": b"t"}
 _NETWORK = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
-# Read as the length of a frame, each is far above the limit.
+# The four-byte codes of refusals. Read as the length of a frame, each is far above the limit, so it arrives as
+# `FrameTooLong`.
 _REFUSALS = {
     WRONG_SECRET: "wrong secret= (or another cluster=, from whose name its key is made too)",
     b"CLUS": "another cluster=",
@@ -51,24 +52,22 @@ _REFUSALS = {
     **{b"IS:" + letter: f"the two are secured differently: {kind} there" for kind, letter in _KINDS.items()},
 }
 FOREIGN = [code for code in _REFUSALS if code not in (b"WIRE", b"NAME")]
-"""The refusals that a process cannot begin to give while it runs: it belongs to another cluster."""
+"""The refusals that prove that the other node belongs to another cluster. A running member never gives them."""
 _SORRY = b"OOPS"
 _OTHERS = {b"HTTP": "HTTP", b"SSH-": "SSH", b"-ERR": "Redis"}  # the first bytes of other protocols
 
 
 class NotAPeer(Exception):
-    """Fault: the other side's. Its bytes are no handshake of this protocol. Never leaves `network/`.
+    """Raised when the other side's bytes are no handshake of this protocol. It never leaves `network/`.
 
-    State: nothing was believed.
-    Do: close the link; a stranger gets no answer.
+    The caller closes the connection without an answer.
     """
 
 
 class Refused(JoinRefused):
-    """Fault: the configuration of one of the two nodes. `here` says whether this side refused or was refused.
+    """Raised when the settings of two nodes do not match. `here` is True if this side refused.
 
-    State: both sides know the reason.
-    Do: close the link and log the reason. It contains no text of the other side.
+    Both sides know the reason. The caller closes the link and logs it. It contains no text from the other side.
 
     `code`: the four letters, if any were sent. `excused`: the caller has said that it expected this refusal.
     """
@@ -274,7 +273,7 @@ def _value(field: bytes, kind: type) -> str | int | None:
             text = field.decode()
         except UnicodeDecodeError:
             return None
-        return text if len(text) <= _TEXT and text.isprintable() else None  # it will stand in logs
+        return text if len(text) <= _TEXT and text.isprintable() else None  # the text will appear in logs
     number = int.from_bytes(field, "big")
     if len(field) != 8 or (kind is bool and number > 1):
         return None

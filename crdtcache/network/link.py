@@ -154,7 +154,8 @@ class FrameStream:
 
         No `send` may be under way, and nothing may be `unsent`. What the kernel does not take goes there.
         """
-        if self.compression is not None and len(frame) > SHORTEST:  # the caller holds the replica's lock
+        # Compressing takes too long here, where the caller may hold the replica's lock.
+        if self.compression is not None and len(frame) > SHORTEST:
             return False
         plain = len(frame).to_bytes(HEADER) + frame
         data = plain if self._layer is None else self._layer.encode_now(plain)

@@ -22,7 +22,7 @@ from crdtcache.config.addresses import Address, parse_peers
 
 SeedSource: TypeAlias = "str | Iterable[str] | Callable[[], Iterable[str]] | None"
 
-RESOLVE_S = 5.0  # for one round of lookups; late answers are dropped
+RESOLVE_S = 5.0  # the time limit for one round of name lookups; late answers are dropped
 _MOST_ADDRESSES = 10_000
 _T = TypeVar("_T")
 

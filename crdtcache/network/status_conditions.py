@@ -22,9 +22,9 @@ from crdtcache.core.events import Anew, Event, PeerDown, PeerGone, PeerUp
 from crdtcache.errors import ConfigError
 from crdtcache.process.conditions import Condition
 
-PASSING_S = 60.0  # a past event is shown for so long, so that a health check can see it
-_MOST_CASES = 16  # the latest ones of each kind are kept
-_QUIET_S = 60.0  # between two warnings of one kind
+PASSING_S = 60.0  # a past event is shown for this long, so that a health check can see it
+_MOST_CASES = 16  # the number of recent cases that are kept of each kind
+_QUIET_S = 60.0  # the least time between two warnings of one kind
 
 _log = logging.getLogger("crdtcache")
 
@@ -38,7 +38,7 @@ class _Kind:
         self.cases: dict[str, tuple[str, float]] = {}
         self.warned: dict[str, None] = {}  # the subjects that a warning has reported
         self.warned_s = -inf
-        self.silent = 0  # cases that began since then without a warning
+        self.silent = 0  # the number of cases that were not logged since the last warning
 
 
 class Conditions:
@@ -68,8 +68,8 @@ class Conditions:
         """`case` holds from now on, or still does. Example: `begin("refused 10.0.0.7", "wrong secret")`.
 
         `warn`: False to show it in `status()` and not yet in the log. `lasts_s`: the case ends by itself unless it is
-        repeated within so many seconds; for events that have no end, such as a refused stranger. `error`: the cause, if
-        that is an exception: the text names it. If it may be a bug, the log shows its traceback.
+        repeated within this many seconds; for events that have no end, such as a refused stranger. `error`: the cause,
+        if that is an exception: the text names it. If it may be a bug, the log shows its traceback.
         """
         if error is not None:
             text = f"{text}: {reason(error)}"

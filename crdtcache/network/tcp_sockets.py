@@ -91,7 +91,7 @@ def advice(listening: Listening | None, refused_by: str | None) -> str:
 
 
 class PortTaken(ConfigError):
-    """Fault: the caller's: another process has the port. State: nothing is left open. Do: choose another port.
+    """Raised when another process has the port. Nothing is left open.
 
     `address`: where the owner of the port can be called from here.
     """

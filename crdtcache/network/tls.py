@@ -29,13 +29,13 @@ class Credentials(NamedTuple):
     """The credentials that this node shows on a link, and those that it accepts."""
 
     kind: str  # the argument that gave them: "secret=", "tls=", or "no secret="
-    tags: tuple[bytes, ...]  # of the secret that is shown; a caller sends the first one before anything else
+    tags: tuple[bytes, ...]  # derived from the secret; a caller sends the first one before TLS begins
     server: ssl.SSLContext | None = None
     client: ssl.SSLContext | None = None
     accepts: Callable[[bytes], str] | None = None  # why a peer's certificate is refused, or ""
     session: ssl.SSLSession | None = None  # with which the forks of one process know each other (`family_session`)
     choices: tuple[Credentials, ...] = ()  # one for each secret, in the order in which a caller tries them
-    problem: str = ""  # why these are the former ones: a changed file cannot be read
+    problem: str = ""  # why changed certificate files cannot be read, so that the old ones stay in use
 
 
 NONE = Credentials("no secret=", (bytes(TAG_BYTES),))

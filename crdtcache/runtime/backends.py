@@ -124,7 +124,8 @@ def replica_driver(
         components.tick()
         tick()
 
-    replica.profile.advertise = settings.advertise  # not where it was before, nor where the parent of a fork is
+    # Reset the address, which an earlier run or the parent of a fork may have set.
+    replica.profile.advertise = settings.advertise
     return Driver(
         replica,
         components.state.lock,
@@ -166,5 +167,6 @@ def follower_driver(
         source = ProcessSource(connection, host_lock, settings, sys.modules["crdtcache"].__version__)
     else:
         source = HostSource(connection, host_lock)
-    control = components.control(connection.attachment.identity.number)  # its siblings and its replica know it by that
+    # The socket is named by the follower's number, by which its replica and the other workers know it.
+    control = components.control(connection.attachment.identity.number)
     return FollowerDriver(connection, source, role, components.state.waiters, control, components.tick)

@@ -28,8 +28,8 @@ from crdtcache.process.platforms import now
 
 _LEAST_BYTES: Final = 4_000_000  # less is not worth a trim
 _SHARE: Final = 16  # the process may grow by this fraction of the table between two trims
-_WATCH_S: Final = 0.25  # longer than the time between two ticks of a busy driver
-_PAUSE_S: Final = 0.01  # between two looks at the size of the process
+_WATCH_S: Final = 0.25  # how long the thread watches after a tick; a busy driver ticks again before that
+_PAUSE_S: Final = 0.01  # the pause between two measurements of the process's size
 
 
 class MemoryReturn:
@@ -37,8 +37,8 @@ class MemoryReturn:
 
     def __init__(self, replica: Replica) -> None:
         self._table, self._journal = replica.table, replica.report.journal
-        self._bytes, self._changes = 0, self._journal.replaced  # at the last tick
-        self._most_bytes = 0  # of the table, so far
+        self._bytes, self._changes = 0, self._journal.replaced  # the table's size and change count at the last tick
+        self._most_bytes = 0  # the table's greatest size so far
         self._turnover = 0  # an estimate of the bytes that were stored or removed since the last watch began
         #: The least private memory beyond the table since the last trim: that of the application, and free pages.
         self._least_surplus = _private_bytes() - self._table.budget.bytes

@@ -61,10 +61,10 @@ if TYPE_CHECKING:  # these import trio
 
 
 _RESUME_S: Final = 1.0  # the longest wait of the first call in a forked child for its port; it usually takes a few ms
-_STEP_S: Final = 0.005  # between two steps of a `Retirement`
-_FIRST_PAUSE_S = 0.05  # after a first failure; each further one doubles it
+_STEP_S: Final = 0.005  # the pause between two steps of a `Retirement`
+_FIRST_PAUSE_S = 0.05  # the pause before a restart after a first failure; each further one doubles it
 _LONGEST_PAUSE_S: Final = 30.0
-_STEADY_S: Final = 60.0  # after so long without a failure, the next pause is the first one again
+_STEADY_S: Final = 60.0  # after this long without a failure, the pause is reset
 
 _log = logging.getLogger("crdtcache")
 
@@ -141,7 +141,8 @@ class Lifecycle:
         return not self.began and self._state.stats()["log_records"] > 0
 
     def _await_disk(self) -> None:
-        # All peers would wait for the thread of the network, and a command would time out.
+        # The network thread must not wait for the disk, since all peers would wait with it. Nor may a request of the
+        # control socket, which would time out.
         if (disk := self.disk) is not None and not (self.inside or is_answering()):
             disk.wait()
 
@@ -201,7 +202,9 @@ class Lifecycle:
         self._nursery_context = self._nursery_task = self._loop = self._run.driver = None
         self._run.phase = Phase.CLOSED if self.began else Phase.NEW
         self._entering_or_leaving = self._in_thread = False
-        self._blocks.clear()  # they end in the parent; the last `with` of the child hands over its writes
+        # Open `with` blocks belong to the parent. The child's own last block then closes the node, and hands over its
+        # writes.
+        self._blocks.clear()
         if driver is not None:
             driver.abandon()
         self._roles.reset(driver.address if driver is not None and ran else None, half_changed=half_changed)
@@ -311,7 +314,7 @@ class Lifecycle:
                     return
                 try:
                     self._set_phase(loop, Phase.RESTARTING)
-                    self._driver.abandon()  # no task has come to its `finally`
+                    self._driver.abandon()  # close its sockets, because trio failed before any task could clean up
                     pause_s = self._failed(error)
                     loop.started.set()
                     loop.closing.wait(pause_s)
@@ -340,7 +343,7 @@ class Lifecycle:
                 finally:
                     self._forget()
                 return
-        # Without the lock, because a task of that trio run may just want it.
+        # This part runs without the lock, because a task of that trio run may be waiting for it.
         if loop is not None and (token := loop.token) is not None:
             if event_loop() == "trio":
                 raise WouldBlock("this node runs in a nursery of this trio run; use `await node.aclose()`")
@@ -469,7 +472,7 @@ class Lifecycle:
     # ---- in trio: one driver after the other ----------------------------------------------------------------------
 
     def _set_phase(self, loop: TrioLoop, phase: Phase) -> None:
-        if loop is self._loop:  # not so in a thread that was left behind
+        if loop is self._loop:  # an abandoned thread of an earlier run must not change the phase
             self._run.phase = phase
         loop.limit(is_serving=phase is Phase.RUNNING)
 
@@ -557,7 +560,7 @@ class Lifecycle:
         await driver.stop(max(0.0, end - trio.current_time()))
 
     def _review_role(self) -> None:
-        """A replica's driver calls it often."""
+        """Wake the supervisor if this replica is to become a follower. A replica's driver calls this often."""
         loop = self._loop
         if loop is not None and self._run.phase is Phase.RUNNING and not loop.is_stopping and self._roles.review():
             loop.wakeup.set()

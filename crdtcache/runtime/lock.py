@@ -25,8 +25,9 @@ from crdtcache.runtime.blocking_calls import BlockingCalls
 from crdtcache.runtime.lookups import Patience
 
 _REGION_S: Final = 1.0  # the longest wait for the acks of the region, as the default of `add`
-_PAUSE_S: Final = 0.02  # between two attempts; an attempt on a lock that is known to be held sends nothing
-_PATIENCE: Final = Patience(20.0, 20.0, strict=True)  # a release outlasts the replacement of a host's replica
+_PAUSE_S: Final = 0.02  # the pause between two attempts; one on a lock that is known to be held sends nothing
+# A release waits this long for an answer, which is enough for a host's replica to be replaced.
+_PATIENCE: Final = Patience(20.0, 20.0, strict=True)
 
 
 class LockEntry:
@@ -128,7 +129,7 @@ class Lock:
                     f"may have held it meanwhile; ttl={self._ttl!r} must be longer than the work"
                 )
         except CrdtCacheError:
-            if kind is None:  # the block's own exception goes first, above all a cancellation
+            if kind is None:  # never mask the block's own exception, least of all a cancellation
                 raise
 
     async def __aenter__(self) -> None:

@@ -23,17 +23,17 @@ from crdtcache.process.steps import Poll, StepsTo
 from crdtcache.process.wait import now
 from crdtcache.runtime.roles import Roles
 
-_QUIET_S: Final = 5.0  # a call that comes so long after the last one without an answer begins a new outage
+_QUIET_S: Final = 5.0  # an unanswered call begins a new outage if the previous one was longer ago than this
 
 
 class Patience(NamedTuple):
     """How long a lookup waits, in seconds. The whole call takes at most the longer of the first two."""
 
-    #: For the end of an outage.
+    #: The wait for the end of an outage.
     outage_s: float
-    #: For an evicted value, while the replica answers.
+    #: The wait for an evicted value, while the replica answers.
     value_s: float
-    #: For a value from another region; 0 stays in the own one.
+    #: The wait for a value from another region. With 0, only the own region is asked.
     far_s: float = inf
     #: Whether a wrong miss would do harm. The lookup then also waits for the first bootstrap, and raises `NoAnswer`.
     strict: bool = False
@@ -174,7 +174,7 @@ class Lookups:
                 return default
             if gives_up():
                 break
-            yield self._until(lambda: False, 0.001)  # a pause
+            yield self._until(lambda: False, 0.001)  # sleep for a millisecond before the next attempt
         return _unanswered(patience, default)
 
 

@@ -16,7 +16,7 @@ from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 
 _POLL_S: Final = 1.0
-_OVER_S: Final = 30.0  # a condition that returns sooner is not logged again
+_OVER_S: Final = 30.0  # a condition counts as over after this long; if it returns sooner, it is not logged again
 
 _log = logging.getLogger("crdtcache")
 

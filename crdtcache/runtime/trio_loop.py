@@ -1,7 +1,7 @@
 """The trio run in which a node's drivers live: its thread, if it has one, and the way to stop it from outside.
 
-A daemon thread cannot keep a process alive, but it dies without its `finally`, so it is ended at exit. That starts no
-thread and asks no name server: on Python 3.12 the one raises at exit, and the other may take half a minute.
+A daemon thread cannot keep a process alive, but it dies without its `finally`, so it is ended at exit. Ending it starts
+no thread, which Python 3.12 refuses at exit, and makes no name lookup, which may take half a minute.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ _unfinished: set[trio.lowlevel.Task] = set()
 
 
 class TrioLoop:
-    """Each start has a new one, so a thread that was left behind cannot disturb the next. It calls no other object."""
+    """One run of trio. Each start makes a new object, so that an abandoned thread cannot disturb the next run."""
 
     def __init__(self) -> None:
         self.thread: threading.Thread | None = None
-        self.ident = 0  # of `thread`, while it runs
+        self.ident = 0  # the identifier of `thread`, while it runs
         self.token: trio.lowlevel.TrioToken | None = None
         self.started = threading.Event()  # the first attempt to listen is over, or no caller waits for it
-        self.error: ConfigError | None = None  # of that attempt
-        self.closing = threading.Event()  # trio is not run again
+        self.error: ConfigError | None = None  # the error of that first attempt
+        self.closing = threading.Event()  # set on close, so that trio is not restarted after a failure
         self.wakeup = trio.Event()  # the present role is over, or the node stops
         self._scope = trio.CancelScope()
-        self._stop_by_s, self._is_serving = inf, False  # on trio's clock
+        self._stop_by_s, self._is_serving = inf, False  # the deadline of a stop is on trio's clock
         self._stopped, self._ended, self._pid = trio.Event(), threading.Event(), os.getpid()
         self._at_exit = partial(despite_signals, partial(self.end_thread, 10.0), self._ended, GOODBYE_S)
 

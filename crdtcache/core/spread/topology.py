@@ -136,7 +136,7 @@ class Topology:
         return role is not Role.MEMBER and at_home
 
     def _enter(self, order: Sequence[int], linked: Container[int], deliveries: dict[int, Delivery]) -> None:
-        """A copy for the first member of `order` that can be reached from here, a row for the second."""
+        """Add a copy for the first linked member of `order` (the gateway), and a row for the second (its backup)."""
         reached = [origin for origin in order if origin in linked and origin != self.origin]
         deliveries |= zip(reached[:2], (Delivery.GATEWAY, Delivery.ROW), strict=False)
 

@@ -15,7 +15,9 @@ from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.messages import Broken, check_numbers, checked_entry, checked_key
 from crdtcache.followers.protocol.served_followers import FollowerState, KeyTracker
 
-_SAFE_NS: Final = 10_000_000_000  # by then a disk has the write, and a replica without peers can do no more for it
+# After this long, a follower may forget an applied write even if no second replica has confirmed it. A disk, if there
+# is one, has it by then.
+_SAFE_NS: Final = 10_000_000_000
 
 
 class WriteApplier:
@@ -37,12 +39,15 @@ class WriteApplier:
         )
 
     def write(self, follower: FollowerState, request: Any, reading: Reading) -> None:
-        """Apply a WRITE, an ADD or a TOUCH. The key is stale unless the follower knows the result. Raises `Broken`."""
+        """Apply a WRITE, an ADD or a TOUCH. Raises `Broken`.
+
+        The follower is sent the resulting entry, unless that is exactly what it wrote.
+        """
         replica, code = self._replica, request[0]
         key = request[4] if code == messages.WRITE else request[2 if code == messages.ADD else 1]
         if key is not None or code != messages.WRITE:
             self._tracker.track(follower, checked_key(key))
-        replica.take_events()  # those so far are not this follower's own
+        replica.take_events()  # deliver earlier events first, so that they are not attributed to this follower
         self._tracker.writing, written, known = (follower, key), replica.operations.written, None
         dropped = self._relay.dropped
         if code == messages.WRITE:
@@ -90,7 +95,8 @@ class WriteApplier:
         stamp = request[5] if len(request) > 5 else self._relay.limit(reading)
         check_numbers(expires_at, bits=54)
         check_numbers(stamp)
-        # Only the first valid touch of a key in a backlog is compared. All others count in the order of their arrival.
+        # A touch that was queued before this connection is dropped if the key has a later one (N5). Once one touch of a
+        # key has passed that check, those after it apply in order.
         if follower.applied < follower.backlog and key not in follower.backlog_touches:
             if self._relay.is_touch_outdated(key, stamp):
                 return

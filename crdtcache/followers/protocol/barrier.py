@@ -21,7 +21,11 @@ from crdtcache.followers.protocol.served_followers import FollowerState
 
 
 class Barrier(NamedTuple):
-    """Passed when each follower has acknowledged its report, and the wall clock is beyond `wall_ms` or at `at_ns`."""
+    """A point in time that all followers must catch up with.
+
+    It is passed when each follower has acknowledged its report in `reports`, and either the wall clock is beyond
+    `wall_ms` or monotonic time has reached `at_ns`.
+    """
 
     reports: dict[FollowerState, int]
     wall_ms: int
@@ -65,7 +69,10 @@ class Barriers:
         return stamp_ms(self._replica.report.last_stamp) > reading.wall_ms
 
     def begin(self, reading: Reading, but: FollowerState | None = None) -> Barrier:
-        """A barrier for the entries as they are now. `but` is exempt: its changes precede the reply."""
+        """A barrier for the entries as they are now.
+
+        The follower `but` is not awaited, because it gets the changes before the reply to its call.
+        """
         clock, ahead = self._replica.report.last_stamp, self.is_ahead(reading)
         others = [
             follower for follower in self._followers.values() if follower is not but and follower.identity is not None

@@ -1,4 +1,4 @@
-"""Calls that take time: a follower's open requests, and the waits that its upstream or a caller steps."""
+"""Calls that take time: a follower's open requests, and `Wait` objects, which are polled until they are done."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 ASK_NS: Final = 30_000 * MS
-"""No caller waits longer for an entry or a value."""
+"""The longest time for which a caller waits for an entry or a value."""
 
 _UNDO_NS: Final = 60_000 * MS  # how long a late reply to an `add` is still expected
 
@@ -64,7 +64,7 @@ class Calls:
         self._count = 0
 
     def begin(self, name: str, arguments: Sequence[Any], after: int, until_ns: int, *, once: bool = False) -> Call:
-        """A new call, to be sent `after` so many writes."""
+        """A new call, which is sent once `after` writes have been sent."""
         self._count += 1
         call = self.open[self._count] = Call(self._count, name, arguments, until_ns, once, after)
         self.unsent.append(call)
@@ -83,7 +83,7 @@ class Calls:
         self.since_ns = min(self.since_ns, reading.mono_ns)
 
     def take(self, sent: int, now_ns: int) -> list[Sequence[object]]:
-        """The requests that may follow, now that so many writes are `sent`."""
+        """The requests that may be sent now that `sent` writes are out."""
         requests = []
         while self.unsent and self.unsent[0].after <= sent:
             call = self.unsent.popleft()
@@ -118,12 +118,12 @@ class Calls:
             self.end(call.number)
 
     def limit(self, most: int) -> None:
-        """Writes were dropped: only `most` of them can be sent before a call."""
+        """Let no call wait for more than `most` writes, because the queue has dropped some."""
         for call in self.unsent:
             call.after = min(call.after, most)
 
     def rewind(self, after: int) -> None:
-        """The connection has ended. On the next one, `after` writes come first."""
+        """Queue the open calls again for the next connection, behind `after` writes. Sent `once` calls end instead."""
         for call in list(self.open.values()):
             if call.once and call.sent:
                 self.end(call.number)

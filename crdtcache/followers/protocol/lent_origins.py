@@ -15,7 +15,9 @@ from typing import Final
 from crdtcache.core.spread.topology import GROUPS, group_of
 
 _START_BITS: Final = 36
-_NEAR: Final = 2 * GROUPS << _START_BITS  # an unrelated origin passes for lent about once in 60 million
+# The greatest distance between a lent origin and its lender. An unrelated origin is mistaken for a lent one about once
+# in 60 million.
+_NEAR: Final = 2 * GROUPS << _START_BITS
 
 
 class LentOrigins:

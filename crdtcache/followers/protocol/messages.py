@@ -24,7 +24,8 @@ from crdtcache.core.wire.array_heads import check_heads
 from crdtcache.core.wire.regional import exported
 from crdtcache.tuning import LONGEST_KEY
 
-# Requests. The first three are writes, which `applied` and `safe` count.
+# The codes of a follower's requests, each with its fields. The first three are writes, which `applied` and `safe`
+# count.
 WRITE: Final = 0  # origin, the origin's stamp before, stamp, key, entry; a clear has neither key nor entry
 ADD: Final = 1  # stamp, key, delta, expiry of a new counter
 TOUCH: Final = 2  # key, stamp and origin of the version, expiry, stamp of the touch (not from release 0.3.0)
@@ -35,9 +36,9 @@ USED: Final = 6  # keys that it has read lately
 CALL: Final = 7  # number, name, ms to wait at most, arguments
 LISTEN: Final = 8  # whether it wants all changes as events
 LEAVE: Final = 9  # it writes no more, and returns its origin
-SUCCEED: Final = 10  # answers RETIRE: it becomes a replica if it finds no other one, and then bootstraps
+SUCCEED: Final = 10  # answers RETIRE: the follower becomes a replica if it finds no other, and then bootstraps
 
-# Notices.
+# The codes of an upstream's notices, each with its fields or its meaning.
 WELCOME: Final = 0  # an origin, its last stamp, the largest value in bytes, its home (H1)
 ENTRY: Final = 1  # key, entry
 FOUND: Final = 2  # number of the GET, entry
@@ -48,7 +49,7 @@ CHANGE: Final = 6  # the fields of `core.events.Change`
 MEMBER: Final = 7  # "up", "down" or "gone", origin, name, region, reason
 RETIRE: Final = 8  # the upstream is about to leave, and serves on meanwhile
 DISMISS: Final = 9  # it reads to the end of the stream, and sends nothing more
-HOST: Final = 10  # of a replica in a process of its own: a map with its status and this worker's duties, log records
+HOST: Final = 10  # from a replica process: a map with its status and this worker's duties, and its log records
 UNDO: Final = 11  # number of a CALL, and the name and arguments of the call that reverts it
 
 FRAME_BYTES: Final = 262_144  # a frame ends with the first entry that takes it beyond this size
@@ -58,10 +59,9 @@ _SCALARS: Final = (str, bytes, int, float, bool, Packed, type(None))
 
 
 class Broken(Exception):
-    """Fault: the other side's, or that of a clock. The stream cannot go on.
+    """Raised when the stream cannot go on, because the other side broke the protocol or a clock is wrong.
 
-    State: earlier messages were applied.
-    Do: close the connection. The follower attaches again.
+    Earlier messages were applied. The caller closes the connection, and the follower attaches again.
     """
 
 
@@ -99,7 +99,7 @@ def pack(fields: Sequence[object]) -> bytes:
 
 
 def _long_int(number: object) -> object:
-    """The sum of a counter may have more than 64 bits."""
+    """Encode an integer of more than 64 bits, which the sum of a counter can be."""
     if not isinstance(number, int):
         raise TypeError(f"{type(number).__name__} cannot be sent")
     return msgpack.ExtType(_LONG_INT, b"%d" % number)

@@ -23,9 +23,11 @@ from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.followers.protocol.write_queue import QueuedWrite
 from crdtcache.tuning import Tuning
 
-_SETTLE_LEASES: Final = 10  # 30 s by default: longer than a member needs to leave, or to be restarted
+# How many leases a node waits before it changes its role again. That is 30 s by default, longer than a member needs to
+# leave or restart.
+_SETTLE_LEASES: Final = 10
 _SUCCESSOR_NS: Final = 3_000 * MS  # the longest wait until a follower has begun to take over
-_DISMISS_NS: Final = 3_500 * MS  # a stalled follower may show its entries until its lease is over
+_DISMISS_NS: Final = 3_500 * MS  # the longest wait for followers to hang up; a stalled one's lease is over by then
 
 
 class Role(Enum):
@@ -83,7 +85,10 @@ class RoleMachine:
         self.role, self._alone_since_ns = Role.FOLLOWER, NEVER
 
     def become_replica(self, now_ns: int) -> None:
-        """The node has a replica. After a change it keeps that for a while, or it would follow a member that leaves."""
+        """Record that the node is a replica.
+
+        After a change of role it stays one for a while. Otherwise it could follow a member that is just leaving.
+        """
         if self.role is not Role.REPLICA:
             self._stays_until_ns = now_ns + self._settle_ns
         self.role, self.larger, self.confirmed = Role.REPLICA, None, NEVER

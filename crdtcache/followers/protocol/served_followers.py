@@ -69,7 +69,7 @@ class FollowerState:
     applied: int = 0  # the number of its writes that were applied
     safe: int = 0  # the number of those that it need not keep
     unreported: int = 0  # the number of its lost writes that no `wait_replicated` has reported
-    number: int = 0  # of the last report
+    number: int = 0  # the number of the last report that was sent to it
     acknowledged: int = 0  # the last report that it has acknowledged
     news: int = 0  # the last report that changed its cache
     asked: int = 0  # the oldest report whose requested ack may be outstanding
@@ -80,7 +80,7 @@ class FollowerState:
     dismissed: bool = False  # whether it was asked to hang up
 
     def owes(self) -> int:
-        """The report that it must acknowledge before it shows the replica as it is now; 0 if it does already."""
+        """The number of the report that the follower must acknowledge to be up to date; 0 if it already is."""
         if self.stale or self.flushes:
             return self.number + 1
         return self.news if self.news > self.acknowledged else 0
@@ -155,7 +155,7 @@ class KeyTracker:
         if key.__class__ is tuple:
             key = named(key)
         bits = self.by_key.get(key, 0)
-        # Sets compare hashes first, and `python -bb` refuses to compare text with bytes.
+        # The keys are compared as sets, by hash first, because `python -bb` forbids comparing text with bytes.
         if bits and self.writing is not None and {self.writing[1]} == {key}:
             bits &= ~self.writing[0].bit  # `WriteApplier.write` checks whether the writer knows the result
         while bits:

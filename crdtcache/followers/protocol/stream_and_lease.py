@@ -19,8 +19,8 @@ from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import Broken, Identity, pack, unpack
 
-_MOST_KEYS: Final = 2_048  # in one request
-_DROPS: Final = 256  # so many forgotten keys are reported without waiting for the next keepalive
+_MOST_KEYS: Final = 2_048  # the most keys in one DROP request
+_DROPS: Final = 256  # this many forgotten keys are reported without waiting for the next keepalive
 _LATE_NS: Final = 5_000 * MS  # a call is dropped this long after its caller's timeout
 
 
@@ -36,8 +36,8 @@ class Attachment:
         self.follower = follower
         self.identity = identity
         self.peers: list[Peer] = []
-        self.host: dict[str, Any] = {}  # of the last HOST notice on this connection
-        self.log_records: deque[tuple[int, str]] = deque(maxlen=1_000)  # of the upstream, to be logged here
+        self.host: dict[str, Any] = {}  # the status of the replica process, from its last HOST notice
+        self.log_records: deque[tuple[int, str]] = deque(maxlen=1_000)  # the upstream's records, to be logged here
         self.may_succeed = False  # F10: this process becomes a replica when its last upstream leaves
         self.retired: set[int] = set()  # the origins of upstreams that were about to leave
         self.welcomed = self.ready = self.authoritative = self.was_ready = self.retiring = self.dismissed = False
@@ -161,7 +161,7 @@ class Attachment:
         if follower.calls.unsent:
             requests += follower.calls.take(queue.sent, reading.mono_ns)
         if queue.unsent:
-            return  # a write or a GET makes the upstream track its key, so a DROP follows them
+            return  # hold back DROPs until all writes are sent, since a write makes the upstream track its key again
         if near.dropped and (ping or len(near.dropped) >= _DROPS):
             keys = list(islice(near.dropped, _MOST_KEYS))
             for key in keys:
@@ -187,7 +187,7 @@ class Attachment:
     def _receive(self, fields: Any, reading: Reading) -> None:
         number, echo_ms, wall_ms, clock, applied, safe, ready, answers, notices = fields[:9]
         follower, first = self.follower, not self.welcomed
-        # first: frames that were buffered during a stall must not renew the lease
+        # Check the old lease before this frame renews it. If it ran out during a stall, the cache must be dropped.
         follower.check_lease(reading.wall_ms)
         if follower.near.guesses:
             follower.near.forget([*follower.near.guesses])
@@ -250,7 +250,7 @@ class Attachment:
     def _welcome(self, origin: int, last: int, largest: int, home: str = "") -> None:
         follower = self.follower
         follower.home = home
-        asked = dict(follower.calls.asked)  # none of them was sent, so their answers are good
+        asked = dict(follower.calls.asked)  # these GETs are still unsent, so their answers will be fresh
         follower.forget()
         follower.calls.asked.update(asked)
         follower.near.dropped = {write.key: None for write in follower.queue if write.key is not None}
@@ -272,7 +272,7 @@ class Attachment:
             call.result = self._cache(key, reported, reading, used=True)
         elif key not in follower.table.entries:
             follower.near.dropped[key] = None
-            if follower.lease_ms != NEVER:  # it was true at some moment of the call
+            if follower.lease_ms != NEVER:  # not cached, but valid as the answer to this one call
                 call.result = self._shown(key, reported, reading)
         follower.calls.end(number, call.result)  # last: the waiting thread polls the call without the lock
 
@@ -313,7 +313,7 @@ class Attachment:
         far = abs(moved) > follower.tuning.max_drift_ms // 2
         limit = ceiling(follower.clock.limit(reading.wall_ms), clock)
         if far or follower.clock.last > limit:
-            # If it is the upstream's time that has moved, the writes stay above what they have seen there.
+            # If the upstream's clock has moved, the new stamps must stay above all that this follower has seen from it.
             self._stamp_again(moved, clock if self.welcomed else 0, limit, reading)
             if self.welcomed:
                 raise Broken(f"the clock of this process is corrected by {moved} ms")

@@ -31,11 +31,11 @@ Service = Callable[..., Wait[object]]
 """Begins the work of a call. It gets the `FollowerState` that calls, and the arguments. It may raise ValueError."""
 
 _MALFORMED: Final = (ValueError, TypeError, LookupError, OverflowError, AttributeError, RecursionError, KeyTypeError)
-_MOST_NOTICES: Final = 200_000  # events that wait for one follower
-_SHORT: Final = 512  # bytes of a frame that may be a lone GET
+_MOST_NOTICES: Final = 200_000  # a follower with more unsent notices than this is disconnected
+_SHORT: Final = 512  # only a frame of up to this many bytes is tried on the fast path for a single GET
 _MOST_CALLS: Final = 10_000
 _MOST_LENT: Final = 1_024
-_UNREPORTED: Final = 256  # so many applied writes are acknowledged without waiting for the next keepalive
+_UNREPORTED: Final = 256  # this many applied writes are acknowledged without waiting for the next keepalive
 
 
 class Upstream:
@@ -51,9 +51,10 @@ class Upstream:
     ) -> None:
         self.table = replica.table
         self.ready = False  # whether the replica has all entries of the cluster
-        self.authoritative = False  # whether locks may rely on it all the same, because it reaches no member
+        # Whether locks may rely on the replica; also true if it is unready but reaches no member.
+        self.authoritative = False
         self.address = ""  # where it listens
-        self.changes = 0  # requests that may have given the replica something to send
+        self.changes = 0  # a count of the requests that may have given the replica something to send
         self.followers: dict[int, FollowerState] = {}
         self.due: dict[FollowerState, None] = {}  # the followers that are due a report
         self.barriers = Barriers(replica, self.followers, self._make_due)
@@ -69,10 +70,14 @@ class Upstream:
         }
         self._tracker = KeyTracker(self._make_due)
         self.applier = WriteApplier(replica, self._tracker)
-        self._lent: deque[tuple[int, int]] = deque(maxlen=_MOST_LENT)  # returned origins, each with the replica's
+        # The origins that followers have returned, to be lent again (N8). Each is paired with the replica's origin at
+        # that time.
+        self._lent: deque[tuple[int, int]] = deque(maxlen=_MOST_LENT)
         #: The stamps of the latest confirmed adds, which the replica writes for its followers.
         self.adds: deque[tuple[int, Identity]] = deque(maxlen=_MOST_LENT)
-        self._loans: deque[tuple[int, int, Identity]] = deque(maxlen=_MOST_LENT)  # origin, its stamp before, borrower
+        # The recent loans, as (origin, its last stamp before the loan, follower). `writer_of` uses them to name the
+        # writer of a version.
+        self._loans: deque[tuple[int, int, Identity]] = deque(maxlen=_MOST_LENT)
         self._roster: list[Peer] = []
         self._retiring = False
         self._review_ns = 0
@@ -127,7 +132,7 @@ class Upstream:
         return "awaited" if self.followers else "none"
 
     def inherit(self, attachment: Attachment, reading: Reading) -> FollowerState:
-        """Apply the queue of the follower that this process was. Calls with a caller end without a reply."""
+        """Apply the writes that this process queued while it was a follower. Calls that are awaited get no reply."""
         calls = attachment.follower.calls
         calls.expire(NEVER)
         attachment.follower.listening = False
@@ -164,7 +169,7 @@ class Upstream:
         return [Peer(*who[1:4], who.number, who.generation, "", True, 0, "alive", True) for who in found]
 
     def writer_of(self, stamp: int, origin: int) -> Peer | None:
-        """The follower that made this version, as a peer that is gone, only to name it. None if it is not known."""
+        """The follower that wrote this version, or None if unknown. The `Peer` only names it, and is marked as left."""
         loans = (who for lent, after, who in reversed(self._loans) if lent == origin and after < stamp)
         adds = (who for added, who in self.adds if added == stamp and origin == self._replica.origin)
         who = next(loans, None) or next(adds, None)
@@ -296,7 +301,9 @@ class Upstream:
                 self.notify(follower, (messages.REPLY, number, None, str(error)))
             else:
                 follower.calls[number] = Pending(wait, reading.mono_ns + most_ms * MS)
-                if undo := getattr(wait, "undo", None):  # it leaves before the lock is released, so before the change
+                # Tell the follower how to revert this call. The notice is sent before the lock is released, and so
+                # before any peer gets the change.
+                if undo := getattr(wait, "undo", None):
                     self.notify(follower, (messages.UNDO, number, *undo))
 
     def _announce(self, follower: FollowerState, key: Key, expires_at: int) -> Wait[object]:
@@ -332,7 +339,8 @@ class Upstream:
         listeners = [follower for follower in self.followers.values() if follower.listens]
         for event in events:
             if isinstance(event, Change):
-                own = {event.key} == {written} and event.kind in ("set", "deleted")  # sets, for `python -bb`
+                # The keys are compared as sets, because `python -bb` forbids comparing text with bytes.
+                own = {event.key} == {written} and event.kind in ("set", "deleted")
                 for follower in listeners:
                     if not (own and follower is writer):
                         entries = [portable(each, event.key, follower.home) for each in (event.entry, event.previous)]
@@ -396,7 +404,7 @@ class Upstream:
         ]
 
     def _step_calls(self, follower: FollowerState, now_ns: int) -> bool:
-        """Reply to the calls that have ended. Returns False if one fails on an argument that it uses only now."""
+        """Reply to the calls that have ended. Returns False if a call turns out to have a malformed argument."""
         try:
             for number, (wait, until_ns) in list(follower.calls.items()):
                 if wait.step() or now_ns >= until_ns:

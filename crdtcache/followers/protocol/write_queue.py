@@ -16,8 +16,10 @@ from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.table.budget import weight
 from crdtcache.followers.protocol.messages import ADD, FRAME_BYTES, TOUCH, WRITE, is_visible, portable
 
-_WRITE_BYTES: Final = 400  # of memory, besides key and value
-_KEPT_BYTES: Final = 8_000_000  # beyond it, applied writes are not kept for another upstream: each worker has a queue
+_WRITE_BYTES: Final = 400  # the memory of a queued write, without its key and value
+# A queue above this size forgets applied writes early, instead of keeping them for another upstream. Each worker has a
+# queue, so it must stay small.
+_KEPT_BYTES: Final = 8_000_000
 _SHRUNK_EIGHTHS: Final = 7  # a full queue shrinks to this share of its limit, so that it is not searched at each write
 
 
@@ -36,7 +38,7 @@ class QueuedWrite:
     key: Key | None
     entry: Entry | None
     sent: bool = False
-    is_lost: bool = False  # it was buried or dropped
+    is_lost: bool = False  # its value was discarded (`bury`), or the whole write was dropped
 
     @property
     def is_removal(self) -> bool:
@@ -77,7 +79,7 @@ class QueuedWrite:
         return known if number is None else (*known[:STATE], LIVE, number + (number_of(own[VALUE]) or 0))
 
     def bury(self) -> None:
-        """Drop the value. A tombstone of the same version remains, so the value before does not outlive this write."""
+        """Replace the value by a tombstone of the same version, which still removes the key's older value."""
         if self.code == WRITE and self.entry is not None and self.entry[STATE] == LIVE:
             self.entry = dead_entry(*self.entry[:2], as_of=self.entry[AS_OF])
 
@@ -90,7 +92,8 @@ class QueuedWrite:
         if self.code == TOUCH:
             return (*entry[:2], stamp, origin, expires, *entry[AS_OF:])
         as_of = max(1, stamp - (entry[0] - entry[AS_OF]))
-        value = None if self.removed >= stamp else entry[VALUE]  # it does not remove that version any more
+        # A delete that now precedes the version that it removed must not name that version.
+        value = None if self.removed >= stamp else entry[VALUE]
         return (*live_entry(stamp, origin, expires, None, as_of)[:STATE], entry[STATE], value)
 
 
@@ -119,7 +122,7 @@ class Queue:
         self.unsent: deque[QueuedWrite] = deque()
         self._unapplied: deque[QueuedWrite] = deque()
         self._unsafe: deque[QueuedWrite] = deque()
-        self.of_key: dict[Key | None, list[QueuedWrite]] = {}  # those that are not applied
+        self.of_key: dict[Key | None, list[QueuedWrite]] = {}  # the writes of each key that are not applied yet
         self.lost_keys: list[Key] = []
         self.bytes = self.lost = self.unreported = self.safe = 0
 
@@ -171,7 +174,7 @@ class Queue:
                 self._bury(write)
             write.sent = True
             self._unapplied.append(write)
-            del self.unsent[0]  # last: an exception of a signal handler may double a write, and must not lose it
+            del self.unsent[0]  # last: if a signal handler raises, a write may be sent twice but is never lost
             requests.append(write.request(home))
             room -= write.size
         return requests
@@ -200,7 +203,7 @@ class Queue:
         self.replace([*again, *self.unsent])
 
     def replace(self, writes: Sequence[QueuedWrite]) -> None:
-        """Begin again with `writes`, of which none is sent."""
+        """Replace the whole queue by `writes`, all of which are then unsent."""
         self._assign(deque(), deque(), deque(writes), 0)
 
     def _assign(
