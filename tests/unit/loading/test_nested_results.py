@@ -169,3 +169,14 @@ def test_a_result_tells_a_writer_in_another_program_that_its_tags_were_learned(s
             admin.invalidate_tags("team:8")
             cluster.advance("1s")
             assert "user:ada" not in site
+
+
+def test_keep_stale_does_not_hide_from_a_writer_that_tags_were_learned():
+    with MemoryCluster(2) as cluster:
+        site, admin = cluster
+        user = site.cached(key="user:ada")(lambda: site.add_tags("team:7") or "read")
+        user()
+        user.invalidate(keep_stale=True)
+        cluster.advance("1s")
+        SAVERS["writes"](admin)("refund")
+        assert "user:ada" not in admin
