@@ -30,6 +30,7 @@ from typing import Any, NamedTuple, TypeAlias
 from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.special_marks import has_learned
 from crdtcache.config.times_and_sizes import DEFAULT, Default, Seconds, milliseconds
+from crdtcache.core.entry import lacks_marks
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.after_commit import Saving
@@ -170,7 +171,8 @@ def _begin_at(
 def _as_replaced(cache: Loads, key: Hashable, writer: KeyOf) -> StoreOptions:
     """If the reader of `key` is in another program, the entry that it has loaded gives the TTL and the tags."""
     ttl, tags = cache.loaded_with(key)
-    return StoreOptions(Rule(f"the reader of {writer.name}", ttl), tags, has_learned(cache.reader.visible(key)))
+    rule, entry = Rule(f"the reader of {writer.name}", ttl), cache.reader.visible(key)
+    return StoreOptions(rule, None if lacks_marks(entry) else tags, has_learned(entry))
 
 
 def _save(cache: Loads, begun: _Begun, run: Run, result: object, arguments: tuple[object, ...]) -> bool:

@@ -180,3 +180,14 @@ def test_keep_stale_does_not_hide_from_a_writer_that_tags_were_learned():
         cluster.advance("1s")
         SAVERS["writes"](admin)("refund")
         assert "user:ada" not in admin
+
+
+def test_a_writer_deletes_if_the_tags_to_copy_were_evicted():
+    with MemoryCluster(2) as cluster:
+        site, admin = cluster
+        site.get_or_set("user:ada", "read", tags=["team:7"])
+        cluster.advance("1s")
+        admin.evict("user:ada")
+        SAVERS["writes"](admin)("refund")
+        admin.invalidate_tags("team:7")
+        assert "user:ada" not in admin
