@@ -1133,7 +1133,7 @@ class Node(MutableMapping[K, V]):
             rule = rule._replace(ttl=extension.written_ttl)
         kind = RegionalNamespace if regional else Namespace
         space: Namespace[Any, Any] = kind(self._loads, self._flights, name, ttl, rule, loader, extension)
-        self._readers.add_namespace(name, rule)
+        self._readers.add_namespace(name, rule, has_loader=loader is not None)
         if regional:
             with self._state.lock:
                 self._assembly.forms.note_regional(name)

@@ -67,10 +67,10 @@ class Readers:
             reached += [each for each in used if each not in reached]
         return False
 
-    def add_namespace(self, name: str, rule: Rule) -> None:
-        """Note a namespace, if it is regional, or has a time to live or a stale time of its own."""
-        has_times = rule.stale_ms or not isinstance(rule.ttl, Default)
-        if rule.home is not None or (has_times and len(self._namespaces) < _MOST_NAMESPACES):
+    def add_namespace(self, name: str, rule: Rule, *, has_loader: bool) -> None:
+        """Note a namespace, if it is regional, or has a loader, a time to live or a stale time of its own."""
+        is_reader = has_loader or rule.stale_ms or not isinstance(rule.ttl, Default)
+        if rule.home is not None or (is_reader and len(self._namespaces) < _MOST_NAMESPACES):
             self._namespaces[name] = rule
 
     def of(self, key: Hashable, writer: KeyOf, call: Call) -> list[StoreOptions]:

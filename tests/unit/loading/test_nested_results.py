@@ -191,3 +191,12 @@ def test_a_writer_deletes_if_the_tags_to_copy_were_evicted():
         SAVERS["writes"](admin)("refund")
         admin.invalidate_tags("team:7")
         assert "user:ada" not in admin
+
+
+def test_a_writer_knows_that_the_loader_of_a_namespace_adds_tags():
+    cache = Node()
+    users = cache.namespace("user", loader=lambda _: cache.add_tags("team:7") or "read")
+    assert users["bob"] == "read"
+    SAVERS["writes"](cache)("refund")
+    cache.invalidate_tags("team:7")
+    assert users["ada"] == "read"
