@@ -47,7 +47,11 @@ def with_learned(own: Marks, learned: Marks) -> Marks:
     return (*dict.fromkeys(own), *further, *tags[:1])
 
 
-def has_learned(entry: Entry | None) -> bool:
-    """Whether the load that stored `entry` has inherited or added tags."""
-    marks = marks_in(entry)
+def without_learned(marks: Marks) -> Marks:
+    """The `own` marks in a result of `with_learned` whose learned marks are all those of ordinary tags."""
+    return marks[: marks.index(marks[-1])] if marks and marks[-1] in marks[:-1] else marks
+
+
+def has_learned(marks: Marks) -> bool:
+    """Whether the run that stored a value with `marks` has inherited or added tags."""
     return len(set(marks)) < len(marks) or any(map(is_shared, marks))

@@ -26,7 +26,6 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, Self, TypeVar, cast, overload
 
 from crdtcache.cache.loader_api import Loads
-from crdtcache.cache.special_marks import has_learned
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds, span_ms
 from crdtcache.core.entry import Version
 from crdtcache.errors import ArgumentTypeError, ConfigError
@@ -152,7 +151,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
         """
         cache, key, ttl = self._cache, self.key(*args, **kwargs), self.rule.ttl_of(value)
         tags = [*self._tags(args, kwargs), *cache.loaded_with(key)[1]]
-        if has_learned(cache.reader.visible(key)):
+        if cache.was_loaded_with_learned_tags(key):
             cache.learning.add(self.rule.name)
         if self._learns_tags(self):
             invalidate(cache, key, (value, *args, *kwargs.values()))

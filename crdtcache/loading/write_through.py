@@ -28,7 +28,7 @@ from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
 from crdtcache.cache.loader_api import Loads
-from crdtcache.cache.special_marks import has_learned
+from crdtcache.cache.special_marks import with_learned
 from crdtcache.config.times_and_sizes import DEFAULT, Default, Seconds, milliseconds
 from crdtcache.core.entry import lacks_marks
 from crdtcache.core.map.internal_keys import is_tag
@@ -172,7 +172,7 @@ def _as_replaced(cache: Loads, key: Hashable, writer: KeyOf) -> StoreOptions:
     """If the reader of `key` is in another program, the entry that it has loaded gives the TTL and the tags."""
     ttl, tags = cache.loaded_with(key)
     rule, entry = Rule(f"the reader of {writer.name}", ttl), cache.reader.visible(key)
-    return StoreOptions(rule, None if lacks_marks(entry) else tags, has_learned(entry))
+    return StoreOptions(rule, None if lacks_marks(entry) else tags, cache.was_loaded_with_learned_tags(key))
 
 
 def _save(cache: Loads, begun: _Begun, run: Run, result: object, arguments: tuple[object, ...]) -> bool:
@@ -181,7 +181,7 @@ def _save(cache: Loads, begun: _Begun, run: Run, result: object, arguments: tupl
     if run.until_ms < inf or not all(is_tag(mark[0]) for mark in learned):  # the latter: it has a regional part
         return False
     if saving.marks is not None:
-        saving.marks = tuple(dict.fromkeys((*saving.marks, *learned)))
+        saving.marks = with_learned(saving.marks, learned)
     try:
         verdicts = [(*rule.verdict(result), rule.stale_ms) for rule in begun.rules]
     except Exception as error:  # noqa: BLE001 - the function has succeeded, and its caller gets the result

@@ -11,6 +11,7 @@ import trio
 
 from crdtcache import MISSING, Node
 from crdtcache.testing import FakeClock
+from crdtcache.values.tag_envelope import marks_in
 from tests.memory import MemoryCluster
 from tests.waiting import eventually
 
@@ -200,3 +201,16 @@ def test_a_writer_knows_that_the_loader_of_a_namespace_adds_tags():
     SAVERS["writes"](cache)("refund")
     cache.invalidate_tags("team:7")
     assert users["ada"] == "read"
+
+
+def test_the_tags_that_a_writer_learns_do_not_pile_up():
+    cache, sizes = Node(), set()
+    cache.get_or_set("order", 0, tags=["orders"])
+    save = cache.writes("order")(lambda item: cache.add_tags(f"item:{item}") or item)
+    for item in range(10, 20):
+        save(item)
+        sizes.add(len(marks_in(cache._reader.shown("order"))))
+    cache.invalidate_tags("item:18")
+    assert (len(sizes), cache["order"]) == (1, 19)
+    cache.invalidate_tags("orders")
+    assert "order" not in cache
