@@ -40,7 +40,6 @@ from crdtcache.loading.results import Load, Rule, Ttl, invalidate, remove
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.sync_and_async import inside
 from crdtcache.loading.transactions import at_end, current, entered, is_changing, unseen
-from crdtcache.native import compiled
 from crdtcache.process.steps import await_, block
 from crdtcache.values.registry import register_result
 
@@ -86,9 +85,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
     _cache: Loads
     _call: Callable[..., Any]
     _entry: Callable[..., Any]  # `_call`, or the C code in front of it
-    _learns_tags: Callable[[Cached[Any, Any]], bool]  # set by `Readers.add`
     _loader: Loader
-    _native: compiled.CachedCall | None
 
     if TYPE_CHECKING:
 
@@ -103,7 +100,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
         self.__dict__["__call__"] = call  # Celery reads the parameters of a task here, which a partial lacks
         self.key_of, self.tags_of, self.rule = key_of, tags_of, loader.rule
         loader.key_of, self._entry = key_of, super().func
-        self._cache, self._loader, self._call, self._native = loader.cache, loader, call, None
+        self._cache, self._loader, self._call = loader.cache, loader, call
 
     @property
     def func(self) -> Callable[..., Any]:
@@ -153,7 +150,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
         tags = [*self._tags(args, kwargs), *cache.loaded_with(key)[1]]
         if cache.was_loaded_with_learned_tags(key):
             cache.learning.add(self.rule.name)
-        if self._learns_tags(self):
+        if self._loader.learns_tags():
             invalidate(cache, key, (value, *args, *kwargs.values()))
             return cast("Version", None)
         transactions = current((value, *args, *kwargs.values()))
@@ -186,7 +183,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
             size = sum(map(self.key_of.owns, self._loader.present_keys(self.key_of.below)))
         except TypeError:
             size = len(self._cache.mapping)
-        hits = self._loader.hits + (self._native.hits if self._native is not None else 0)
+        hits = self._loader.hits + (self._loader.native.hits if self._loader.native is not None else 0)
         return CacheInfo(hits, self._loader.misses, self._cache.mapping.maxsize, size)
 
     def cache_clear(self) -> None:
@@ -198,8 +195,8 @@ class Cached(functools.partial[Any], Generic[P, R]):
         """
         self._plan_sweep(self.key_of.below, self.key_of.owns)()
         self._loader.hits = self._loader.misses = 0
-        if self._native is not None:
-            self._native.hits = 0
+        if self._loader.native is not None:
+            self._loader.native.hits = 0
 
     def _plan_sweep(self, below: str, chosen: Callable[[Any], bool], *, keep_stale: bool = False) -> Callable[[], None]:
         """The call that invalidates the `chosen` keys under `below`. The caller's transactions also end with it."""
@@ -286,7 +283,12 @@ def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Cal
         if key is None:
             key = stored_key(key_of(args, kwargs))
         value = cache.mapping.get(key, MISSING)
-        if value is MISSING or (renews and loader.is_due(key)) or in_run() or (in_transaction() and is_changing()):
+        if (
+            value is MISSING
+            or ((renews or loader.checks_saves) and loader.is_due(key))
+            or in_run()
+            or (in_transaction() and is_changing())
+        ):
             tags = tags_of(args, kwargs) if tags_of else ()
             return loader.load(key, functools.partial(function, *args, **kwargs), value, tags)
         loader.hits += 1
@@ -300,7 +302,12 @@ def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Cal
         if key is None:
             key = stored_key(key_of(args, kwargs))
         value = await cache.aget(key)
-        if value is MISSING or (renews and loader.is_due(key)) or in_run() or (in_transaction() and is_changing()):
+        if (
+            value is MISSING
+            or ((renews or loader.checks_saves) and loader.is_due(key))
+            or in_run()
+            or (in_transaction() and is_changing())
+        ):
             tags = tags_of(args, kwargs) if tags_of else ()
             return await loader.aload(key, functools.partial(function, *args, **kwargs), value, tags)
         loader.hits += 1
@@ -393,7 +400,7 @@ def make_cached(
         call = awaiting(native, call, cache, function)
     cached: Cached[P, Any] = AsyncCached(call) if is_async(function) else Cached(native or call)
     cached._stand_for(function, call, loader, key_of, tags_of)  # noqa: SLF001 - it is being made here
-    cached._native = native  # noqa: SLF001
+    loader.native = native
     return cached
 
 

@@ -53,7 +53,7 @@ def native_call(
     native = compiled.CachedCall(
         function=(lambda *args, **kwargs: _Pending(call(*args, **kwargs))) if is_async else call,
         missed=missed,  # for a miss, and for a value that is due
-        is_due=loader.is_due if loader.renews else None,  # asked unless the value is certainly fresh
+        is_due=loader.is_due,  # asked if the function renews or `checks_saves`, unless the answer is certainly no
         stale_ms=rule.stale_ms,
         share=rule.refresh_ahead or 1.0,
         mapping=loader.cache.mapping,

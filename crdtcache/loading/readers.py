@@ -42,9 +42,11 @@ class Readers:
     def add(self, function: C) -> C:
         """Note a cached function, and return it."""
         number = id(function)
-        self._functions[number] = weakref.ref(function, lambda _: self._functions.pop(number, None))
+        self._functions[number] = reference = weakref.ref(function, lambda _: self._functions.pop(number, None))
         self._names_tags = {}
-        function._learns_tags = self.learns_tags  # noqa: SLF001
+        loader = function._loader  # noqa: SLF001
+        loader.learns_tags = lambda: (reader := reference()) is not None and self.learns_tags(reader)
+        loader.check_saves(on=True)  # the first hit searches the code, when the functions that it names exist
         return function
 
     def learns_tags(self, reader: Cached[Any, Any]) -> bool:

@@ -18,6 +18,7 @@ typedef struct {
     Py_ssize_t positional, room, hits;
     long long stale_ms;
     double share;
+    char checks_saves; /* `Source.checks_saves` */
 } CachedCall;
 
 static bool is_same_name(PyObject *name, PyObject *given)
@@ -161,7 +162,10 @@ static int is_empty(PyObject *variable)
 static int is_due(const CachedCall *cached, PyObject *key)
 {
     FastPath *fast = (FastPath *)cached->parts[FAST_PATH];
-    if (cached->parts[IS_DUE] == Py_None || fast_is_fresh(fast, key, cached->stale_ms, cached->share))
+    if (!cached->stale_ms && cached->share == 1.0 && !cached->checks_saves)
+        return 0;
+    bool is_first = cached->checks_saves && !cached->hits; /* Python then finds out whether that check is needed */
+    if (!is_first && fast_is_fresh(fast, key, cached->stale_ms, cached->share, cached->checks_saves))
         return 0;
     PyObject *answer = PyErr_Occurred() ? NULL : PyObject_CallOneArg(cached->parts[IS_DUE], key);
     int due = answer != NULL ? PyObject_IsTrue(answer) : -1;
@@ -287,6 +291,7 @@ PyTypeObject CachedCallType = {
     .tp_dealloc = (destructor)cached_free,
     .tp_call = PyVectorcall_Call,
     .tp_vectorcall_offset = offsetof(CachedCall, call),
-    .tp_members = (PyMemberDef[]){{"hits", T_PYSSIZET, offsetof(CachedCall, hits)}, {NULL}},
+    .tp_members = (PyMemberDef[]){{"hits", T_PYSSIZET, offsetof(CachedCall, hits)},
+                                  {"checks_saves", T_BOOL, offsetof(CachedCall, checks_saves)}, {NULL}},
     .tp_methods = (PyMethodDef[]){{"use_keys", METHOD(use_keys), METH_O}, {NULL}},
 };

@@ -88,7 +88,7 @@ bool is_plain_key(PyObject *key, long long longest);
 
 /* lookups.c */
 PyObject *fast_get(FastPath *fast, PyObject *key); /* MISSING for a miss */
-bool fast_is_fresh(FastPath *fast, PyObject *key, int64_t stale_ms, double share); /* false if it is not certain */
+bool fast_is_fresh(FastPath *fast, PyObject *key, int64_t stale_ms, double share, bool checks_saves);
 PyObject *fast_contains(FastPath *fast, PyObject *key);
 
 /* writes.c */

@@ -66,12 +66,14 @@ static bool find_version(FastPath *fast, PyObject *key, bool is_use, Entry *entr
     return true;
 }
 
-/* `Loads.is_fresh`, if that is certainly true. */
-bool fast_is_fresh(FastPath *fast, PyObject *key, int64_t stale_ms, double share)
+/* `Loads.is_fresh`, if that is certainly true. With `checks_saves`, also false if `writes` may have stored the value. */
+bool fast_is_fresh(FastPath *fast, PyObject *key, int64_t stale_ms, double share, bool checks_saves)
 {
     int64_t now_ms;
     Entry entry;
     if (!fast_now(fast, &now_ms) || !find_version(fast, key, false, &entry))
+        return false;
+    if (checks_saves && entry.as_of != entry.stamp && entry.as_of % 2 == 0) /* that of an ordinary load is odd */
         return false;
     int64_t written_ms = entry.stamp >> COUNTER_BITS, fresh_ms = (int64_t)entry.expires - written_ms - stale_ms;
     return !entry.expires || ((uint64_t)now_ms < entry.expires && (fresh_ms <= 0 || now_ms - written_ms < fresh_ms * share));

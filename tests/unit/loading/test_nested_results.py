@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 import pytest
 import trio
@@ -214,3 +215,66 @@ def test_the_tags_that_a_writer_learns_do_not_pile_up():
     assert (len(sizes), cache["order"]) == (1, 19)
     cache.invalidate_tags("orders")
     assert "order" not in cache
+
+
+READERS = {
+    "plain": lambda cache, load: cache.cached(key="user:{name}")(load),
+    "renewing": lambda cache, load: cache.cached(key="user:{name}", ttl=60, stale_ttl=60, refresh_ahead=0.8)(load),
+    "key function": lambda cache, load: cache.cached(key=lambda name: f"user:{name}")(load),
+}
+
+
+@pytest.mark.parametrize("reader", [*READERS, "async", "batch"])
+@pytest.mark.parametrize("saver", ["writes", "with tags"])
+@pytest.mark.parametrize("calls_before", [0, 3])
+def test_a_reader_with_learned_tags_loads_what_a_writer_in_another_program_has_saved(reader, saver, calls_before):
+    with MemoryCluster(2) as cluster:
+        (site, admin), runs = cluster, []
+
+        def load(name):
+            site.add_tags("team:7")
+            runs.append(name)
+            return "read"
+
+        async def aload(name):
+            site.add_tags("team:7")
+            return load(name)
+
+        if reader == "async":
+            user = partial(trio.run, READERS["plain"](site, aload))
+        elif reader == "batch":
+            users = site.cached_many(key="user:{}")(lambda ids: site.add_tags("team:7") or {ids[0]: load(ids[0])})
+            user = lambda name: users([name])[name]  # noqa: E731
+        else:
+            user = READERS[reader](site, load)
+        list(map(user, ["bob"] * calls_before))
+        SAVERS[saver](admin)("refund")
+        admin.invalidate_tags("team:7")
+        cluster.advance("2s")
+        assert (user("ada"), user("ada"), runs.count("ada")) == ("read", "read", 1)
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_a_reader_takes_saved_values_until_a_run_has_learned_a_tag(reader):
+    with MemoryCluster(2) as cluster:
+        site, admin = cluster
+        hidden = site.add_tags
+        user = READERS[reader](site, lambda name: hidden("team:7") or "read")
+        SAVERS["writes"](admin)("refund")
+        admin["user:eve"] = "set by hand"
+        cluster.advance("1s")
+        assert list(map(user, ["ada", "ada", "bob", "ada", "eve"])) == [
+            "refund",
+            "refund",
+            "read",
+            "read",
+            "set by hand",
+        ]
+
+
+def test_a_very_long_load_is_not_taken_for_a_saved_value():
+    clock = FakeClock()
+    cache = Node(clock=clock)
+    report = cache.cached(key="report")(lambda: [cache.add_tags("sales"), clock.tick("30m")][0])
+    report(), report(), report()
+    assert report.cache_info().misses == 1
