@@ -35,7 +35,7 @@ from crdtcache.cache.arguments import several
 from crdtcache.cache.counter import Counter
 from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.long_keys import may_be_short
-from crdtcache.cache.reading import Items, Values
+from crdtcache.cache.reading import Items, Values, checking_lists_once
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING, Default, Missing, Seconds, span_ms
 from crdtcache.core.entry import Version, is_key, key_bytes
 from crdtcache.core.map.internal_keys import begins_with
@@ -253,7 +253,8 @@ class Namespace(MutableMapping[K, V]):
 
     def get_many(self, keys: Iterable[K]) -> dict[K, V]:
         """As `Node.get_many`."""
-        found = {key: self.get(key, MISSING) for key in self._prefetched(several(keys))}
+        with checking_lists_once():
+            found = {key: self.get(key, MISSING) for key in self._prefetched(several(keys))}
         return {key: value for key, value in found.items() if value is not MISSING}
 
     def _prefetched(self, keys: Iterable[K]) -> Iterable[K]:

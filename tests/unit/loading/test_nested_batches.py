@@ -179,3 +179,11 @@ def test_a_batch_does_not_check_the_list_for_each_id(monkeypatch, change):
     site.cards(range(100))
     assert len(site.cache.get_many([f"card:{each}" for each in range(100)])) == 100
     assert 100 <= len(checks) < 1_500
+
+
+def test_get_many_of_a_namespace_checks_the_list_once(monkeypatch):
+    site, checked, accepts = Site(), [], Reader.accepts
+    site.cards(IDS)
+    monkeypatch.setattr(Reader, "accepts", lambda *mark: checked.append(mark) or accepts(*mark))
+    assert len(site.cache.namespace("card").get_many(map(str, IDS))) == len(IDS)
+    assert len(checked) <= 2 * len(IDS)
