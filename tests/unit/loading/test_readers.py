@@ -107,3 +107,10 @@ def test_the_default_ttl_of_a_reader_competes_for_the_shortest(default, expected
 
     save(1)
     assert cache.ttl("user:1") == pytest.approx(expected, abs=60)
+
+
+def test_a_namespace_for_each_user_leaves_a_bounded_number_of_records(cache, monkeypatch):
+    monkeypatch.setattr("crdtcache.cache.loader_api._MOST_NAMES", 5, raising=False)
+    for user in range(20):
+        cache.namespace(f"user{user}").get_or_set("cart", 1)
+    assert len(cache._loads.faults) == 5
