@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     )
     from crdtcache.loading.cached import AsyncCached, Cached, CacheInfo
     from crdtcache.loading.cached_many import CachedMany
+    from crdtcache.loading.deferred import Deferred
     from crdtcache.loading.namespace import Namespace
     from crdtcache.node import Node
     from crdtcache.runtime.lock import Lock
@@ -62,6 +63,7 @@ __all__ = [
     "Conflict",
     "CounterError",
     "CrdtCacheError",
+    "Deferred",
     "EncodeError",
     "Event",
     "JoinRefused",
@@ -102,6 +104,7 @@ _MODULES = {
     "Counter": "crdtcache.cache.counter",
     "CounterError": "crdtcache.errors",
     "CrdtCacheError": "crdtcache.errors",
+    "Deferred": "crdtcache.loading.deferred",
     "EncodeError": "crdtcache.errors",
     "Event": "crdtcache.cache.events",
     "JoinRefused": "crdtcache.errors",

@@ -65,7 +65,12 @@ def _causes(error: BaseException | None, seen: set[int]) -> Iterator[BaseExcepti
 
 
 class Deferred:
-    """The result of `Node.deferred`: a block for `with` or `async with`, or a decorator of `def` or `async def`."""
+    """The result of `Node.deferred`: a block for `with` or `async with`, or a decorator of `def` or `async def`.
+
+    >>> with cache.deferred():
+    ...     cache.get_or_set("price", 10), "price" in cache
+    (10, False)
+    """
 
     def __init__(self) -> None:
         #: For each entry, the blocks around it, and its own unless it is part of one of those.

@@ -37,7 +37,17 @@ INHERITED = "inherited "  # from a class of another package: it is offered, but 
 
 _INTERNAL = {"contrib.first_use", "contrib.outages"}
 #: A node makes these, so their constructors are not public.
-_NOT_CONSTRUCTED = {"AsyncCached", "Cached", "CachedMany", "Counter", "Lock", "Namespace", "Subscription", "Watch"}
+_NOT_CONSTRUCTED = {
+    "AsyncCached",
+    "Cached",
+    "CachedMany",
+    "Counter",
+    "Deferred",
+    "Lock",
+    "Namespace",
+    "Subscription",
+    "Watch",
+}
 _TOKEN = "kQ2mVx7TbN4cLw9RfZs1HdJ8pYe5GaU3"
 _TEXTS = ("none", "1", "1MB", "true", "0.1", "lru", "fast", _TOKEN)  # each variable accepts at least one of them
 _REQUESTS = (
