@@ -47,7 +47,7 @@ from crdtcache.cache.watch import Watch
 from crdtcache.cluster.inspector import Inspector
 from crdtcache.cluster.repair_on_request import RepairReport
 from crdtcache.cluster.stats import stats_of
-from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, regions_of, status_json, summary
+from crdtcache.cluster.status import Conflict, Region, conflicts_of, page, regions_of, summary
 from crdtcache.cluster.wait_replicated import Reach, Replicated
 from crdtcache.config.env_and_url import from_env, from_url, in_variables
 from crdtcache.config.ports import read_token
@@ -89,6 +89,7 @@ from crdtcache.process.wait import await_until, wait_until
 from crdtcache.runtime.blocking_calls import as_version
 from crdtcache.runtime.lock import Lock
 from crdtcache.runtime.lookups import Patience
+from crdtcache.runtime.node_status import status_of
 from crdtcache.tuning import Tuning
 from crdtcache.values.custom_codec import Codec
 from crdtcache.values.format import PLAIN
@@ -1642,31 +1643,8 @@ class Node(MutableMapping[K, V]):
         >>> cache.status()["state"], cache.status()["conditions"]
         ('new', [])
         """
-        self._state.use()
-        driver, roles = self._lifecycle.driver, self._assembly.roles
-        replica, host = roles.replica, roles.replica_status()
-        return status_json(
-            name=self.name,
-            origin=self._state.backend.origin,
-            generation=roles.generation,
-            state=self._lifecycle.phase,
-            mode=self._lifecycle.mode,
-            host=roles.host_status(),
-            address=driver.address if driver is not None else "",
-            resp=host["resp"],
-            http=host["http"],
-            advertise=replica.profile.advertise if replica is not None else "",
-            disk=host["disk"],
-            conditions=self._assembly.conditions.current(),
-            clock=self._state.backend.correction,
-            settings=self._assembly.settings.shown(),
-            peers=self.peers,
-            traffic=driver.traffic if driver is not None else {},
-            digest=self.digest(),
-            stats=self.stats(),
-            ready=roles.cluster.can_serve(),
-            partial=replica is None,
-        )
+        assembly = self._assembly
+        return status_of(self._state, assembly.roles, self._lifecycle, assembly.conditions, self.stats)
 
     def _repr_html_(self) -> str:
         """The table that a notebook shows."""

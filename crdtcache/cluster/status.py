@@ -13,10 +13,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from crdtcache.cluster.inspect_key import time_text
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import Key, Version
-from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.report import Peer
-from crdtcache.native import TABLE
-from crdtcache.process.conditions import Condition, conditions_json
+from crdtcache.process.conditions import Condition
 
 if TYPE_CHECKING:
     from crdtcache.network.link import Traffic
@@ -112,62 +110,16 @@ def summary(name: str, cluster: str, region: str, state: str, peers: list[Peer],
     return f"<Node {name} {cluster}/{region} {state} {counts}{'' if lag is None else f' lag {lag} ms'}>"
 
 
-def status_json(
-    *,
-    name: str,
-    origin: int,
-    generation: int,
-    state: str,
-    mode: str | None,
-    host: dict[str, Any] | None,
-    address: str,
-    resp: str,
-    http: str,
-    advertise: str,
-    disk: str | None,
-    conditions: list[Condition],
-    clock: Correction,
-    settings: dict[str, Any],
-    peers: list[Peer],
-    traffic: Mapping[str, Traffic],
-    digest: int,
-    stats: dict[str, int],
-    ready: bool,
-    partial: bool,
-) -> dict[str, Any]:
-    """The whole status as JSON types. Numbers of 64 bits are hex digits, because JSON readers may round them."""
+def peers_json(own_region: str, peers: list[Peer], traffic: Mapping[str, Traffic]) -> dict[str, Any]:
+    """The parts "peers" and "regions" of `Node.status`."""
     return {
-        "name": name,
-        "cluster": settings["cluster"],
-        "region": settings["region"],
-        "zone": settings["zone"],
-        "origin": f"{origin:016x}",
-        "generation": generation,
-        "state": state,
-        "ready": ready,
-        "partial": partial,
-        "mode": mode,
-        "host": host,
-        "address": address,
-        "resp": resp,
-        "http": http,
-        "advertise": advertise,
-        "disk": disk,
-        **conditions_json([*conditions, *lag_conditions(peers)]),
-        "clock": {"corrected_by_ms": clock.ms, "suspect": clock.reason},
-        "table": TABLE,
-        "keys": stats["live"],
-        "bytes": stats["bytes"],
-        "digest": f"{digest:016x}",
         "peers": [
             {**peer._asdict(), "origin": f"{peer.origin:016x}", "send_lag_ms": peer.send_lag_ms} for peer in peers
         ],
         "regions": {
             region: {**found._asdict(), "send_lag_ms": _send_lag(peers, region), **_carried(traffic.get(region))}
-            for region, found in regions_of(settings["region"], peers).items()
+            for region, found in regions_of(own_region, peers).items()
         },
-        "stats": stats,
-        "settings": settings,
     }
 
 
@@ -179,7 +131,7 @@ def _carried(traffic: Traffic | None) -> dict[str, int]:
 
 
 def page(status: Mapping[str, Any]) -> str:
-    """A small table for notebooks, made from the result of `status_json`."""
+    """A small table for notebooks, made from the result of `Node.status`."""
 
     def row(*cells: object, tag: str = "td") -> str:
         return "<tr>" + "".join(f"<{tag}>{escape(str(cell))}</{tag}>" for cell in cells) + "</tr>"
