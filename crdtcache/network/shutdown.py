@@ -52,9 +52,10 @@ async def hand_over(
             await trio.sleep(_POLL_S)
     with lock:
         has_members = any(peer.standing != "left" for peer in replica.report.peers(clock.reading().mono_ns))
+        is_cut_off = replica.handover.is_cut_off()
     if owes() and (has_members or not is_only_seed()):
         _log.warning("closing with unsent writes: peers may lack the latest changes")
-    if not is_done():
+    if is_cut_off or not is_done():
         with lock:
             count = replica.handover.left_behind()
         if count:
@@ -67,7 +68,8 @@ def warn_if_last(replica: Replica, lock: AbstractContextManager[object]) -> None
     """Log that the entries of a cluster end with `replica`, which has no disk, if no connected member stays."""
     with lock:
         in_cluster = replica.links.directory.book.resolved or bool(replica.report.peers())
-        count = replica.table.budget.live if in_cluster and not replica.handover.full_members() else 0
+        is_last = not (replica.handover.full_members() or replica.handover.is_cut_off())
+        count = replica.table.budget.live if in_cluster and is_last else 0
     if count:
         _log.warning(
             "closing as the last connected node of its cluster: %d entries are lost; path= would keep them", count

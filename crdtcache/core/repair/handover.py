@@ -12,6 +12,8 @@ leaves, and waits as long as an answer may take.
 
 Large values follow their writes. So the replica also waits while others fetch them from it.
 
+If the last link breaks during the handover, the replica waits until that member is back, or is known to have ended.
+
 Beside a much larger member, only that one counts. It may have got writes from a third member that had evicted their
 values. So it is sent the keys of the values here, and fetches those that it lacks. That takes a second, in which the
 index here goes on growing, so it is left out if there is no third member.
@@ -30,6 +32,7 @@ from crdtcache.core.compat import full_links
 from crdtcache.core.entry import LIVE, ORIGIN, STAMP, STATE, Key, key_bytes
 from crdtcache.core.gc.memory_limits import is_larger
 from crdtcache.core.link_state import Link
+from crdtcache.core.members.member_list import Member
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.wire.messages import InUse, Leaving
@@ -52,6 +55,7 @@ class Handover:
         """Forget the progress of a handover: the driver has stopped, and may start again."""
         # Link -> when its peer was notified, and how many sessions had compared the maps on it by then.
         self._notified: dict[int, tuple[int, int]] = {}
+        self._latest: dict[int, Link] = {}  # origin -> the last link on which it was notified, even if that has ended
         self._equal_ns: dict[int, int] = {}  # link -> when a later session had left no difference
         # Whether the table has entries that the context does not cover; None until it is checked. If so, only a session
         # can prove that a peer has everything.
@@ -82,6 +86,21 @@ class Handover:
     def full_members(self) -> int:
         """The number of connected members that store all keys, and are not about to leave."""
         return sum(not link.peer.leaves for link in full_links(self._links.values()))
+
+    def is_cut_off(self) -> bool:
+        """Whether the handover has lost its links to all members that stay, and one of these may still run."""
+        return not self.full_members() and bool(self._lost())
+
+    def _lost(self) -> list[Member]:
+        """The members whose links broke during the handover, unless they leave or nothing listens at their address."""
+        members = self._state.members
+        return [
+            member
+            for origin, link in self._latest.items()
+            if (member := members.known.get(origin)) is not None and member.link is None
+            if members.may_return(member) and not link.peer.leaves
+            if (contact := self._book.addresses.get(member.row.advertise)) is None or not contact.vacant
+        ]
 
     @recovering
     def step(self, reading: Reading) -> bool:
@@ -151,6 +170,8 @@ class Handover:
         for link in links:
             if link.number not in self._notified:
                 self._notified[link.number] = now_ns, link.repairs.compared
+                self._latest[link.hello.origin] = link
+                self._answers = -1  # the requests for values ended with the former link, and will come again
                 self._state.send(link, Leaving())
 
     def _has_all(self, link: Link, last: dict[int, int], now_ns: int) -> bool:
@@ -171,14 +192,14 @@ class Handover:
 
         A process that has just become the replica of its host connects anew. A link may also be cut for a moment.
         """
-        if now_ns < self._successor_ns:
+        if now_ns < self._successor_ns or any(not member.claim.gone for member in self._lost()):
             return True
         alive = self._state.members.alive(now_ns)
         return any(member.link is None and now_ns - member.down_ns < _PATIENCE_NS for member in alive)
 
     def left_behind(self) -> int:
-        """The number of values that no connected member accounts for, as far as is known."""
-        lwwmap, links = self._map, self._links.values()
+        """The number of values that no member accounts for, as far as is known. One that was just lost counts."""
+        lwwmap, links = self._map, [*self._links.values(), *(self._latest[each.row.origin] for each in self._lost())]
         reach = {o: max((_reach(link, o) for link in links), default=0) for o in lwwmap.context.frontier}
         unshared = dict.fromkeys(lwwmap.large.unshared(lwwmap.origin))
         return sum(

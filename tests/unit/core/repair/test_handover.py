@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import VALUE
+from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, World
 
 
@@ -155,3 +156,40 @@ def test_a_small_replica_names_its_hot_keys_to_a_larger_one_only_if_it_had_to_ch
         assert world.now_ms < 10_000
         world.run(10)
     assert world["small"].handover._named is has_evicted
+
+
+def cut_in_a_handover() -> World:
+    """The link of "a" breaks when "b" has ten values, and lacks a large one."""
+    world = World("ab", tuning=Tuning())
+    world.link_all()
+    for number in range(10):
+        world.put("a", number, number)
+    world.run(3_000)
+    world.put("a", "page", bytes(200_000))
+    assert not world["a"].handover.step(world.reading("a"))
+    world.cut("a", "b")
+    return world
+
+
+def test_a_handover_goes_on_when_its_only_link_is_back_after_seconds():
+    world = cut_in_a_handover()
+    assert not handed_over(world, "a", 3_000)
+    world.link("a", "b")
+    assert handed_over(world, "a")
+    assert world.get("b", "page") == bytes(200_000)
+    assert not world["a"].handover.is_cut_off()
+
+
+def test_a_handover_whose_link_stays_away_counts_only_what_the_member_lacks():
+    world = cut_in_a_handover()
+    assert handed_over(world, "a", 60_000)
+    assert world["a"].handover.is_cut_off()
+    assert world["a"].handover.left_behind() == 1
+
+
+def test_a_handover_does_not_wait_for_a_member_at_whose_address_nothing_listens():
+    world = cut_in_a_handover()
+    world.run(1_000)
+    world["a"].links.dial_failed(world["b"].profile.advertise, world.reading("a"), vacant=True)
+    assert handed_over(world, "a", 0)
+    assert not world["a"].handover.is_cut_off()
