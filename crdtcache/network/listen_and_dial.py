@@ -287,6 +287,11 @@ class Listener:
         with self._lock:
             return bool(self.found) and self._replica.joining.ready and not self._other_seeds()
 
+    def has_no_other_seed(self) -> bool:
+        """Whether every seed is this node. Unlike `only_itself`, it may be so before the node has dialled them."""
+        with self._lock:
+            return bool(self.found) and self._other_seeds() <= {self.address}
+
     def _other_seeds(self) -> set[str]:
         """The seeds that are not this node. Call it with the lock.
 

@@ -303,11 +303,13 @@ def test_a_successor_on_a_lone_host_does_not_miss_its_predecessor():
             eventually(lambda: successor.status()["conditions"] == alone)
 
 
-def test_a_node_that_is_its_only_seed_closes_without_a_warning_of_unsent_writes(caplog):
+@pytest.mark.parametrize("is_ready", [True, False])
+def test_a_node_that_is_its_only_seed_closes_without_a_warning_of_unsent_writes(caplog, monkeypatch, is_ready):
+    if not is_ready:
+        monkeypatch.setattr("crdtcache.core.members.readiness.Joining._has_searched", lambda *_: False)
     own = f"127.0.0.1:{free_port()}"
     with make([own], listen=own) as node:
-        assert node.wait_ready()
-        eventually(lambda: node._lifecycle.driver.names_only_itself)
+        eventually(lambda: node.wait_ready(0) if is_ready else node._lifecycle.driver._listener.found)
         node["a"] = 1
     assert "unsent writes" not in caplog.text
     assert "1 entries are lost" in caplog.text
