@@ -6,6 +6,7 @@ A node that has been ready stays ready while it runs, also without peers, becaus
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Final
 
@@ -38,6 +39,8 @@ class ReplicaReadiness:
     ) -> None:
         #: Set while the replica serves followers. Those of its host count as connected peers.
         self.upstream: Upstream | None = None
+        #: Whether the former replica still has the folder, which is the only way for its entries to come.
+        self.awaits_folder: Callable[[], bool] = lambda: False
         self._replica, self._lock, self._run, self._has_seeds = replica, lock, run, has_seeds
         self._crashed: str | None = None  # from `take_over` until `restart`: the name of a killed upstream, or ""
         self._takes_over = self._was_ready = self._begun = False
@@ -75,6 +78,8 @@ class ReplicaReadiness:
         driver = self._run.driver
         if self._crashed is not None or (driver is not None and not driver.running):
             return False  # it failed and is started again: nothing arrives here
+        if self._takes_over and self._is_young() and self.awaits_folder():
+            return False
         behind = self._is_paused()
         with self._lock:
             replica = self._replica
@@ -122,7 +127,7 @@ class ReplicaReadiness:
         return time.monotonic() - self._started < BOOTSTRAP_S
 
     def _is_taking_over(self) -> bool:
-        """Whether entries of the former replica may still come: from the members, or from its followers' queues."""
+        """Whether entries of the former replica may still come: from members, its followers' queues or its disk."""
         with self._lock:
             awaits = self.upstream is not None and self.upstream.barriers.awaits_writes(self._clock.reading())
             self._takes_over = self._crashed is not None or (self._is_young() and (awaits or not self.can_serve()))

@@ -108,6 +108,11 @@ class Roles:
         return self.settings.follow or bool(self.sharing)
 
     @property
+    def _is_isolated(self) -> bool:
+        """Whether the node has neither a port nor peers, so that no link leads from one replica to its successor."""
+        return self.settings.listen is None and not self.settings.peers
+
+    @property
     def needs_trio(self) -> bool:
         """Whether the node may run a replica, or ports for clients."""
         settings = self.settings
@@ -165,6 +170,8 @@ class Roles:
         if saver is not None:
             saver.inherits = was_ready and not killed and bool(settings.one_copy_per_host)
         readiness = ReplicaReadiness(replica, state.lock, run, state.clock, has_seeds=bool(settings.peers))
+        if saver is not None and self._is_isolated:
+            readiness.awaits_folder = lambda: saver.state == "standby"
         readiness.take_over(killed, was_ready=was_ready)  # first: lookups ask `cluster` without the lock
         commit = saver.commit if saver else None
         self._replica_view = ReplicaView(
@@ -257,6 +264,7 @@ class Roles:
         if peers:
             replica.persistence.inherit_members()
         members = [_row(peer) for peer in peers[bool(killed) :] if _is_member(peer)]
+        members = [row for row in members if row.advertise or not self._is_isolated]
         replica.links.meet(members, self._state.clock.reading())
         if peers and peers[0].name == killed:
             replica.links.note_ended(peers[0].origin)
@@ -407,11 +415,13 @@ class Roles:
             host_lock.release()
         with lock:
             retirement = Retirement(server.upstream, _now_ns(), int(seconds * 1e9))
+            if self._is_isolated:  # the successor cannot bootstrap from here, and may be waiting for the folder
+                server.upstream.retire(dismiss=True)
 
         def step() -> bool:
             # A follower takes the host lock and then hangs up. Read under `lock`, it is always seen as one of the two.
             with lock:
-                successor = host_lock.holder() if host_lock is not None else ""
+                successor = host_lock.holder() if host_lock is not None and not self._is_isolated else ""
                 is_done = retirement.step(_now_ns(), successor)
                 if is_done and self.replica is not None and server.upstream.succession(successor) == "bootstrapping":
                     self.replica.handover.await_successor(self._state.clock.reading())  # it may not be connected yet

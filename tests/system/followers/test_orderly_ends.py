@@ -36,6 +36,21 @@ def test_the_entries_outlive_the_container_that_started_the_replica(host, listen
             assert second("[cache.fetch(key, None, 60) for key in range(100)]") == ["Ada"] * 100
 
 
+@pytest.mark.parametrize("sharing", [True, "process"])
+def test_a_successor_without_a_port_waits_for_the_folder_and_not_for_a_link(host, sharing):
+    settings = {"listen": None, "path": str(host / "saved"), "one_copy_per_host": sharing}
+    with Worker(host, maxsize=200, **settings) as old:
+        assert old("cache.wait_ready(60) and cache.set('session', 'Ada')")
+        former = old("cache.status()['host']['full_node']")
+        with Worker(host, maxsize=201, **settings) as new:
+            assert new("cache.wait_ready(60)")
+            print("sys.exit(cache.close())", file=old.process.stdin, flush=True)
+            eventually(lambda: new("cache.status()['host']['full_node']") not in (former, ""))
+            assert new("cache.fetch('session', None, 60)") == "Ada"
+            assert new("cache.wait_ready(60)")
+            assert former not in new("[peer.name for peer in cache.peers]")
+
+
 def test_the_replica_hands_over_for_as_long_as_close_allows(host):
     address = f"127.0.0.1:{free_port()}"
     with (
