@@ -77,7 +77,8 @@ def bid_count(
     replica: Replica, key: Key, number: int, expires_at: int, reading: Reading, *, as_value: bool
 ) -> Bid | None:
     """Begin a counter with `number` unless `key` is visible. Call it under the lock."""
-    if as_value or replica.operations.entry(key, reading) is not None:  # only a value replaces an invalid one
+    # An entry here has an invalidated tag. Only a value can replace it; an increment would add to it.
+    if as_value or replica.operations.entry(key, reading) is not None:
         bid = bid_value(replica.operations, key, number, expires_at, reading, pin=True)
         return bid and bid._replace(counted=number)
     replica.operations.add(key, number, expires_at, reading)
@@ -150,7 +151,7 @@ class Election:
 
     def cancel(self) -> None:
         """Take the bid back, because the candidate will not learn whether it has won."""
-        with suppress(NotSaved):  # it must not replace the cancellation
+        with suppress(NotSaved):  # a disk error must not mask the caller's cancellation
             self._change(partial(retract, self._replica, self._bid), False)
 
     def _decide(self) -> bool:
@@ -179,5 +180,5 @@ class Election:
 
 
 def _rank(part: Entry) -> tuple[bool, int, int]:
-    """A number that was set comes first, then the registers in the order in which they were begun."""
+    """The sort key of a counter's parts: a number that was set comes first, then the registers, the oldest first."""
     return part[STATE] == COUNT, part[AS_OF], part[ORIGIN]

@@ -53,7 +53,7 @@ def answer(node: Any, loads: Loads, request: object) -> dict[str, Any]:
 
 
 def _node(node: Any, _request: dict[str, Any]) -> dict[str, Any]:
-    """`full_node`: the name of the node that stores all keys for this one, or ""."""
+    """A short description of the node. `full_node` is the name of its replica if it is a follower, else ""."""
     host = node.status()["host"] or {}
     return {
         "name": node.name,
@@ -176,12 +176,12 @@ _REQUESTS: dict[str, Callable[[Any, dict[str, Any]], dict[str, Any]]] = {
 
 
 def _key(key: Any) -> Any:
-    """A key as JSON has it: a tuple is a list there."""
+    """Turn a key from JSON into a key of the cache: lists become tuples."""
     return tuple(map(_key, key)) if isinstance(key, list) else key
 
 
 def _shown(value: object) -> object:
-    """`value` if JSON has it, else what Python writes for it."""
+    """`value` if JSON can represent it, else its `repr`."""
     try:
         json.dumps(value, allow_nan=False)
     except (TypeError, ValueError, RecursionError):

@@ -53,7 +53,11 @@ class FollowerView:
         return [peer._replace(connected=False, lag_ms=None) for peer in others]
 
     def handler_candidates(self) -> list[int]:
-        """Who may run `scope="one"` handlers: the replicas, while it has one. A deputy stands in for its upstream."""
+        """The origins among which one runs a `scope="one"` handler, or none if this follower never does.
+
+        A follower leaves that to the replicas, unless it has no upstream, or is the worker that runs handlers on behalf
+        of its host's replica process (the deputy).
+        """
         attachment = self.connection.attachment
         if attachment.host.get("deputy"):
             return [peer.origin for peer in attachment.peers if peer.connected and (peer.address or not peer.indirect)]
@@ -84,7 +88,10 @@ class FollowerView:
         return None if reply is None else list(reply)
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
-        """All replicas have the same cursors, so a scan goes on after a change of upstream."""
+        """One step of a scan at the upstream.
+
+        All replicas use the same cursors, so it survives a change of upstream.
+        """
         reply = self.connection.rpc("scan", cursor, count, prefix)
         return (0, self._cached_keys(prefix)) if reply is None else (reply[0], list(reply[1]))
 
@@ -110,7 +117,7 @@ class FollowerView:
         return [(key, Version(*kept), Version(*lost)) for key, kept, lost in self.connection.rpc("conflicts") or ()]
 
     def conditions(self) -> list[Condition]:
-        """None: a follower that is full forgets keys, and asks for them again."""
+        """No conditions: a follower that is full just forgets keys, and asks for them again."""
         return []
 
     # ---- readiness ------------------------------------------------------------------------------------------------
@@ -130,7 +137,7 @@ class FollowerView:
 
     def _unsure_for(self) -> float:
         """For how many seconds it has not been ready, counted from the first check that noticed it."""
-        since_s = self._unsure_s = self._unsure_s or now()  # another thread may find it ready meanwhile
+        since_s = self._unsure_s = self._unsure_s or now()  # a local copy, as another thread may reset the field
         return now() - since_s
 
     def note_frames(self) -> None:
@@ -172,7 +179,7 @@ class FollowerView:
         """The state of the upstream, as far as it answers."""
         connection, attachment = self.connection, self.connection.attachment
         if not self._is_ready():
-            with self.lock:  # a takeover stops the connection long before it sets the successor
+            with self.lock:  # under the lock, because a takeover sets these two at different moments
                 successor, running = self.successor, connection.running
             if successor is not None:
                 return successor.readiness()

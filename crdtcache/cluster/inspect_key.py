@@ -10,7 +10,8 @@ from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VA
 from crdtcache.core.report import Peer
 from crdtcache.followers.protocol.lent_origins import is_lent_by
 
-_DELETED_SOON_MS = 1_000  # an adapter deletes the key after a value was refused
+# A delete this soon after a refused value is taken to be the adapter's own, so `inspect` still reports the refusal.
+_DELETED_SOON_MS = 1_000
 
 
 def sentence(

@@ -72,7 +72,7 @@ class Repairing:
             if found is None:  # its link is gone
                 self._failed += 1
                 self._next()
-            elif not found[0]:  # a session that the peer has opened meanwhile is waited for; then comes this one
+            elif not found[0]:  # no session runs on this link; one that the peer has opened must end first
                 _, link, compared = found
                 if self._asked is not None and self._asked[0] == link and self._asked[1] < compared:
                     self._done += 1

@@ -21,8 +21,8 @@ from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.process.conditions import Condition
 
-_ALL_SILENT: Final = 3  # times `silent_ms` until it counts that no other host answers
-_ONE_SILENT: Final = 10  # the same for one seed among others
+_ALL_SILENT: Final = 3  # that no other host answers is reported after this many `silent_ms`
+_ONE_SILENT: Final = 10  # a single silent seed is reported after this many
 _MOST_NAMED: Final = 3
 
 
@@ -101,7 +101,8 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
     if budget.max_bytes is None:
         return found
     limit = f"max_bytes={budget.max_bytes}"
-    far_above = 4 * budget.bytes > 5 * budget.max_bytes  # a key GC round takes a moment, and writes go on meanwhile
+    # Allow a quarter above the limit, because writes go on while a key GC round runs.
+    far_above = 4 * budget.bytes > 5 * budget.max_bytes
     if far_above and not budget.evicts() and not has_many_counters(budget):
         text = (
             f"{limit} is exceeded: {budget.sizes[GHOST]} bytes are keys of evicted values, which other members have in "

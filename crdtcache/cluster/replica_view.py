@@ -39,7 +39,7 @@ class Changer(Protocol):
 class ReplicaView:
     """A replica's view.
 
-    `former` is this process's state as a follower, before it took over.
+    `follower_state` is this process's state as a follower, before it took over.
 
     `commit`: `Saver.commit`, if the replica has a disk.
     """
@@ -142,7 +142,7 @@ class ReplicaView:
             return list(self._replica.report.journal.conflicts)
 
     def conditions(self) -> list[Condition]:
-        """A line for each lack of memory, and for being cut off."""
+        """The conditions that say that this replica is cut off, or short of memory."""
         with self._lock:
             reading = self._clock.reading()
             return [*isolation_of(self._replica, reading.mono_ns), *pressure_of(self._replica, reading.wall_ms)]
@@ -346,7 +346,11 @@ class ReplicaView:
     def _elect_for(
         self, served: FollowerState, key: Key, value: Value, expires_at: int, counter: bool | None
     ) -> Wait[object]:
-        """`counter` is None for a value without a pin. An upstream of release 0.3.0 takes no further argument."""
+        """Run a confirmed `add` for a follower.
+
+        `counter=None` means a value without a pin. That is no separate argument, because an upstream of release 0.3.0
+        would refuse one.
+        """
         check_numbers(expires_at, bits=54)
         if counter and value.__class__ is not int:
             raise ValueError("a counter begins with a whole number")
@@ -378,5 +382,5 @@ class _Swept:
         return not more and self._is_ready()
 
     def result(self) -> object:
-        """The list."""
+        """Compute the reply, now that the expired entries are gone."""
         return self._result()

@@ -55,7 +55,7 @@ class Cluster(Protocol):
         ...
 
     def handler_candidates(self) -> list[int]:
-        """The origins among which one runs a handler with `scope="one"`; this node's first, or none."""
+        """The origins among which one runs a `scope="one"` handler, this node's first. Empty if it is no candidate."""
         ...
 
     def digest(self) -> int:
@@ -91,7 +91,7 @@ class Cluster(Protocol):
         ...
 
     def conditions(self) -> list[Condition]:
-        """A line for each lack of memory, and for being cut off."""
+        """The conditions that say that this node is cut off, or short of memory."""
         ...
 
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Wait[Replicated]:

@@ -21,7 +21,7 @@ from crdtcache.process.clocks import TimeSource
 BOOTSTRAP_S: Final = 10.0
 """The longest that lookups and clients of the ports wait for a bootstrap."""
 
-_TRUSTED_S: Final = 0.1  # between two checks for a pause; far shorter than one
+_TRUSTED_S: Final = 0.1  # how long the finding "not paused" is reused; far shorter than any pause
 _READY, _JOINED = Readiness.READY, JoinStage.READY  # faster than attributes of enums, and each `fetch` comes here
 
 
@@ -60,9 +60,9 @@ class ReplicaReadiness:
     def take_over(self, crashed: str, *, was_ready: bool) -> None:
         """Note that the node was a follower, and must bootstrap.
 
-        `was_ready`: its upstream was, so it knows the members.
+        `was_ready` says that its upstream was ready, so the node already knows the members.
 
-        `crashed`: that upstream, if it was killed. Others learn only later that it has ended.
+        `crashed` is the name of that upstream if it was killed. Other members learn of that only later.
         """
         self._crashed = crashed if was_ready else None
         self._takes_over = was_ready
@@ -87,7 +87,8 @@ class ReplicaReadiness:
             joined = replica.joining.ready if driver is not None else not self._has_seeds
             rows = replica.report.frontier  # a peer has no row here until a session has transferred its entries
             whole = all(peer.origin in rows or peer.partial for peer in up)
-            # Without seeds it joins at once.
+            # A node without seeds counts as joined at once. If peers have called it, it must also have caught up with
+            # them.
             settled = not up or self._has_seeds or (whole and replica.report.caught_up())
             self._was_ready = self._was_ready or (joined and settled)
             enough = joined or min_peers == 0 or (coverage < 1.0 and replica.joining.has_source())
@@ -134,7 +135,10 @@ class ReplicaReadiness:
             return self._takes_over
 
     def _is_paused(self) -> bool:
-        """The calling thread must find that out by itself, because it may run before the network thread does."""
+        """Whether the replica is behind after a pause.
+
+        The calling thread checks the clock itself, because it may resume before the network thread does.
+        """
         at = time.time()
         if 0.0 <= at - self._current_s < _TRUSTED_S:
             return False

@@ -26,7 +26,7 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable, now
 
 Reach = Literal["one", "region", "majority", "regions", "all"] | int
-"""How far a write is to get before a wait is over; a number: so many other nodes."""
+"""How far a write must get before a wait is over. A number means that many other nodes."""
 
 _ASK_S = 0.25  # the delay before the first repeated request for acks; each further one doubles it
 _REMIND_S = 0.02  # the least time between two reminders; later it is half of the time that the wait has taken
@@ -196,7 +196,8 @@ class AckWait:
             if not ok and self._stalled is not None and self._asks and self._versions is not None:
                 for node in (*(peer.origin for peer in self._awaited()), *(each.number for each in self._lagging)):
                     self._stalled.setdefault(node, self._versions)
-                self._remind(self._versions)  # later waits skip them until they answer, and may end before any reminder
+                # Remind them once more. Later waits skip them until they answer, and may end before sending a reminder.
+                self._remind(self._versions)
             acked, missing = [peer.name for peer in self._acked], [peer.name for peer in self._missing]
             missing += [follower.name for follower in self._lagging]
             result = Replicated(ok, acked, missing, now() - self._began, "" if ok else self._why())
@@ -252,7 +253,7 @@ class AckWait:
         if not met and not self._lagging:
             return "no other node is known to be up"
         if self._to.__class__ is int and self._to > met:
-            more = self._caller is not None  # this replica counts
+            more = self._caller is not None  # for a follower, this replica counts as one of the other nodes
             to, met = self._to + more, met + more
             return f"to={to}, and only {met} other {'node is' if met == 1 else 'nodes are'} known to be up"
         connected = {peer.origin for peer in self._replica.report.connected()}

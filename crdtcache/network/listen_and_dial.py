@@ -45,8 +45,8 @@ from crdtcache.tuning import Tuning
 OnLink: TypeAlias = Callable[[Admitted, str | None], None]
 """Takes a link after its handshake, and the address that was called; None if the link was accepted."""
 
-_MOST_RESOLVERS = 4  # threads, including those that wait for a dead name server
-_INHERIT_S = 1.0  # between two checks whether a taken port is free
+_MOST_RESOLVERS = 4  # the most threads for name lookups, including those stuck on a dead name server
+_INHERIT_S = 1.0  # the interval between checks whether a taken port has become free
 _ENDING_S = 0.5  # a node that ends does not answer any more, and frees its port within this time
 
 _log = logging.getLogger("crdtcache")
@@ -139,7 +139,7 @@ class Listener:
             self._replica.profile.advertise = advertise
             self._unasked = not self.shared  # the owner of the port looks for neighbours, and the others wait for it
             self._replica.joining.doubt("neighbours", holds=self._unasked)
-            # Not only in `_find_seeds`: this node may end before that runs.
+            # `_find_seeds` does this too, but a short-lived node may stop before that task runs.
             if self._near and not self._seeds and (self._parent or not WORKER):
                 self._replica.links.learn_seeds(self._near, self._clock.reading())
 
@@ -195,7 +195,7 @@ class Listener:
                 try:
                     await trio.sleep_forever()
                 finally:
-                    self._nursery = None  # before its last task ends: after that it takes no new one
+                    self._nursery = None  # at once, because a nursery that is closing accepts no new task
         finally:
             for listener in self._listeners:
                 with trio.CancelScope(shield=True):
@@ -298,7 +298,8 @@ class Listener:
         A parent does not count beside another seed: it may have ended for good, as the former replica of a host has.
         """
         seeds = set(self._replica.links.directory.book.seeds())
-        is_extra = len(self.found) > 1 and self.found.count(self._parent) == 1  # twice: it is also a given seed
+        # An address that is listed twice is both the parent and a configured seed, and so stays.
+        is_extra = len(self.found) > 1 and self.found.count(self._parent) == 1
         return seeds - {self._parent} if is_extra else seeds
 
     def look_for_neighbours(self) -> None:
@@ -419,7 +420,8 @@ async def _await_neighbours(replica: Replica, lock: AbstractContextManager[objec
     port, and its seed is itself. It is empty, and the other workers have the entries.
     """
     names: set[str] = set()
-    with suppress(OSError, ValueError, RuntimeError):  # the folder may belong to another user; no more threads
+    # The folder of the control sockets may belong to another user, or no thread can be started.
+    with suppress(OSError, ValueError, RuntimeError):
         if tcp_sockets.REPLACEMENT.get() is None:  # otherwise no other process can call
             found = await trio.to_thread.run_sync(nodes, replica.profile.cluster, abandon_on_cancel=True)
             names = {node["name"] for _, node in found if not node.get("follows")} - {replica.name}

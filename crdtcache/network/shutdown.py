@@ -12,7 +12,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
 
 GOODBYE_S = 0.8  # a stop takes at most this time if no peer is connected; so an exit stays below 1 s
-STOP_S = 8.8  # and at most this time if one is
+STOP_S = 8.8  # the longest time of a stop if a peer is connected
 _POLL_S = 0.005
 
 _log = logging.getLogger("crdtcache")
@@ -42,7 +42,7 @@ async def hand_over(
         wake()
         return done
 
-    last_s = 0.25 * min(seconds, GOODBYE_S)  # to close the links
+    last_s = 0.25 * min(seconds, GOODBYE_S)  # the time that is reserved for closing the links
     end = trio.current_time() + seconds - last_s
     with trio.move_on_after(3 * last_s):
         while owes(expected=True):  # noqa: ASYNC110 - there is no event for it, and this runs only once

@@ -1,4 +1,4 @@
-"""Calls at the end of a process, also if it ends by `os._exit`.
+"""Runs cleanup calls when a process ends, even if it ends by `os._exit`.
 
 Forked workers end that way: those of RQ, Celery, `socketserver` and `multiprocessing`. They skip the functions of
 `atexit`, and would take their last writes along. So would uvicorn.
@@ -32,10 +32,11 @@ from crdtcache.process.platforms import now
 
 _LAST_S: Final = 1.0
 _EXIT_S: Final = 10.0  # the longest that `os._exit` waits for the calls; nearly always some ms
-_calls: Final[dict[Callable[[], object], int]] = {}  # with the pid that asked for each; the last one is made first
-_locks: Final[weakref.WeakSet[Any]] = weakref.WeakSet()  # that the calls need
+# The cleanup calls, each with the pid that registered it. They run in reverse order.
+_calls: Final[dict[Callable[[], object], int]] = {}
+_locks: Final[weakref.WeakSet[Any]] = weakref.WeakSet()  # the locks that the cleanup calls take
 _hooked: Final[list[object]] = []
-_finalizers: Final[dict[Callable[[], object], Any]] = {}  # of `multiprocessing`, by the call
+_finalizers: Final[dict[Callable[[], object], Any]] = {}  # the `multiprocessing` finalizer of each call
 _ends: Final[weakref.WeakSet[_End]] = weakref.WeakSet()  # the one that `atexit` holds
 
 
@@ -51,7 +52,8 @@ class _End:
             _make_calls()
 
     def __del__(self) -> None:
-        # It is not called if it was registered during the exit. A child of `multiprocessing` releases it at its start.
+        # `__call__` does not run if this was registered during the exit, so check the main thread too. A child of
+        # `multiprocessing` frees this object at its start, and must not make the calls then.
         if self._called or not threading.main_thread().is_alive():
             _make_calls()
 
@@ -60,7 +62,7 @@ def _make_calls() -> None:
     while _calls:
         try:
             call, _ = _calls.popitem()
-        except KeyError:  # another thread has taken it back
+        except KeyError:  # another thread has just removed the last call
             return
         try:
             call()

@@ -30,7 +30,7 @@ from crdtcache.process.platforms import close_here, missing_poller
 
 
 class Forked(Protocol):
-    """A node, as far as a fork concerns it."""
+    """The interface through which a node takes part in a fork."""
 
     def before_fork(self) -> list[Any]:
         """Returns the locks to hold during the fork. Then nothing changes, nor is it half changed."""
@@ -41,7 +41,7 @@ class Forked(Protocol):
         ...
 
     def after_fork(self) -> None:
-        """In the child."""
+        """Called in the child after the fork."""
         ...
 
 
@@ -51,7 +51,7 @@ def _cleared_in_children() -> MutableSequence[int]:
     if hasattr(mmap, "MAP_PRIVATE") and hasattr(mmap, "MAP_ANONYMOUS"):
         page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         with suppress(OSError):
-            page.madvise(18)  # MADV_WIPEONFORK, which the module does not name
+            page.madvise(18)  # MADV_WIPEONFORK, for which `mmap` has no constant
     page[0] = 1
     return page  # type: ignore[no-any-return]
 
@@ -83,7 +83,7 @@ _abandoned: list[object] = []
 
 def watch_forks(node: Forked) -> None:
     """Call `node.after_fork()` in each child from now on, for as long as `node` exists."""
-    notice()  # first, because this node is no copy of one in the parent
+    notice()  # handle an unnoticed fork first, so that this new node is not treated as inherited
     _nodes.add(node)
     if not _registered and hasattr(os, "register_at_fork"):
         # `before_fork` imports the network code, which needs this module. It registers fork hooks itself: if that
@@ -112,7 +112,7 @@ def close_in_children(sock: Any) -> None:
 def notice() -> None:
     """Make each node a member of its own if this is a child that did not do so yet."""
     with _noticing:  # other threads wait for the one that does it
-        if noticed_pid == [os.getpid()]:  # also for the calls that come back here from `after_fork`
+        if noticed_pid == [os.getpid()]:  # this also stops recursion from `after_fork`
             return
         noticed_pid[0] = os.getpid()
         rng.seed()
@@ -127,7 +127,11 @@ def notice() -> None:
 
 
 def _close_in_child(sock: Any) -> None:
-    """Greenlets survive a fork, and gevent aborts if one waits for a closed descriptor. So there it gets /dev/null."""
+    """Close an inherited socket.
+
+    Under gevent its descriptor is pointed at /dev/null instead: greenlets survive a fork, and gevent aborts if one
+    waits on a closed descriptor.
+    """
     if not missing_poller():
         close_here(sock)
     elif (number := sock.detach()) >= 0:
@@ -136,7 +140,7 @@ def _close_in_child(sock: Any) -> None:
 
 
 def free(lock: Any) -> bool:
-    """In a child: free `lock`, an RLock, if a thread holds it that is not in this process; whether one did."""
+    """In a child: free the RLock `lock` if a thread of the parent held it. Returns whether one did."""
     if lock.acquire(timeout=1.0):
         lock.release()
         return False
@@ -180,7 +184,7 @@ def _hold(locks: list[Any]) -> list[Any]:
             locks.remove(lock)
             locks.insert(0, lock)
             _release(held)
-    except BaseException:  # of a signal handler; Python prints it, and forks all the same
+    except BaseException:  # raised by a signal handler; Python prints it, and forks anyway
         _release(held)
         raise
     return held

@@ -32,7 +32,7 @@ def harmless(text: str) -> str:
 
 
 class HarmlessFormatter(logging.Formatter):
-    """A message may quote a stranger, and stays one line. Only a traceback has more."""
+    """Escapes control characters, since a message may quote untrusted text. Only a traceback has several lines."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802, D102 - the name is that of `logging`
         return harmless(super().formatMessage(record))

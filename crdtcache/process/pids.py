@@ -17,7 +17,7 @@ Without /proc the time is 0.
 _FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC of Linux
 _PREFORK: Final = ("gunicorn.arbiter", "uwsgi", "billiard")  # modules of servers that fork their workers
 _RELOADED: Final = ("RUN_MAIN", "WERKZEUG_RUN_MAIN")  # the reloaders of Django and Flask set these for their child
-_STATE, _SESSION, _FLAGS, _START = 0, 3, 6, 19  # among the fields of /proc/PID/stat after the name
+_STATE, _SESSION, _FLAGS, _START = 0, 3, 6, 19  # positions in /proc/PID/stat, counted after the name
 
 
 def _has_proc() -> bool:
@@ -92,7 +92,7 @@ def _is_reloaded_by(parent: int) -> bool:
 
 
 def _runs_same_program(parent: int) -> bool:
-    """False for the process that has adopted an orphan."""
+    """Whether `parent` runs the same executable. One that has merely adopted this process does not."""
     try:
         return Path(f"/proc/{parent}/exe").readlink() == Path("/proc/self/exe").readlink()
     except PermissionError:  # a master that runs as root

@@ -29,7 +29,7 @@ POSIX: Final = hasattr(os, "fork")
 
 
 class Unsupported(OSError):
-    """Fault: none: this operating system lacks a feature. State: nothing was done. Do: see the message."""
+    """Raised when this operating system lacks a feature. Nothing was done, and the message names an alternative."""
 
 
 # ---- clocks ---------------------------------------------------------------------------------------------------------
@@ -38,7 +38,7 @@ class Unsupported(OSError):
 def suspended_ns() -> int:
     """For how long `time.monotonic` has been stopped while the machine slept, plus a constant.
 
-    It may be too small by the time between two lines. On Windows that clock does not stop.
+    The result may be slightly too small, because two clocks are read in turn. On Windows the clock does not stop.
     """
     clocks = vars(time)
     for goes_on, stops in (("CLOCK_BOOTTIME", "CLOCK_MONOTONIC"), ("CLOCK_MONOTONIC_RAW", "CLOCK_UPTIME_RAW")):
@@ -98,7 +98,7 @@ def open_files() -> int:
 # ---- sockets --------------------------------------------------------------------------------------------------------
 
 RESET_ON_CLOSE: Final = struct.pack("hh" if hasattr(socket, "SIO_KEEPALIVE_VALS") else "ii", 1, 0)
-"""The value of SO_LINGER with which `close` sends a reset. The numbers of Winsock are short."""
+"""The value of SO_LINGER with which `close` sends a reset. On Windows its fields have 16 bits."""
 
 _credentials = struct.Struct("3i")  # process, user, group
 
@@ -216,7 +216,7 @@ def apart_from_terminal() -> dict[str, Any]:
 
 
 def ask_with_gil(file: int, question: bytes, wait_ms: int) -> tuple[int, bytes]:
-    """Write a short `question` to a socket, and read what comes within `wait_ms`. Returns the bytes sent, and these.
+    """Write a short `question` to a socket, and wait `wait_ms`. Returns the number of bytes sent, and the answer.
 
     The thread keeps the GIL. Beside a busy thread, it would wait for a switch interval after each system call. Without
     ctypes, and after an error, less or nothing is done: the caller goes on in the usual way.

@@ -34,7 +34,7 @@ _SUPERVISORS: Final = {  # module -> the function in which its main thread waits
 }
 _INNER: Final = ("<listcomp>", "<dictcomp>", "<setcomp>", "<genexpr>")  # code inside of other code
 _POLL_S: Final = 0.2
-_MOST_POLLS: Final = 100  # 20 s from `start()` until the server runs
+_MOST_POLLS: Final = 100  # watch for 20 s after `start()`, by when a development server runs
 
 
 class Closable(Protocol):

@@ -89,7 +89,8 @@ class Blocking(Generic[T]):
 
     async def await_(self) -> None:
         """Make the call in a worker thread."""
-        first = threading.Lock()  # of the call's return and the cancellation, the second one finds it taken
+        # The call's return and the cancellation each try to take this lock. Whichever comes second runs `undo`.
+        first = threading.Lock()
 
         def undo_if_second() -> None:
             if not first.acquire(blocking=False):

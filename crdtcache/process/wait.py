@@ -30,12 +30,15 @@ from crdtcache.process.platforms import now
 __all__ = ["StartOnUse", "Waiters", "Wakeable", "await_until", "now", "wait_until"]
 
 T = TypeVar("T")
-S = TypeVar("S", bound=tuple[Callable[[], None], Any])  # a sleeper: the function that wakes it, and what sleeps
+# A sleeper: a function that wakes it, and the object to sleep on.
+S = TypeVar("S", bound=tuple[Callable[[], None], Any])
 
-_SHORTEST_S, _LONGEST_S = 0.0002, 0.01  # between two polls
+_SHORTEST_S, _LONGEST_S = 0.0002, 0.01  # the bounds of the pause between two polls
 _WOKEN_S: Final = 0.002  # the shortest pause of a wait that events wake
-_WAKES: Final = 16  # a busy link wakes a wait so often at once, and then once in `_LONGEST_S`; more would cost time
-_LINGER_S: Final = 1.0  # the alarm thread ends if there was no task to wake for so long
+# Events wake one wait at once this many times, and after that only once per `_LONGEST_S`. On a busy link, more would
+# waste CPU.
+_WAKES: Final = 16
+_LINGER_S: Final = 1.0  # the alarm thread ends if there was no task to wake for this long
 
 
 class Waiters:
@@ -148,7 +151,7 @@ class _Alarm:
         self.process = os.getpid()
         self._changed = threading.Condition()
         self._due: list[tuple[float, int, Callable[[], None]]] = []
-        self._numbers = itertools.count()  # two functions cannot be compared
+        self._numbers = itertools.count()  # the heap's tie-breaker, since functions cannot be compared
         self._runs = False
 
     def add(self, pause: float, wake: Callable[[], None]) -> None:

@@ -296,7 +296,7 @@ class Roles:
 
     def _keep_apart(self, error: Exception) -> None:
         if self._host_lock is not None:
-            self._host_lock.release()  # to a process that can serve
+            self._host_lock.release()  # so that a process which can serve takes it
             self.sharing_failure = (
                 f"this process cannot share a copy with others of this host, so it holds all entries itself: {error}"
             )
@@ -370,7 +370,9 @@ class Roles:
         else:
             assert self.replica is not None
             assert self._replica_view is not None
-            if self._expected and self._server is not None:  # a replica process opens to them only after its disk
+            # Restart the wait for the former replica's followers. A replica process accepts them only after it has read
+            # its disk.
+            if self._expected and self._server is not None:
                 with self._state.lock:
                     self.upstream.barriers.expect(self._expected, self._state.clock.reading())
             self._replica_view.tracker.restart()
@@ -419,7 +421,8 @@ class Roles:
                 server.upstream.retire(dismiss=True)
 
         def step() -> bool:
-            # A follower takes the host lock and then hangs up. Read under `lock`, it is always seen as one of the two.
+            # A successor first takes the host lock, and then hangs up. Under `lock`, it is therefore seen either as a
+            # follower or as the holder.
             with lock:
                 successor = host_lock.holder() if host_lock is not None and not self._is_isolated else ""
                 is_done = retirement.step(_now_ns(), successor)
@@ -440,7 +443,7 @@ class Roles:
             storage.close()
 
     def reset(self, parent: str | None, *, half_changed: bool) -> None:
-        """In a forked child: become another process. `parent`: its address, if that ran."""
+        """Give the node a new identity in a forked child. `parent` is the parent's address, if that was running."""
         name = self.settings.name.removesuffix(f"-{os.getppid()}")  # a default name ends with the pid
         self.settings = settings = replace(self.settings, name=f"{name}-{os.getpid()}")
         connection, served = self.connection, self._server is not None

@@ -30,10 +30,11 @@ from crdtcache.storage.sqlite_file import SqliteFile
 
 ENTRIES, _ASIDE = "cache.db", "aside.db"
 _HASH_BYTES = 8
-_ROW_BYTES = 512  # of each row besides its data, about
-_SPARE_BYTES = 4_000_000  # of outdated rows, whatever the size of the rest
+_ROW_BYTES = 512  # the approximate overhead of a row in the file
+_SPARE_BYTES = 4_000_000  # this many outdated bytes are tolerated even in a small log
 _COMPACT_S = 3_600.0  # a deleted value is gone from the file after this time
-_head = struct.Struct(">QQ")  # of row 0: the sum of the hashes, and the size when the file was last compacted
+# The head of row 0: the sum of the other rows' hashes, and the log's size after the last compaction.
+_head = struct.Struct(">QQ")
 _SETUP = (
     "PRAGMA journal_mode = WAL",
     *DURABLE_COMMITS,
@@ -47,11 +48,11 @@ _NO_NUMBERS: Final = (0,) * VALUE
 
 
 class Unreadable(Exception):
-    """Fault: the file's. It is damaged, or of a later version. State: unchanged. Do: set it aside."""
+    """Raised if the file is damaged, or has a later format. It is unchanged, and the caller sets it aside."""
 
 
 class Removed(Exception):
-    """Fault: the user's. The file or its folder was removed. State: its entries are lost. Do: begin a new file."""
+    """Raised if the file or its folder was removed while it was open. The caller begins a new file."""
 
 
 class Contents(NamedTuple):
@@ -71,8 +72,10 @@ class Database(SqliteFile):
         super().__init__(self._path, fork_lock, writes=writes)
         self._next = 1  # the number of the next row; none is used twice
         self._sum = 0
-        self._bytes = self._compacted_bytes = 0  # of the log: now, and when it was last compacted
-        self._compacted_s: float | None = None  # the Unix time of that; saved, because processes may be short-lived
+        self._bytes = self._compacted_bytes = 0  # the log's size now, and after the last compaction
+        # The Unix time of the last compaction. It is saved in the file, because each process may be too short-lived to
+        # reach `_COMPACT_S`.
+        self._compacted_s: float | None = None
         try:
             self._inode = self._path.stat().st_ino
             self._run("PRAGMA locking_mode = EXCLUSIVE")  # before the first access: then no shared memory is needed
@@ -156,7 +159,7 @@ class Database(SqliteFile):
         self._write(0, _head.pack(self._sum, self._compacted_bytes) + context)
         self._run("COMMIT")
         if anew:
-            self._run("PRAGMA wal_checkpoint(TRUNCATE)")  # deleted values are in the journal, too
+            self._run("PRAGMA wal_checkpoint(TRUNCATE)")  # empty the journal, which still has deleted values
 
     def check_path(self) -> None:
         """Raise `Removed` if the folder does not have this file any more. The system goes on writing to it then."""

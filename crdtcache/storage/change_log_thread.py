@@ -57,14 +57,14 @@ T = TypeVar("T")
 
 _log = logging.getLogger("crdtcache")
 
-_READ_S = 60.0  # a start waits so long for the file
+_READ_S = 60.0  # how long a start waits for the file to be read
 _SAVE_S = 0.5
 _RETRY_S = 5.0
-_DYING_S = 1.0  # the system releases the locks of a killed process one after the other
-_HANDOVER_S = 30.0  # a replica that leaves keeps the folder until its successor has all entries
-_LAST_S = 10.0  # at the end of the process, for the last changes
-_PART = 65_536  # unsaved changes in one dict; to resize one of a million would hold the lock for 100 ms
-_HUNG_S = 20.0  # without progress of a save
+_DYING_S = 1.0  # how long to wait for the folder's lock, which a killed process releases after the host lock
+_HANDOVER_S = 30.0  # how long to wait for a leaving replica, which keeps the folder until its successor is filled
+_LAST_S = 10.0  # how long `close` waits for the last changes to be saved
+_PART = 65_536  # the most unsaved changes in one dict; resizing one of a million would hold the lock for 100 ms
+_HUNG_S = 20.0  # a save without progress for this long is reported as a disk failure
 _ASIDE_S = 3_600.0  # how long `status()` tells of a file that was set aside
 
 
@@ -156,10 +156,11 @@ class Saver:
         self._thread: threading.Thread | None = None
         self._closing = threading.Event()
         self._loaded = threading.Event()
-        self._ended = threading.Event()  # of the last thread that was started; a slow disk may keep it
+        self._ended = threading.Event()  # set when the most recent thread has ended, which a slow disk may delay
         self._ended.set()
         self._lock_file = -1
-        self._stalled_s = self._polled_s = 0.0  # since the last progress of the thread; when `poll` last added to that
+        # The seconds since the thread last made progress, and the time at which `poll` last added to them.
+        self._stalled_s = self._polled_s = 0.0
         self._commits = Commits()
         self._waiting: dict[int, None] = {}  # threads that wait for a commit
         self._parts: list[Staged] | None = None  # the older changes of the next checkpoint; None outside of `_save`
@@ -206,7 +207,10 @@ class Saver:
             self._end_part()
 
     def _end_part(self) -> None:
-        """Let further changes go into a new dict. Earlier ones keep overwritten values alive, so they are limited."""
+        """Move the unsaved changes into `_parts`, so that their dict stays small.
+
+        The parts keep overwritten values alive, so their total size is limited.
+        """
         with self._lock:
             if self._parts is not None and sum(map(len, self._parts)) + _PART < self._most_values:
                 self._parts.append(self._replica.persistence.checkpoint().entries)
@@ -218,7 +222,8 @@ class Saver:
         former, self._ended = self._ended, threading.Event()
         self._closing, self._loaded = threading.Event(), threading.Event()
         thread = threading.Thread(target=self._serve, args=(former,), name="crdtcache storage", daemon=True)
-        self._thread = thread  # also if it cannot be started: no change is on disk then, and `wait` says so
+        # Set even if the thread cannot be started, so that `wait` reports the failure instead of returning.
+        self._thread = thread
         try:
             thread.start()
         except (RuntimeError, MemoryError) as error:
@@ -293,7 +298,7 @@ class Saver:
             except BlockingIOError:
                 if time.monotonic() < patient_until and not closing.wait(_DYING_S / 100):
                     continue
-                pause_s = _SAVE_S  # if the other process ends, the changes since then are on no disk
+                pause_s = _SAVE_S  # retry soon: once the other process ends, nobody saves
                 self._state = "standby"
                 if time.monotonic() < expected_until and not closing.is_set():
                     self.overflow.expect()
@@ -355,7 +360,7 @@ class Saver:
                     loaded.set()
                     self._save(database, closing, anew=not goes_on)
                     return
-            except (Removed, BlockingIOError):  # the lock of the folder was removed, too, or only that
+            except (Removed, BlockingIOError):  # the folder's lock file was removed; `_run` locks it again
                 raise
             except Exception as error:  # the system may refuse anything
                 if isinstance(error, FileNotFoundError) and not (self._folder / "lock").exists():
@@ -410,7 +415,8 @@ class Saver:
         for piece in horizon:
             with self._lock:
                 self._replica.persistence.restore_horizon(piece, stamp)
-        # A saved clear of a namespace has hidden the keys that were written after it.
+        # Restoring a clear may also hide keys that were written after it. Finish the clear, so that they are shown
+        # again.
         while self._replica.report.is_clearing:
             with self._lock:
                 self._replica.persistence.clear_step(self._clock.reading())
@@ -441,7 +447,7 @@ class Saver:
                 number = self._commits.take()
             if saved is not None:
                 parts.append(saved.entries)
-                if whole is not None:  # a new file has no overwritten value
+                if whole is not None:  # merge the parts, so that a rewritten file has no overwritten values
                     whole.update(chain.from_iterable(part.items() for part in parts))
                     parts = [whole]
                 self._write(database, parts, saved.accounted, evicted, recent, horizon, anew=anew)
@@ -496,7 +502,7 @@ class Saver:
         recent: Iterable[Key],
         horizon: Iterable[Piece],
     ) -> Iterator[bytes]:
-        """The rows of a checkpoint, the order of use and the horizon, each once evicted values have made room."""
+        """Yield the encoded rows of the changes, the order of use and the horizon, after making room for each."""
         step = self._replica.tuning.step_entries
         changes = map(encode_changes, portions(_with_values(saved, evicted), step))
         used = map(encode_used, _batches(filter(self._replica.table.is_used, recent), step))

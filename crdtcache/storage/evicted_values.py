@@ -22,7 +22,7 @@ Read: TypeAlias = "Callable[[Sequence[tuple[Key, Entry]]], Iterable[Entry | None
 """Returns each of these entries with its value, or None for it."""
 
 _WAITING_BYTES = 32_000_000  # evicted values that wait to be written; beyond it, more are not kept
-_BATCH_KEYS: Final = 64  # they are taken back in one critical section
+_BATCH_KEYS: Final = 64  # the number of values that are put back into the table under one hold of the lock
 _BATCH_BYTES: Final = 4_000_000
 
 
@@ -37,10 +37,10 @@ class EvictedValues:
     ) -> None:
         self._replica, self._lock, self._clock, self._changed = replica, lock, clock, changed
         self._evicted = Evicted(_WAITING_BYTES)
-        self._writing: dict[Key, Entry] = {}  # taken from there, and not written yet
-        self._wanted: dict[Key, bool] = {}  # whether this node wants the value, or only a peer
+        self._writing: dict[Key, Entry] = {}  # values taken from `_evicted` that are being written
+        self._wanted: dict[Key, bool] = {}  # the keys to read; True if this node wants the value, False for a peer
         self._within_ms: dict[Key, int] = {}  # how long the callers of these keys wait for another region
-        self._wake = threading.Event()  # of the thread that reads
+        self._wake = threading.Event()  # wakes the thread that reads
         self._open = False
 
     def fetch_value(self, key: Key, within_ms: int = NEVER) -> bool:
@@ -98,7 +98,7 @@ class EvictedValues:
             answers: dict[Key, Entry | None] = {}
             ghosts: list[tuple[Key, Entry]] = []
             size = 0
-            with self._lock:  # a value that the native fast path has evicted is kept when the lock is next taken
+            with self._lock:  # taking the lock also moves values that the C fast path has evicted into `_evicted`
                 while keys and len(answers) < _BATCH_KEYS and size < _BATCH_BYTES:
                     ghost = self._ghost(key := keys.pop())
                     answers[key] = saved = ghost and self._unwritten(key, ghost)

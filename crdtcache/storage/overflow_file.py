@@ -30,12 +30,12 @@ _NAME, _LARGE = "evicted.db", "evicted"
 _LARGE_NAMES = "[0-9a-f]" * 16
 _LARGE_BYTES = 32_768
 _PAGE_BYTES = 4_096
-_SHARE = 100  # the part of the rows that makes room at once
+_SHARE = 100  # `drop_oldest` deletes 1/_SHARE of the rows
 _INSERT = "INSERT OR IGNORE INTO evicted (id, proof, kind, key, value) VALUES (?, ?, ?, ?, ?)"
 _NEW_FILE = (f"PRAGMA page_size = {_PAGE_BYTES}", "PRAGMA auto_vacuum = INCREMENTAL")
 _SETUP = (
     "PRAGMA locking_mode = EXCLUSIVE",
-    "PRAGMA journal_mode = TRUNCATE",  # a deleted value is in the journal, too
+    "PRAGMA journal_mode = TRUNCATE",  # so that no deleted value stays in the journal
     "PRAGMA synchronous = OFF",
     "PRAGMA secure_delete = ON",
     # The value is last, so that SQLite does not read it to find the others. It is NULL if it has a file of its own.
@@ -50,7 +50,10 @@ def _hash(data: bytes, seed: int) -> int:
 
 
 def _id(key: Key, entry: Entry) -> int:
-    """The number of a value. Releases before 0.4.0 do not find a regional one, which they would send abroad."""
+    """The id of a value's row: a hash of its key and version.
+
+    That of a regional value is salted, so releases before 0.4.0 cannot find it and send it to other regions.
+    """
     salt = b"" if home_of(key) is None else b"regional"
     return _hash(salt + key_bytes(key), entry[STAMP] ^ entry[ORIGIN])
 
@@ -184,7 +187,7 @@ class ValueFile(SqliteFile):
             return None
 
     def _find_large(self) -> None:
-        """List the large values. Files without a row are left of a process that was killed."""
+        """List the files of large values. Delete those without a row, which a killed process has left."""
         self._large.mkdir(mode=0o700, exist_ok=True)
         for file in list(self._large.glob(_LARGE_NAMES)):
             number = int(file.name, 16) - (1 << 63)

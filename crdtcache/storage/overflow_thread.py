@@ -35,15 +35,15 @@ from crdtcache.storage.sqlite_file import is_damage
 
 _SAVE_S = 0.5
 _RETRY_S = 5.0
-_ROOM_S = 5.0  # the entries wait so long for room
-_SWEEPS = 3_600  # each value is looked at once in so many rounds, that is in half an hour
-_SPARE_BYTES = 256_000  # for the context, and the first pages of a journal
+_ROOM_S = 5.0  # how long a save of the entries waits for evicted values to free disk space
+_SWEEPS = 3_600  # a check of all values for outdated ones is spread over this many rounds, or half an hour
+_SPARE_BYTES = 256_000  # disk space kept free for the context and the first pages of a journal
 
 _log = logging.getLogger("crdtcache")
 
 
 class _InTheWay(Exception):
-    """The entries need the room of a file that cannot shrink."""
+    """Raised when the entries need disk space and the file of evicted values cannot shrink. It is then removed."""
 
 
 class Overflow(EvictedValues):
@@ -70,7 +70,7 @@ class Overflow(EvictedValues):
         self.room = _Room(folder)
         self._room_wanted = False  # the entries wait for room
         self._files = threading.Lock()  # held by the thread that uses the files of the values
-        self._forgets = True  # whether keys were forgotten with the last values that were dropped
+        self._forgets = True  # whether dropping values last freed any keys; if not, dropping more saves no memory
         self._file: ValueFile | None = None  # for `read_now`
         #: The versions that `read_now` has found since values were last dropped. They need not be written again.
         self._on_disk: dict[Key, tuple[int, int]] = {}
@@ -90,14 +90,14 @@ class Overflow(EvictedValues):
             self._stop()
 
     def fetch_value(self, key: Key, within_ms: int = NEVER) -> bool:
-        """While the file is only expected, the members are asked at once. The former replica is one of them."""
+        """Request an evicted value. While the former replica still has the folder, also ask the members at once."""
         is_wanted = super().fetch_value(key, within_ms)
         if is_wanted and self._is_expected:
             self._replica.operations.ask_members(key, self._clock.reading(), within_ms)
         return is_wanted
 
     def is_reading(self, key: Key) -> bool:
-        """A lookup waits no longer for an expected file once a member has sent the value."""
+        """Whether `key` is still being read. A wait for the folder ends as soon as a member has sent the value."""
         return super().is_reading(key) and not (self._is_expected and self._ghost(key) is None)
 
     def read_now(self, key: Key) -> bool:
@@ -144,7 +144,9 @@ class Overflow(EvictedValues):
         self._wake.set()
         wait_until(lambda: not self._room_wanted or not self._files.locked(), _ROOM_S)
         if self.room.left() < 0 and self._files.acquire(blocking=False):
-            try:  # their thread has failed, or they are left of a process with another `max_disk_bytes`
+            # No thread manages these files: it has failed, or they are left from a process with another
+            # `max_disk_bytes`.
+            try:
                 remove_values(self._folder)
             finally:
                 self._files.release()
@@ -210,7 +212,7 @@ class Overflow(EvictedValues):
                 pause_s = _SAVE_S  # `leave_room` removes the file meanwhile
             except Exception as error:  # noqa: BLE001 - the system may refuse anything
                 # A damaged file is no loss: other nodes have the values, or the application makes them again.
-                if is_damage(error) or isinstance(error, (ValueError, TypeError)):  # these are of a damaged row
+                if is_damage(error) or isinstance(error, (ValueError, TypeError)):  # a damaged row raises these
                     pause_s = _SAVE_S
                     with contextlib.suppress(OSError):
                         remove_values(self._folder)
@@ -248,7 +250,8 @@ class Overflow(EvictedValues):
     def _write(self, file: ValueFile) -> None:
         with self._lock:
             self._writing = self._evicted.take()
-            if len(self._on_disk) > 2 * self._replica.table.budget.live:  # most were deleted, and not evicted again
+            # Most of these keys were deleted since, and will not be evicted again.
+            if len(self._on_disk) > 2 * self._replica.table.budget.live:
                 self._on_disk = {}
         self._make_room(file)  # others may have filled the disk
         for some in portions(self._writing.items(), self._replica.tuning.step_entries):
@@ -287,7 +290,7 @@ class Overflow(EvictedValues):
         self._read_wanted(lambda ghosts: starmap(file.read, ghosts))
 
     def _warn_of_values(self, file: ValueFile) -> None:
-        """A handover passes on the keys of evicted values, but not the values. Other disks may or may not have them."""
+        """Warn at close if evicted values may exist only on this disk. A handover passes on only their keys."""
         with self._lock:
             table, peers = self._replica.table, self._replica.report.peers(self._clock.reading().mono_ns)
             ghosts = len(table.entries) - table.budget.live if table.budget.sizes[GHOST] else 0
@@ -318,11 +321,11 @@ class _Room:
         self._log_bytes = self._journal_bytes = 0
 
     def begin(self, log_bytes: int) -> None:
-        """Before and after a transaction: the log has so many bytes."""
+        """Record the size of the log, before and after each transaction."""
         self._log_bytes, self._journal_bytes = log_bytes, _size(self._journal)
 
     def expect(self, size: int) -> None:
-        """The transaction that is under way adds so many bytes."""
+        """Record that the running transaction adds `size` bytes."""
         self._log_bytes += size
 
     def left(self) -> int:

@@ -30,7 +30,7 @@ _DAMAGE: Final = (
 
 
 class Foreign(Exception):
-    """Fault: the user's. The file is that of another cluster. State: unchanged. Do: use a folder of its own."""
+    """Raised if the file belongs to another cluster. It is left unchanged; each cluster needs its own folder."""
 
 
 class SqliteFile:
@@ -43,7 +43,8 @@ class SqliteFile:
 
     def __init__(self, path: Path, fork_lock: AbstractContextManager[object], *, writes: bool = True) -> None:
         self._fork_lock = fork_lock
-        # A process that was killed leaves a journal, which `immutable` ignores. Without a journal, only that works.
+        # Use `immutable` only if there is no journal. It would ignore the one that a killed process leaves, but without
+        # a journal SQLite cannot open a read-only folder in any other way.
         reads = "mode=ro" if _has_journal(path) else "mode=ro&immutable=1"
         source = f"{path.absolute().as_uri()}?{'mode=rw' if writes else reads}{UNLOCKED_SQLITE}"
         self._file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600) if writes else -1  # the journal gets the same mode
@@ -68,7 +69,8 @@ class SqliteFile:
         """Mark the file as that of `cluster`. Raises `Foreign` if it is that of another one."""
         mark = xxh32_intdigest(cluster.encode("utf-8", "surrogatepass")) & 0x7FFF_FFFF  # SQLite has room for 31 bits
         [[found]] = self._run("PRAGMA application_id")
-        # A mark that differs in only one byte is this one, damaged. That of another cluster does so once in 2 million.
+        # A mark that differs in only one byte is taken to be ours, damaged. Another cluster's mark is that close once
+        # in 2 million.
         if found and sum((found ^ mark) >> shift & 0xFF != 0 for shift in (0, 8, 16, 24)) > 1:
             raise Foreign("it has the entries of another `cluster=`; set another `path=`, or remove the folder")
         if found != mark and self._file >= 0:  # it is new, older than these marks, or damaged
@@ -98,7 +100,8 @@ def is_damage(error: Exception) -> bool:
     """
     if not isinstance(error, sqlite3.DatabaseError):
         return isinstance(error, UnicodeDecodeError)  # SQLite's message quotes a damaged schema
-    code: int = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)  # without one, a text could not be decoded
+    # An error without a code means that a stored text could not be decoded.
+    code: int = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
     # The system has let `SqliteFile` open it for writing. So a plain "read-only" comes from the version in its header.
     return code & 0xFF in _DAMAGE or code == sqlite3.SQLITE_READONLY
 

@@ -27,7 +27,8 @@ class StoreClient:
     def get(self, names: Sequence[bytes]) -> list[bytes | None]:
         """The records with these names."""
         client = self._connected()
-        records: list[bytes | None] = getattr(client, "mget_nonatomic", client.mget)(names)  # a cluster has the first
+        # Only the client of a Redis Cluster has `mget_nonatomic`.
+        records: list[bytes | None] = getattr(client, "mget_nonatomic", client.mget)(names)
         return records
 
     def ttls(self, names: Iterable[bytes]) -> list[int]:
@@ -93,5 +94,8 @@ def _greet(connection: Any) -> None:
 
 
 def _send_in_chunks(connection: Any) -> None:
-    """redis-py sends each value above 6 kB by itself. Beside a busy thread, each send then waits 5 ms for the GIL."""
+    """Make redis-py join values into sends of about a megabyte.
+
+    By default it sends each value above 6 kB alone. Beside a busy thread, each send then waits 5 ms for the GIL.
+    """
     connection._buffer_cutoff = _CHUNK_BYTES  # noqa: SLF001

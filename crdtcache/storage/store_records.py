@@ -94,5 +94,5 @@ def _cipher(secret: bytes, prefix: bytes, origin: int) -> AESGCM:
 
 @lru_cache(64)
 def _stretched(secret: bytes, prefix: bytes) -> bytes:
-    """A reader of the store can test guesses of the secret. scrypt makes each as costly as against a handshake."""
+    """Derive a key from the secret with scrypt, so that a reader of the store cannot test guesses cheaply."""
     return hashlib.scrypt(secret, salt=b"overflow\0" + prefix, n=2**14, r=8, p=1, dklen=32)

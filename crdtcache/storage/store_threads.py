@@ -35,15 +35,17 @@ from crdtcache.storage.store_records import Records
 
 _ROUND_S = 0.5
 _RETRY_S = 1.0
-_SLOW_S = 0.5  # for one batch of reads
+_SLOW_S = 0.5  # a batch of reads that takes longer is reported in `status()`
 _CLOSE_S = 5.0
 _LEASE_MS = 86_400_000
-_MARGIN_MS = 60_000  # in this time, a touch at an entry's last moment reaches its record
-_SWEEP_S = 3_600.0  # between the beginnings of two passes over all keys
+_MARGIN_MS = 60_000  # a record outlives its entry by this much, so that a late touch can still extend it
+_SWEEP_S = 3_600.0  # the interval between passes that renew the records of all ghosts
 _TRUSTED_S = 60.0  # a value that was read so recently is evicted again without a check of its record
 _MOST_NOTES = 100_000
 _STEP: Final = 500  # keys in one critical section, and commands in one round trip
-_PORTIONS: Final = 16  # replicas that write the same values at the same time collide in about one portion
+# Waiting values are written in this many shuffled portions. Replicas that evict the same values at once then duplicate
+# only about one.
+_PORTIONS: Final = 16
 
 _log = logging.getLogger("crdtcache")
 
@@ -157,7 +159,7 @@ class Store(EvictedValues):
         if len(self._notes) < _MOST_NOTES:
             self._notes.setdefault(version, key)
         else:
-            self._sweep_s = 0.0  # a pass finds the touches
+            self._sweep_s = 0.0  # too many notes: start a full pass instead, which renews the touched records
 
     # ---- the thread that reads ------------------------------------------------------------------------------------
 
@@ -205,7 +207,7 @@ class Store(EvictedValues):
             else:
                 self._report("damaged", "has records that are damaged, or were made with another secret=")
                 with self._lock:
-                    self._note(None, ghost[:2])  # it would keep a good one from being written
+                    self._note(None, ghost[:2])  # remove the bad record, which would block a good one
         return found
 
     # ---- the thread that writes -----------------------------------------------------------------------------------
@@ -310,9 +312,9 @@ class Store(EvictedValues):
                 raise
 
     def _poll_loaded(self) -> None:
-        """Note the next of the values in memory that were replaced since they were read."""
+        """Check some values that were read from the store. If one was replaced since, queue its record for removal."""
         self._unpolled = self._unpolled or list(self._loaded)
-        # More than a step if many are gone, or lookups that are followed by deletes would outrun this.
+        # Go on while many are gone. Otherwise a workload that reads and then deletes would outrun this check.
         gone = _STEP
         while self._unpolled and gone >= _STEP // 4:
             gone = 0
